@@ -1,7 +1,7 @@
 """A limit on what all connections of a server together keep in memory for their clients.
 
-The *weight* of a connection is what it holds: answers that wait for a flow-control window, requests that have
-come in part, and a lump sum for each open stream.  A connection reports its weight each time it has grown by
+The *weight* of a connection is what it holds: answers that wait for a flow-control window, the requests of
+open calls, and a lump sum for each open stream.  A connection reports its weight each time it has grown by
 ``GRAIN_BYTES``, so the sum is known roughly.  When the sum exceeds the limit, all connections are weighed
 again, and the heaviest are closed until the rest fits.
 
@@ -39,7 +39,7 @@ class Holdings:
     def __init__(self, sender: Sender, grew: Callable[[], None]) -> None:
         self._sender = sender
         self._grew = grew
-        self._partial = 0  # bytes of requests that have come in part
+        self._partial = 0  # bytes of requests that have come in part, or whose calls are still open
         self._weighed = 0
         self.most_streams = _GRAIN_STREAMS
         """With more open streams than this, :meth:`check_growth` is due."""

@@ -63,6 +63,9 @@ _OK: Final = Code.OK
 _NOT_COPIED: Final = 32 * 1024
 """From this size on, an answer is sent behind its prefix, because joining the two would copy it."""
 
+_USUAL_HEADER_BYTES: Final = 2048
+"""Up to this size, the budget's lump sum for a stream includes its headers."""
+
 _ACKNOWLEDGED_BY_ANSWER: Final = 4096
 """Up to this size, a complete request's window is given back with the end of its stream, and not at once."""
 
@@ -167,7 +170,7 @@ class ServerConnection:
 
     # -- requests ------------------------------------------------------------------------
 
-    def on_headers(self, stream_id: int, headers: list[Header], end_stream: bool) -> None:
+    def on_headers(self, stream_id: int, headers: list[Header], end_stream: bool) -> None:  # noqa: PLR0912
         if stream_id <= self._last_stream_id:
             if end_stream:  # trailers, of which only the end matters
                 self.on_data(stream_id, b"", True)
@@ -222,6 +225,8 @@ class ServerConnection:
             self._start_stream(call, end_stream)
         elif end_stream:
             call.receive(b"", True)
+        if self.http2.request_header_bytes > _USUAL_HEADER_BYTES:
+            call.hold(self.http2.request_header_bytes)
 
     def _turned_away(
         self, stream_id: int, headers: list[Header], content_type: bytes, end_stream: bool
@@ -234,6 +239,8 @@ class ServerConnection:
             web = self._calls[stream_id] = WebCall(self, stream_id, headers, self._web_bytes)
             if end_stream:
                 web.receive(b"", True)
+            if self.http2.request_header_bytes > _USUAL_HEADER_BYTES:
+                web.hold(self.http2.request_header_bytes)
             return True
         refused = refusal(headers)
         if refused is not None:

@@ -52,6 +52,7 @@ class ServerCall(Call):
     """
 
     __slots__ = (
+        "_held_bytes",
         "_on_writable",
         "began",
         "block",
@@ -104,6 +105,7 @@ class ServerCall(Call):
         self.began = 0.0  # 0 before that, and again when the work is done
         self.on_cancelled: Callable[[], None] | None = None
         self._on_writable: list[Callable[[], None]] | None = None
+        self._held_bytes = 0
 
     @property
     def content_type(self) -> bytes:
@@ -114,6 +116,15 @@ class ServerCall(Call):
     def wants_leader(self) -> bool:
         """Whether the call is to fail where no leader is known."""
         return wants_leader(self._headers)
+
+    def hold(self, size: int) -> None:
+        """Note that ``size`` more bytes are kept until the call ends, or fewer if it is negative.
+
+        This may end the connection (:mod:`rusd.grpc.budget`).
+        """
+        if self.open:
+            self._held_bytes += size
+            self.connection.held.change_partial(size)
 
     # -- the request ---------------------------------------------------------------------
 
@@ -144,7 +155,9 @@ class ServerCall(Call):
         if payload is not None:
             self.partial = None
             connection.held.change_partial(-size)
-            connection.dispatch(self, payload)
+            self.hold(len(payload))  # the call may wait for long, for example for a lock
+            if self.open:
+                connection.dispatch(self, payload)
         elif end_stream:
             # The code is Unknown because grpc-go passes Go's bare errors on here.
             text = "unexpected EOF" if reader.inside_message else "EOF"
@@ -235,6 +248,9 @@ class ServerCall(Call):
         if self.partial is not None:
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
+        if self._held_bytes:
+            self.connection.held.change_partial(-self._held_bytes)
+            self._held_bytes = 0
         if self._on_writable is not None:
             self.unblock()
             # A callback knows the call, and the call the callback.  Such a cycle would be left to the
@@ -251,7 +267,7 @@ class ServerCall(Call):
 class StreamCall(ServerCall):
     """A call with a stream of requests, of answers, or both."""
 
-    __slots__ = ("_first", "_held", "_taken", "on_message", "on_request", "reader")
+    __slots__ = ("_first", "_held", "_latest_bytes", "_taken", "on_message", "on_request", "reader")
 
     def __init__(  # noqa: PLR0917  as in the base
         self,
@@ -272,6 +288,7 @@ class StreamCall(ServerCall):
         self._first: Any = None
         self._taken = False
         self._held = 0  # bytes in the reader, as last reported to the connection
+        self._latest_bytes = 0  # of the latest request, which handlers keep until they take the next one
 
     # -- requests ------------------------------------------------------------------------
 
@@ -355,6 +372,8 @@ class StreamCall(ServerCall):
         self._count(len(payload))
         self._report_held()
         self._acknowledge()
+        self.hold(len(payload) - self._latest_bytes)
+        self._latest_bytes = len(payload)
         try:
             return self.method.decode(payload)
         except DecodeError:

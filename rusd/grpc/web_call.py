@@ -31,7 +31,7 @@ class WebCall(ServerCall):
     ``body`` is complete unless it is ``too_large``, which means that it has more than ``max_bytes``.
     """
 
-    __slots__ = ("_complete", "_held_bytes", "_max_bytes", "body", "headers", "too_large")
+    __slots__ = ("_complete", "_max_bytes", "body", "headers", "too_large")
 
     def __init__(
         self, connection: ServerConnection, stream_id: int, headers: list[Header], max_bytes: int
@@ -42,7 +42,6 @@ class WebCall(ServerCall):
         self.body = bytearray()
         self._max_bytes = max_bytes
         self._complete = False
-        self._held_bytes = 0
         self.served = True  # so that the connection does not look for gRPC messages in the body
         self.too_large = False
 
@@ -62,12 +61,6 @@ class WebCall(ServerCall):
             self._complete = True
             connection.start_web(self)
 
-    def hold(self, size: int) -> None:
-        """Note that the host keeps ``size`` bytes for the response until the call ends."""
-        if self.open:
-            self._held_bytes += size
-            self.connection.held.change_partial(size)
-
     def begin(self, headers: Sequence[Header]) -> None:
         """Set the headers of the response, ``:status`` first.  They are sent with the first part."""
         self.block = encode_static(headers)
@@ -78,6 +71,5 @@ class WebCall(ServerCall):
 
     def release(self) -> None:
         super().release()
-        self.connection.held.change_partial(-len(self.body) - self._held_bytes)
+        self.connection.held.change_partial(-len(self.body))
         self.body = bytearray()
-        self._held_bytes = 0

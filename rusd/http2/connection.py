@@ -91,6 +91,8 @@ class Connection:
         """Whether the connection has ended with an error: nothing more is parsed, and no stream is left."""
         self.request_is_common = False
         """Whether the request for which ``on_headers`` is called is a POST with common headers only."""
+        self.request_header_bytes = 0
+        """The size of that request's header list (§6.5.2)."""
 
         self._client = role is Role.CLIENT
         self._events = events
@@ -403,6 +405,7 @@ class Connection:
             )
             return
         announced = -1
+        self.request_header_bytes = decoder.list_size
         self.request_is_common = decoder.traits in COMMON_REQUESTS
         if not self.request_is_common:
             try:

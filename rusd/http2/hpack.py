@@ -69,7 +69,8 @@ class Decoder:
 
     After :meth:`decode`, ``oversized`` says whether the header list was larger than ``max_list_size``; it is
     cut short then, and decoding fails beyond twice that size.  ``unsound`` says whether a field was
-    malformed.  ``traits`` are those of all fields together (:func:`rusd.http2.fields.traits`).
+    malformed.  ``traits`` are those of all fields together (:func:`rusd.http2.fields.traits`), and
+    ``list_size`` is their size in bytes.
     """
 
     __slots__ = (
@@ -79,6 +80,7 @@ class Decoder:
         "_table_size",
         "_unsound_entries",
         "_used",
+        "list_size",
         "max_list_size",
         "oversized",
         "traits",
@@ -90,6 +92,7 @@ class Decoder:
         self.oversized = False
         self.unsound = False
         self.traits = 0
+        self.list_size = 0
         self._dynamic: list[_Entry] = []  # the newest at the end, which has the index _FIRST_DYNAMIC
         self._used = 0  # size of the dynamic entries
         self._table_size = DEFAULT_TABLE_SIZE  # as last set by the encoder
@@ -176,6 +179,7 @@ class Decoder:
         except HPACKDecodingError:
             raise _broken("bad Huffman code") from None
         self.traits = seen
+        self.list_size = self.max_list_size - room
         if room < 0:
             self.oversized = True
         if self._unsound_entries and not self.unsound:

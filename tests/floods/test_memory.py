@@ -5,13 +5,14 @@ The server's budget is made small, so that the tests can fill it.
 
 from __future__ import annotations
 
+import gzip
 import zlib
 from typing import Any
 
 import pytest
 import trio
 
-from etcdpb import rpc_pb2
+from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.grpc.budget import STREAM_BYTES
 from rusd.http2 import ErrorCode, encode_static
 from tests.floods.conftest import FRAMES, PUT, RANGE, WATCH, Arena, Attacker, MakeArena, message, request
@@ -287,3 +288,32 @@ async def test_a_header_table_of_large_entries_stays_as_large_as_we_said(arena: 
 
         await field.under(attack)
         assert attacker.goodbye is None
+
+
+@pytest.mark.parametrize(
+    ("path", "sent", "padding"),
+    [
+        ("/etcdserverpb.KV/RangeStream", rpc_pb2.RangeRequest(key=VALUE), 0),
+        (WATCH, rpc_pb2.WatchRequest(create_request={"key": VALUE, "start_revision": -1}), 0),
+        ("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest(name=VALUE), 0),
+        (WATCH, rpc_pb2.WatchRequest(), 15_000),
+    ],
+    ids=["single request", "stream", "unary", "headers"],
+)
+async def test_complete_requests_of_calls_that_stay_open(
+    arena: MakeArena, path: str, sent: Any, padding: int
+) -> None:
+    """The lump sums for the streams alone would fit into the budget."""
+    fields = request(path, (b"grpc-encoding", b"gzip"), (b"padding", b"x" * padding))
+    body = message(gzip.compress(sent.SerializeToString()), 1)
+    async with arena() as field:
+        field.budget.limit = MIB
+        attacker = await field.connect()
+
+        async def attack() -> None:
+            await attacker.repeat(FRAMES.headers(n, fields) + FRAMES.data(n, body) for n in range(1, 161, 2))
+            await attacker.send(FRAMES.ping())
+            await attacker.read_until(lambda data: b"12345678" in data or attacker.goodbye is not None)
+
+        await field.under(attack)
+        assert field.budget.evicted == 1

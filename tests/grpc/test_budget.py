@@ -146,7 +146,8 @@ def test_messages_that_a_stream_handler_has_not_received_weigh(pair: Any, messag
         pair.send(stream_id, message("x" * 1000))
     assert pair.server.held.weigh() == STREAM_BYTES + 3 * len(message("x" * 1000))
     call.take()
-    assert pair.server.held.weigh() == STREAM_BYTES + 2 * len(message("x" * 1000))
+    latest = len(message("x" * 1000)) - 5  # the handler still has it, without its prefix
+    assert pair.server.held.weigh() == STREAM_BYTES + 2 * len(message("x" * 1000)) + latest
     pair.server.finish(call)
     assert pair.server.held.weigh() == STREAM_BYTES  # the client has not ended it
     pair.send(stream_id, b"", end=True)
