@@ -44,6 +44,14 @@ APPLY_TIMEOUT_SECONDS = 1.0
 
 _MAX_ENVELOPE_BYTES: Final = 32
 
+_MAX_ANONYMOUS_BYTES: Final = 4096
+"""The largest request without a login that is proposed while access control is enabled.
+
+A refused request stays in the log of each member for thousands of entries, and the quota doesn't count it.
+Small ones are still refused when they are applied, as in etcd, because alarms come first there, and because
+this member may not know yet that access control was disabled.
+"""
+
 
 @attrs.frozen
 class Limits:
@@ -139,6 +147,8 @@ class Context:
             envelope += _MAX_ENVELOPE_BYTES + 4 * len(identity.user)
         if size + envelope > self.limits.max_request_bytes:
             self._check_size(proposal.smallest_size_of(request), identity)
+        if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
+            raise errors.USER_EMPTY()
         answer = ReplicaAnswer(self._log, finish)
         try:
             self.replica.propose(kind, request, answer.settle_with, identity=identity)
@@ -152,7 +162,10 @@ class Context:
         Raises :class:`~rusd.grpc.StatusError`.
         """
         identity = self.access.identify(call) if self.machine.auth.enabled else None
-        self._check_size(proposal.smallest_size_of(request), identity)
+        size = proposal.smallest_size_of(request)
+        self._check_size(size, identity)
+        if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
+            raise errors.USER_EMPTY()
         try:
             return await self.replica.propose_and_wait(kind, request, identity=identity)
         except errors.REFUSALS as error:

@@ -484,3 +484,22 @@ async def test_users_survive_a_restart_but_tokens_do_not() -> None:
     async with running(bcrypt_cost=4, disk=disk) as etcd:
         assert await etcd.refused(*get(b"k"), **root) == INVALID_TOKEN
         await etcd.call(*get(b"k"), **await log_in(etcd, "root", "r"))
+
+
+@pytest.mark.parametrize(
+    ("name", "request_"),
+    [
+        ("KV/Put", rpc_pb2.PutRequest(key=b"k", value=bytes(10_000))),
+        ("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="r" * 10_000)),
+        ("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name="u" * 10_000)),
+    ],
+)
+async def test_clients_without_a_login_can_not_fill_the_log(name: str, request_: Message) -> None:
+    async with running(bcrypt_cost=4) as etcd:
+        await enable(etcd)
+        root = await log_in(etcd, "root", "r")
+        before = await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest(), **root)
+        assert await etcd.refused(name, request_) == NO_USER
+        after = await etcd.call("Maintenance/Status", rpc_pb2.StatusRequest(), **root)
+        assert after.raftIndex == before.raftIndex
+        await etcd.call(name, request_, **root)
