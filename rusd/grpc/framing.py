@@ -26,6 +26,9 @@ Payload = bytes | list[bytes]
 
 _GZIP_WINDOW_BITS: Final = 31  # zlib's way to ask for the gzip format
 _GZIP_HEADER_SIZE: Final = 10
+_MOST_GZIP_MEMBERS: Final = 16
+"""Clients send one.  The rest of the data is copied after each, so 100,000 empty ones would take seconds."""
+
 _LARGEST_COMPRESSED: Final = 64 * 1024
 """In bytes.  Compressing that much takes about 2 ms."""
 
@@ -214,6 +217,10 @@ def decompress(data: bytes, encoding: bytes, limit: int) -> bytes:
     out: list[bytes] = []
     room = limit + 1
     while data:  # gzip data may have several members, one after the other
+        if len(out) == _MOST_GZIP_MEMBERS:
+            raise StatusError(
+                Code.RESOURCE_EXHAUSTED, f"grpc: a message can have at most {_MOST_GZIP_MEMBERS} gzip members"
+            )
         part, data = _gzip_member(data, room)
         out.append(part)
         room -= len(part)

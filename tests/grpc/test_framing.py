@@ -183,3 +183,9 @@ def test_any_bytes_are_a_message_or_a_status(data: bytes) -> None:
     reader.clear()
     reader.take_credit()
     reader.check()
+
+
+def test_a_message_of_very_many_gzip_members_is_refused() -> None:
+    assert decompress(gzip.compress(b"a") * 16, b"gzip", LIMIT) == b"a" * 16
+    with pytest.raises(StatusError, match="at most 16 gzip members"):
+        decompress(gzip.compress(b"") * 17, b"gzip", LIMIT)
