@@ -63,6 +63,9 @@ _OK: Final = Code.OK
 _NOT_COPIED: Final = 32 * 1024
 """From this size on, an answer is sent behind its prefix, because joining the two would copy it."""
 
+_TURN_DECOMPRESSED_BYTES: Final = 64 * 1024
+"""As much as a turn reads from the socket.  Without this limit, gzip could multiply that by 1,000."""
+
 _USUAL_HEADER_BYTES: Final = 2048
 """Up to this size, the budget's lump sum for a stream includes its headers."""
 
@@ -141,6 +144,7 @@ class ServerConnection:
         self._unarmed: list[ServerCall] = []  # calls of this turn whose deadline is not in the heap yet
         self._in_turn = False
         self._last_stream_id = 0
+        self._decompressed = 0  # bytes since they last ended a turn
         self._blocks = {GRPC: response_block(GRPC)}
 
     # -- turns ---------------------------------------------------------------------------
@@ -162,6 +166,13 @@ class ServerConnection:
                     call.entry = self.deadlines.add(call.deadline, call.expire)
             self._unarmed.clear()
         return more
+
+    def count_decompressed(self, size: int) -> None:
+        """Note that a request of ``size`` bytes was decompressed, and end the turn after many such bytes."""
+        self._decompressed += size
+        if self._decompressed > _TURN_DECOMPRESSED_BYTES:
+            self._decompressed = 0
+            self.http2.end_turn()
 
     def wrote(self) -> None:
         """Note that something was queued.  Outside a turn, the host must send it."""

@@ -155,6 +155,8 @@ class ServerCall(Call):
         if payload is not None:
             self.partial = None
             connection.held.change_partial(-size)
+            if len(payload) > size:
+                connection.count_decompressed(len(payload))
             self.hold(len(payload))  # the call may wait for long, for example for a lock
             if self.open:
                 connection.dispatch(self, payload)

@@ -108,6 +108,7 @@ class Connection:
         self._available = 0  # bytes in them
         self._needed = 1  # with fewer bytes parsing makes no progress
         self._progress = 1  # grows with each frame that came in parts; see `unfinished`
+        self._turn_is_over = False
         self._preface_expected = role is Role.SERVER
 
         self._settings_expected = True  # the first frame must be SETTINGS (§3.4)
@@ -271,6 +272,7 @@ class Connection:
         stream_id: int
         max_frame_size = self._settings.max_frame_size
         handlers = _HANDLERS
+        self._turn_is_over = False
         try:
             if self._preface_expected:
                 position = self._parse_preface(buffer)
@@ -290,7 +292,7 @@ class Connection:
                     self._check_order(kind, flags, stream_id)
                 if kind < len(handlers):
                     handlers[kind](self, flags, stream_id, buffer[start:stop])
-                    if self.closed:
+                    if self.closed or self._turn_is_over:
                         break
                 else:  # unknown types are ignored (§4.1)
                     self._count_idle()
@@ -301,6 +303,10 @@ class Connection:
             if position < end or self._chunks:
                 self._keep(buffer, position)
         return self._available >= self._needed
+
+    def end_turn(self) -> None:
+        """Make :meth:`receive` return after the current frame, because that one causes much work."""
+        self._turn_is_over = True
 
     def _keep(self, buffer: bytes, position: int) -> None:
         """Keep what is not parsed, and work out how many bytes the next frame needs."""

@@ -716,3 +716,16 @@ def test_a_connection_without_calls_is_drained_after_one_round_trip(pair: Any) -
     pair.server.drain()
     pair.exchange()
     assert pair.server.drained
+
+
+@pytest.mark.parametrize(("size", "turns"), [(100, 1), (100_000, 3)])
+def test_a_turn_ends_when_much_was_decompressed(pair: Any, message: Any, size: int, turns: int) -> None:
+    body = message(gzip.compress(StringValue(value="x" * size).SerializeToString()), 1)
+    for stream_id in [pair.request(end=False, grpc_encoding=b"gzip") for _ in range(3)]:
+        pair.client.sender.send_data(stream_id, body, end_stream=True)
+    data = pair.client.sender.data_to_send()
+    for _ in range(turns - 1):
+        assert pair.server.receive(data)
+        data = b""
+    assert not pair.server.receive(data)
+    assert pair.server.open_calls == 0
