@@ -34,6 +34,10 @@ MAX_WAITING_HANDSHAKES: Final = 1000
 _MOST_PARALLEL_THREADS: Final = 4
 """Threads that may compute handshakes at the same time.  They share a limit with the syncs of the log."""
 
+_MOST_STEPS_AHEAD: Final = 4
+"""After so many steps of clients that have answered, a new client has a turn.  Otherwise, a few clients that
+answer byte by byte would keep all new ones out."""
+
 _RECORD_BYTES: Final = 16 * 1024  # the most plain text that a TLS record holds (RFC 8446 §5.1)
 _PART_BYTES: Final = 64 * 1024  # encrypted before each send
 _RECEIVE_BYTES: Final = 64 * 1024
@@ -371,6 +375,7 @@ class _Steps:
         self._threads = environment.threads
         self._free = parallel_threads or _parallel_threads()
         self._max_newcomers = max_newcomers
+        self._ahead = 0  # steps of known clients in a row while newcomers waited
         self._known: dict[trio.lowlevel.Task, None] = {}
         self._newcomers: dict[trio.lowlevel.Task, trio.CancelScope] = {}
 
@@ -407,10 +412,12 @@ class _Steps:
 
     def _next(self) -> trio.lowlevel.Task | None:
         """Take the task whose turn it is out of the queue."""
-        if self._known:
+        self._ahead = self._ahead + 1 if self._newcomers else 0
+        if self._known and self._ahead <= _MOST_STEPS_AHEAD:
             task = next(iter(self._known))
             del self._known[task]
             return task
+        self._ahead = 0
         return self._newcomers.popitem()[0] if self._newcomers else None
 
     def _abort(self, task: trio.lowlevel.Task, _: object) -> trio.lowlevel.Abort:

@@ -407,3 +407,20 @@ async def test_clients_that_stall_are_disconnected_and_harm_no_others(
             await channel.wait_readable()
             assert channel.try_receive(100) == b""
             channel.close()
+
+
+async def test_clients_that_answer_byte_by_byte_do_not_keep_new_ones_out(mutual: TlsSettings) -> None:
+    async with handshakes(mutual, ListSink()) as server:
+        await server.connect("abc")
+        for _ in "abc":
+            await server.compute()
+        for name in "abc":
+            server.clients[name].try_send(b"\x17\x03\x03\x10\x00")  # the head of a long record
+        await trio.testing.wait_all_tasks_blocked()
+        await server.connect("n")
+        answered = ""
+        for _ in range(20):
+            for name in "abc":
+                server.clients[name].try_send(b"x")
+            answered += await server.compute()
+        assert answered == "n"
