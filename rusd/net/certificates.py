@@ -178,7 +178,8 @@ def make_server_context(settings: TlsSettings, _protocol: str = "") -> ssl.SSLCo
     context = _make_context(ssl.PROTOCOL_TLS_SERVER, settings)
     _load_certificate(context, settings.cert_file, settings.key_file)
     context.set_alpn_protocols(["h2", "http/1.1"])
-    # Without session tickets, the certificate of each connection is checked.
+    # Without session tickets, the certificate of each connection is checked.  But clients with TLS 1.2 can
+    # still resume a session by its id, because Python can't switch OpenSSL's cache of sessions off.
     context.num_tickets = 0
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.sni_callback = _note_server_name

@@ -267,6 +267,8 @@ class TlsListener:
             )
             certificate = Certificate.of(secured.tls)
             if certificate is not None:
+                if secured.tls.session_reused:
+                    self._check_expiry(secured.tls)
                 certificate.check_names(self._settings)
                 if self._check_address:
                     await certificate.check_address(channel.peer, self._environment.resolver)
@@ -286,6 +288,12 @@ class TlsListener:
         finally:
             self._waiting.pop(scope, None)
         return None
+
+    def _check_expiry(self, tls: ssl.SSLObject) -> None:
+        """Refuse an expired certificate, because OpenSSL doesn't verify that of a resumed session again."""
+        fields: Any = tls.getpeercert()
+        if self._environment.clock.time() > ssl.cert_time_to_seconds(fields["notAfter"]):
+            raise RefusedError(f"tls: failed to verify certificate: {_EXPIRED}")
 
     async def _compute(self, scope: trio.CancelScope, step: Callable[[], Any]) -> None:
         """Compute a step of the handshake in ``scope``."""
