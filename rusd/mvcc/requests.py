@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 
 from etcdpb import rpc_pb2
 from rusd.compiling import mypyc_attr
@@ -62,7 +62,7 @@ class _UnusualFormError(Exception):
 
 @mypyc_attr(acyclic=True)
 class Request:
-    """A request.  ``encoded`` is the message, or ``b""`` for an operation of a transaction."""
+    """A request.  ``encoded`` is the message, or ``b""`` for an operation and for a cut transaction."""
 
     __slots__ = ("encoded",)
 
@@ -271,8 +271,12 @@ def decode_txn(data: bytes, most_ops: int = _NO_LIMIT) -> TxnRequest:
         request = _txn(data, 0, len(data), 1, most_ops, room)
     except (_UnusualFormError, IndexError):
         data = _in_usual_form(rpc_pb2.TxnRequest, data)
-        request = _txn(data, 0, len(data), 1, most_ops, room)
-    request.encoded = data
+        try:
+            request = _txn(data, 0, len(data), 1, most_ops, room)
+        except (_UnusualFormError, IndexError):  # protobuf discards unknown fields only down to 64 levels
+            raise DecodeError("unknown field in a deeply nested transaction") from None
+    if not request.is_cut:  # the unread rest may be no message, and must not be decoded for a line in the log
+        request.encoded = data
     return request
 
 

@@ -211,3 +211,16 @@ def test_unknown_fields_are_no_operations(field: bytes) -> None:
     request = requests.decode_txn(field * 9, 3)
     assert told(request) == [[], [], []]
     assert not request.is_cut
+
+
+def test_a_transaction_that_is_cut_short_can_be_logged_whatever_its_rest_is() -> None:
+    request = requests.decode_txn(b"\x12\x00" * 9 + b"\xff", 3)
+    assert requests.as_message(request) == rpc_pb2.TxnRequest()
+
+
+def test_an_unknown_field_that_is_too_deep_to_be_discarded_is_a_decode_error() -> None:
+    data = b"\x28\x00"
+    for _ in range(40):
+        data = length_delimited(b"\x12", length_delimited(b"\x22", data))
+    with pytest.raises(DecodeError):
+        requests.decode_txn(data)
