@@ -222,7 +222,7 @@ async def test_if_too_many_clients_connect_at_once_the_newest_are_served(
     """The oldest are disconnected at once, and can try again."""
     limits = ConnectionLimits(max_connections=5)
     async with serve(
-        service.registry, health, tls=mutual, plain=True, max_waiting=4, limits=limits
+        service.registry, health, tls=mutual, plain=True, max_waiting=4, limits=limits, clock=ManualClock()
     ) as running:
         assert await ask_at_once(running, clients=10) == [False] * 5 + [True] * 5
     (line,) = [line for line in running.sink.lines if "too many clients" in line["msg"]]
