@@ -249,28 +249,31 @@ class HttpConnection:
     async def _converse(self, request: HttpRequest, response: WebSocketResponse) -> None:
         """Go on in the WebSocket protocol, until the handler returns."""
         # Imported on first use, because only browsers ask for it.
-        from rusd.net.websocket import RemoteProtocolError, ServerWebSocket
+        from rusd.net.websocket import FrameStream, HandshakeError
 
+        early, _ = self._h11.trailing_data
         try:
-            websocket = ServerWebSocket(request, self._channel, self._send_all, self._limits, self._hold)
-        except RemoteProtocolError as error:
+            stream = FrameStream(
+                request, early, self._channel, send_all=self._send_all, limits=self._limits, report=self._hold
+            )
+        except HandshakeError as error:
             await self._refuse(400, str(error))
             return
-        received, _ = self._h11.trailing_data
-        await websocket.accept(response.subprotocol, received)
-        try:
-            await response.converse(websocket)
-        except* (OSError, trio.ClosedResourceError):
-            self.close()
-        except* Exception as error:
-            self._log.error("http handler failed", path=request.target, error=error)
-        await websocket.close()
+        async with trio.open_nursery() as nursery:
+            websocket = await stream.accept(nursery, response.subprotocol)
+            try:
+                await response.converse(websocket)
+            except* (OSError, trio.ClosedResourceError):
+                self.close()
+            except* Exception as error:
+                self._log.error("http handler failed", path=request.target, error=error)
+            await websocket.close()
+            nursery.cancel_scope.cancel()
         # Read for a moment, because closing a socket with unread bytes can destroy what was sent last.
         deadline = self._clock.monotonic() + self._limits.goodbye_timeout
         entry = self._deadlines.add(deadline, self.close)
         try:
-            while await websocket.receive() is not None:
-                pass
+            await stream.skip_to_close()
         finally:
             self._deadlines.cancel(entry)
 
