@@ -15,7 +15,7 @@ import json
 import math
 import sys
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from enum import Enum
 from json import JSONEncoder
@@ -55,32 +55,31 @@ class Logger:
     to hex before passing them.
     """
 
-    __slots__ = ("_bound", "_core", "_file", "_rank")
+    __slots__ = ("_bound", "_core", "_file")
 
-    def __init__(self, core: _Core, rank: int, bound: _Fields = (), file: str = "") -> None:
+    def __init__(self, core: _Core, bound: _Fields = (), file: str = "") -> None:
         self._core = core
-        self._rank = rank
         self._bound = bound
         self._file = file
 
     def debug(self, msg: str, /, **fields: object) -> None:
         """Log what helps to debug the server."""
-        if self._rank <= _DEBUG:
+        if self._core.rank <= _DEBUG:
             self._core.write(_DEBUG, msg, self._bound, fields, self._file)
 
     def info(self, msg: str, /, **fields: object) -> None:
         """Log an event of normal operation."""
-        if self._rank <= _INFO:
+        if self._core.rank <= _INFO:
             self._core.write(_INFO, msg, self._bound, fields, self._file)
 
     def warn(self, msg: str, /, **fields: object) -> None:
         """Log what an operator should look at."""
-        if self._rank <= _WARN:
+        if self._core.rank <= _WARN:
             self._core.write(_WARN, msg, self._bound, fields, self._file)
 
     def error(self, msg: str, /, **fields: object) -> None:
         """Log a failure."""
-        if self._rank <= _ERROR:
+        if self._core.rank <= _ERROR:
             self._core.write(_ERROR, msg, self._bound, fields, self._file)
 
     def fatal(self, msg: str, /, **fields: object) -> None:
@@ -89,7 +88,7 @@ class Logger:
 
     def bind(self, **fields: object) -> Logger:
         """Return a logger that puts ``fields`` in front of the fields of every line."""
-        return Logger(self._core, self._rank, self._bound + _rendered(fields), self._file)
+        return Logger(self._core, self._bound + _rendered(fields), self._file)
 
     def of_module(self, name: str) -> Logger:
         """Return a logger for the module ``name``, which may be compiled.
@@ -97,11 +96,24 @@ class Logger:
         Compiled functions have no frames, so a logger can't find out which line has called it.  With the name
         of the module, it can at least write the file.
         """
-        return Logger(self._core, self._rank, self._bound, "/".join(name.split(".")[-2:]) + ".py")
+        return Logger(self._core, self._bound, "/".join(name.split(".")[-2:]) + ".py")
 
     def enabled(self, level: str) -> bool:
         """Whether lines of ``level`` are written.  Check it before computing expensive fields."""
-        return _RANK[level] >= self._rank
+        return _RANK[level] >= self._core.rank
+
+    def set_level(self, level: str) -> None:
+        """Change the level of all loggers that stem from the same :func:`make_logger`.
+
+        Raises :class:`ValueError` for an unknown level.
+        """
+        self._core.rank = _RANK[parse_level(level)]
+        for listener in self._core.listeners:
+            listener()
+
+    def on_level_change(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` after each :meth:`set_level`."""
+        self._core.listeners.append(listener)
 
 
 def parse_level(text: str) -> str:
@@ -123,15 +135,28 @@ def make_logger(sink: LogSink, clock: Clock, *, level: str = "info", format: str
     rank = _RANK[parse_level(level)]
     if format not in FORMATS:
         raise ValueError(f'unknown log format: "{format}"')
-    return Logger(_Core(sink, clock, console=format == "console"), rank)
+    return Logger(_Core(sink, clock, rank, console=format == "console"))
 
 
 class _Core:
     """The state that a logger shares with the loggers bound from it."""
 
-    __slots__ = ("_clock", "_console", "_counts", "_files", "_second", "_sink", "_stamp", "_window_end")
+    __slots__ = (
+        "_clock",
+        "_console",
+        "_counts",
+        "_files",
+        "_second",
+        "_sink",
+        "_stamp",
+        "_window_end",
+        "listeners",
+        "rank",
+    )
 
-    def __init__(self, sink: LogSink, clock: Clock, *, console: bool) -> None:
+    def __init__(self, sink: LogSink, clock: Clock, rank: int, *, console: bool) -> None:
+        self.rank = rank
+        self.listeners: list[Callable[[], None]] = []
         self._sink = sink
         self._clock = clock
         self._console = console

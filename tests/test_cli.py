@@ -554,3 +554,19 @@ def test_the_init_daemon_is_told(tmp_path: Path) -> None:
             assert daemon.recv(100) == b"READY=1"
             server.end(signal.SIGTERM)
             assert server.log("successfully notified init daemon")
+
+
+def test_signals_change_the_log_level(tmp_path: Path) -> None:
+    with running(tmp_path, "--log-level=error") as server:
+        put = urllib.request.Request(server.ready["client_urls"][0] + "/v3/kv/put", b'{"key":"aw=="}')
+        deadline = time.monotonic() + DEADLINE
+        urllib.request.urlopen(put, timeout=DEADLINE).close()
+        for changes, number in enumerate((signal.SIGUSR1, signal.SIGUSR2), 1):
+            server.process.send_signal(number)
+            while len(server.log("changed log level")) < changes:
+                assert server.process.poll() is None and time.monotonic() < deadline
+                time.sleep(0.01)
+            urllib.request.urlopen(put, timeout=DEADLINE).close()
+        server.end(signal.SIGTERM)
+        assert [line["log-level"] for line in server.log("changed log level")] == ["debug", "error"]
+        assert len(server.log("request stats")) == 1

@@ -51,6 +51,7 @@ MODULES_FOR_LATER = (
 """Modules that are imported by the first request that needs them, for example a snapshot."""
 
 _SIGNAL_NAMES = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
+_LEVEL_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 
 
 def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
@@ -86,8 +87,10 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
     remove_stale_ready_file(config.ready_file)
     # Until the server runs, a signal ends the process at once.  That loses nothing.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
+    for number in _LEVEL_SIGNALS:  # by default, they would end the process while Trio starts or ends
+        signal.signal(number, signal.SIG_IGN)
     try:
-        received = trio.run(_serve_until_signal, config, environment, log, instruments=[collector])
+        received = trio.run(_main, config, environment, log, instruments=[collector])
     except Exception as error:
         if _find(error, WalFailedError):  # already logged
             sys.exit(1)
@@ -99,6 +102,25 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
         log.fatal("discovery failed", error=str(cause))
         sys.exit(1)
     _end(received)
+
+
+async def _main(config: Config, environment: Environment, log: Logger) -> int:
+    """Run :func:`_serve_until_signal`.  The log level can be changed even before the cluster has a leader."""
+    with trio.open_signal_receiver(*_LEVEL_SIGNALS) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_change_log_level, signals, log, config.log_level)
+            received = await _serve_until_signal(config, environment, log)
+            nursery.cancel_scope.cancel()
+    return received
+
+
+async def _change_log_level(signals: AsyncIterator[int], log: Logger, configured: str) -> None:
+    """Switch to the level debug at SIGUSR1, and back to ``configured`` at SIGUSR2."""
+    async for number in signals:
+        level = "debug" if number == signal.SIGUSR1 else configured
+        log.set_level("info")  # so that the next line is written
+        log.info("changed log level", log_level=level)
+        log.set_level(level)
 
 
 async def _serve_until_signal(config: Config, environment: Environment, log: Logger) -> int:

@@ -72,9 +72,9 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
     Reads are also compared with ``read_limit``, because they don't go through a
     :class:`~rusd.server.timed_machine.TimedMachine`.
     """
-    logs_all = log.enabled("debug")
 
     def report(call: ServerCall, seconds: float, size: int, answer: bytes) -> None:
+        logs_all = log.enabled("debug")
         prefix = _prefix_of_read(call.request) if seconds > read_limit else ""
         if not prefix and not logs_all and seconds <= limit:
             return  # before the request is put into words, which takes longer than most requests
@@ -111,7 +111,14 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         }
         (log.debug if logs_all else log.warn)("request stats", **fields)
 
-    return SlowCalls(-1.0 if logs_all else min(limit, read_limit), report)
+    slow_calls = SlowCalls(limit, report)
+
+    def follow_level() -> None:
+        slow_calls.limit = -1.0 if log.enabled("debug") else min(limit, read_limit)
+
+    follow_level()
+    log.on_level_change(follow_level)
+    return slow_calls
 
 
 def time_calls(histograms: CallSeconds, slow_calls: SlowCalls) -> SlowCalls:
