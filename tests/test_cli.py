@@ -22,7 +22,9 @@ from typing import Any
 import pytest
 import trio
 
+from chaos.certificates import Authority
 from chaos.orphans import die_with_parent
+from chaos.ports import free_ports
 from etcdpb import rpc_pb2
 from rusd.environment import RealClock, real_environment
 from rusd.grpc import StatusError
@@ -570,3 +572,30 @@ def test_signals_change_the_log_level(tmp_path: Path) -> None:
         server.end(signal.SIGTERM)
         assert [line["log-level"] for line in server.log("changed log level")] == ["debug", "error"]
         assert len(server.log("request stats")) == 1
+
+
+@pytest.mark.parametrize(
+    "of_version",
+    [
+        "--feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s",
+        "--experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s",
+    ],
+    ids=["new", "old"],
+)
+def test_it_starts_with_the_flags_of_kubeadm_and_answers_its_probes(of_version: str, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    own, peer = authority.issue("server"), authority.issue("peer")
+    clients, peers, metrics = (f"127.0.0.1:{port}" for port in free_ports(3))
+    flags = f"""
+        --name=node --snapshot-count=10000 --listen-metrics-urls=http://{metrics} {of_version}
+        --listen-client-urls=https://{clients} --advertise-client-urls=https://{clients}
+        --listen-peer-urls=https://{peers} --initial-advertise-peer-urls=https://{peers}
+        --initial-cluster=node=https://{peers}
+        --cert-file={own.cert} --key-file={own.key} --client-cert-auth=true --trusted-ca-file={authority.cert}
+        --peer-cert-file={peer.cert} --peer-key-file={peer.key}
+        --peer-client-cert-auth=true --peer-trusted-ca-file={authority.cert}
+    """
+    with running(tmp_path, *flags.split()):
+        for path in ("livez", "readyz", "health?exclude=NOSPACE&serializable=true", "health"):
+            with urllib.request.urlopen(f"http://{metrics}/{path}", timeout=DEADLINE) as response:
+                assert response.status == 200
