@@ -20,6 +20,7 @@ from rusd.grpc import ServerCall, SlowCalls
 from rusd.mvcc.errors import CompactedError
 from rusd.mvcc.requests import RangeRequest, Request, TxnRequest, as_message
 from rusd.mvcc.txn import read_only
+from rusd.services.errors import from_state
 from rusd.state import RequestKind
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ def log_applied(
         "response": "",  # it is encoded later
     }
     if error is not None:
-        fields["error"] = error
+        fields["error"] = str(error) or from_state(error).message or error  # most refusals have no text
     took = _duration(seconds)
     if seconds > limit:
         log.warn(SLOW_APPLY, took=took, expected_duration=_duration(limit), prefix="", **fields)

@@ -100,11 +100,11 @@ def test_a_refused_request_is_logged_with_its_error(machine: TimedMachine, sink:
     (line,) = sink.events()
     assert (line["msg"], line["took"]) == ("failed to apply request", "1s")
     assert line["request"] == 'put:{key:"k" value_size:7 lease:1}'
-    assert line["error"]
+    assert line["error"] == "etcdserver: mvcc: database space exceeded"
     with pytest.raises(NoSpaceError):
         put(machine, 3, b"refused")
     (line,) = sink.events(MESSAGE)
-    assert line["error"]
+    assert line["error"] == "etcdserver: mvcc: database space exceeded"
 
 
 def test_the_time_of_a_request_in_steps_counts_until_its_end(machine: TimedMachine, sink: ListSink) -> None:
