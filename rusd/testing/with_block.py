@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Self, TypeVar
 
@@ -47,7 +48,11 @@ class WithBlock(Faulty):
             self.check_faults()
 
     async def __aenter__(self) -> Self:
-        return await _in_thread(self.__enter__)
+        try:
+            return await _in_thread(self.__enter__)
+        except asyncio.CancelledError:
+            self._close()  # because the server has started, and __aexit__ will not be called
+            raise
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -56,7 +61,12 @@ class WithBlock(Faulty):
 
 
 async def _in_thread(function: Callable[[], T]) -> T:
-    """Call ``function`` in a worker thread of the current event loop, which is Trio's or asyncio's."""
+    """Call ``function`` in a worker thread, under Trio or asyncio.
+
+    The function runs to its end even if the caller is cancelled, so that no server is left running.
+    """
     if trio.lowlevel.in_trio_task():
-        return await trio.to_thread.run_sync(function)
-    return await asyncio.to_thread(function)
+        with trio.CancelScope(shield=True):
+            return await trio.to_thread.run_sync(function)
+    with ThreadPoolExecutor(1) as worker:  # the end of this block waits for the function
+        return await asyncio.shield(asyncio.wrap_future(worker.submit(function)))

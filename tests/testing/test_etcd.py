@@ -8,6 +8,7 @@ import threading
 
 import grpc
 import pytest
+import trio
 
 import rusd
 from rusd.testing import Etcd
@@ -73,3 +74,23 @@ def test_a_server_that_cannot_start_says_why_and_leaves_nothing() -> None:
 def test_the_address_of_a_server_that_was_not_started_is_an_error() -> None:
     with pytest.raises(RuntimeError, match="use it in a with statement"):
         _ = Etcd().url
+
+
+async def test_a_cancelled_block_stops_its_server() -> None:
+    with trio.CancelScope() as scope:
+        async with Etcd() as etcd:
+            scope.cancel()
+            await trio.sleep_forever()
+    assert refuses_connections(etcd)
+
+
+def test_a_start_that_asyncio_cancels_leaves_no_server() -> None:
+    etcd = Etcd()
+
+    async def main() -> None:
+        async with asyncio.timeout(0), etcd:
+            await asyncio.Event().wait()
+
+    with pytest.raises(TimeoutError):
+        asyncio.run(main())
+    assert refuses_connections(etcd)
