@@ -44,8 +44,10 @@ class EventLoop:
     def run(self, function: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Call an async function in the loop, and return its result.  This blocks the calling thread.
 
-        Raises the function's exception, and :class:`RuntimeError` if the loop is stopped.
+        Raises the function's exception, and :class:`RuntimeError` if the loop is not running.
         """
+        if not self._ready.done():
+            raise RuntimeError("the server was not started: use it in a with statement")
         future: Future[T] = Future()
 
         async def call() -> None:

@@ -94,3 +94,8 @@ def test_a_start_that_asyncio_cancels_leaves_no_server() -> None:
     with pytest.raises(TimeoutError):
         asyncio.run(main())
     assert refuses_connections(etcd)
+
+
+def test_a_fault_before_the_start_is_refused() -> None:
+    with pytest.raises(RuntimeError, match="use it in a with statement"):
+        Etcd().fail("KV/Put", "no leader")
