@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from types import TracebackType
 from typing import Any, Self
 
 import attrs
@@ -17,9 +16,10 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import FaultyServer
 from rusd.testing.member import RecentLines
 from rusd.testing.ports import reserve_port
+from rusd.testing.with_block import WithBlock
 
 
-class RealEtcd(FaultyServer):
+class RealEtcd(FaultyServer, WithBlock):
     """A process of etcd's own program, behind a proxy with which a test can let calls fail.
 
     Use it in a ``with`` block.  It has the methods of :class:`~rusd.testing.Etcd`.  Those that etcd can't do
@@ -53,22 +53,14 @@ class RealEtcd(FaultyServer):
         return self._control
 
     def __enter__(self) -> Self:
-        self._loop.start()
         try:
-            self._process.__enter__()
-            self._loop.run(self._serve)
+            self._process.__enter__()  # not in the event loop, so that Ctrl-C can interrupt it
         except BaseException:
-            self._close()
+            self._port.close()
             raise
-        return self
+        return super().__enter__()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._process.__exit__(kind, error, trace)
-        self._close()
-
-    async def _serve(self) -> None:
+    async def _open(self) -> None:
         """Start the proxy."""
         environment = attrs.evolve(real_environment(log_sink=RecentLines()), hooks=ControlHooks(self._faults))
         log = make_logger(environment.log_sink, environment.clock)
@@ -80,5 +72,6 @@ class RealEtcd(FaultyServer):
         await self._loop.nursery.start(proxy.serve, listener)
 
     def _close(self) -> None:
-        self._loop.stop()
+        self._process.__exit__(None, None, None)
+        super()._close()
         self._port.close()
