@@ -112,13 +112,24 @@ class Faults:
 
     The latest ``most_calls`` calls are remembered, or fewer if their requests have more than
     ``most_call_bytes`` together.
+
+    ``shared`` are the faults of the server's cluster.  Calls are listed there too, and meet those faults
+    before the server's own.
     """
 
-    def __init__(self, clock: Clock, *, most_calls: int = 10_000, most_call_bytes: int = 64 << 20) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        *,
+        shared: Faults | None = None,
+        most_calls: int = 10_000,
+        most_call_bytes: int = 64 << 20,
+    ) -> None:
         self._clock = clock
+        self._shared = shared
         self._most_calls = most_calls
         self._most_call_bytes = most_call_bytes
-        self._kinds: dict[str, HandlerKind] = {}
+        self._kinds: dict[str, HandlerKind] = {} if shared is None else shared._kinds
         self._faults: list[Fault] = []
         self._calls: deque[SeenCall] = deque()
         self._sizes: deque[int] = deque()  # of the requests when they came, because handlers change them
@@ -260,23 +271,10 @@ class Faults:
     def meet(self, name: str, request: AnyRequest | bytes) -> _Effect | None:
         """Note a call, and return what it meets: the first delay and the first error for its method."""
         self._note(name, request)
-        if not self._faults:
-            return None
-        delay = failure = None
-        for fault in self._faults:
-            if fnmatchcase(name, fault.pattern):
-                if fault.is_delay:
-                    delay = delay or fault
-                else:
-                    failure = failure or fault
-        met = [fault for fault in (delay, failure) if fault is not None]
-        for fault in met:
-            fault.met += 1
-            if fault.left is not None:
-                fault.left -= 1
-                if not fault.left:
-                    self._faults.remove(fault)
-        if not met:
+        if self._shared is not None:
+            self._shared._note(name, request)
+        delay, failure = self._take(name, is_delay=True), self._take(name, is_delay=False)
+        if delay is None and failure is None:
             return None
         return _Effect(
             delay.seconds if delay else 0.0,
@@ -284,6 +282,20 @@ class Faults:
             applied=failure is not None and failure.applied,
             unanswered=failure is not None and failure.unanswered,
         )
+
+    def _take(self, name: str, *, is_delay: bool) -> Fault | None:
+        """Return the first delay or the first other fault for a method, and count it as met."""
+        if self._shared is not None and (shared := self._shared._take(name, is_delay=is_delay)):
+            return shared
+        for fault in self._faults:
+            if fault.is_delay == is_delay and fnmatchcase(name, fault.pattern):
+                fault.met += 1
+                if fault.left is not None:
+                    fault.left -= 1
+                    if not fault.left:
+                        self._faults.remove(fault)
+                return fault
+        return None
 
     async def suffer(self, effect: _Effect) -> None:
         """Wait as long as ``effect`` says, and raise its error unless the call is to be carried out."""
@@ -330,15 +342,12 @@ class _StreamRequests:
 class ControlHooks(Hooks):
     """Hooks of an environment that put ``faults`` around each call."""
 
-    def __init__(self, *faults: Faults) -> None:
+    def __init__(self, faults: Faults) -> None:
         self._faults = faults
 
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
-        """Return a handler for ``method`` whose calls meet all the faults."""
-        handler = method.handler
-        for faults in self._faults:
-            handler = faults.wrap(method, handler)
-        return handler
+        """Return a handler for ``method`` whose calls meet the faults."""
+        return self._faults.wrap(method, method.handler)
 
 
 async def _settled(answer: PendingAnswer) -> bytes | LongAnswer:

@@ -78,7 +78,7 @@ class Cluster(WithBlock):
                     own | settings,
                     pause=pause,
                     frozen_time=frozen_time,
-                    shared_faults=[self._faults],
+                    shared_faults=self._faults,
                 )
             )
 
@@ -223,6 +223,11 @@ class Cluster(WithBlock):
         super().clear_faults()
         for member in self:
             member.clear_faults()
+
+    def clear_calls(self) -> None:
+        super().clear_calls()
+        for member in self:
+            member.clear_calls()
 
     def _running(self) -> list[Member]:
         """Return the members that serve clients."""

@@ -32,9 +32,9 @@ class Faulty:
     Methods have names like ``KV/Put``, ``Lease/LeaseGrant`` and ``Watch/Watch``, or patterns like ``KV/*``.
     """
 
-    def __init__(self, loop: EventLoop) -> None:
+    def __init__(self, loop: EventLoop, shared_faults: Faults | None = None) -> None:
         self._loop = loop
-        self._faults = Faults(RealClock())
+        self._faults = Faults(RealClock(), shared=shared_faults)
 
     @property
     def calls(self) -> list[SeenCall]:
@@ -89,8 +89,10 @@ class FaultyServer(Faulty):
     ``settings`` are fields of :class:`rusd.Config`.  Raises :class:`TypeError` if there is no such field.
     """
 
-    def __init__(self, loop: EventLoop, settings: Mapping[str, Any]) -> None:
-        super().__init__(loop)
+    def __init__(
+        self, loop: EventLoop, settings: Mapping[str, Any], shared_faults: Faults | None = None
+    ) -> None:
+        super().__init__(loop, shared_faults)
         known = [field.name for field in attrs.fields(Config)]
         for name in settings:
             if name not in known:

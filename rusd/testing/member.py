@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 import trio
@@ -65,15 +65,15 @@ class Member(FaultyServer):
         *,
         pause: Pause | None = None,
         frozen_time: bool = False,
-        shared_faults: Sequence[Faults] = (),
+        shared_faults: Faults | None = None,
     ) -> None:
-        super().__init__(loop, settings)
+        super().__init__(loop, settings, shared_faults)
         self._transport = transport
         self._pause = pause
         self._clock = RealClock() if pause is None else PausableClock(pause)
         self.lease_clock = LeaseClock(self._clock, frozen=frozen_time)
         """The time of leases on this member.  Change it only in the event loop."""
-        self._hooks = ControlHooks(self._faults, *shared_faults)
+        self._hooks = ControlHooks(self._faults)
         self._disk: MemoryDisk | None = None
         self._log = RecentLines()
         self._server: rusd.Server | None = None

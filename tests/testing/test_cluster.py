@@ -170,3 +170,20 @@ def test_wrong_numbers_are_refused_with_the_right_ones(cluster: Cluster) -> None
         cluster.kill(3)
     with pytest.raises(ValueError, match="at least one member"):
         Cluster(0)
+
+
+def test_a_call_meets_the_faults_of_its_member_and_of_the_cluster(cluster: Cluster) -> None:
+    cluster[0].delay("KV/Put", 0.001)
+    cluster.fail("KV/Put", "request timed out", applied=True)
+    with pytest.raises(grpc.RpcError, match="request timed out"):
+        put(cluster, 0, b"1")
+    assert get(cluster, 0) == b"1"
+
+
+def test_a_member_and_its_cluster_list_the_same_calls(cluster: Cluster) -> None:
+    cluster.fail("KV/Put", "no leader")
+    with pytest.raises(grpc.RpcError, match="no leader"):
+        put(cluster, 0, b"1")
+    assert cluster[0].calls == cluster.calls == ["KV/Put"]
+    cluster.clear_calls()
+    assert cluster[0].calls == cluster.calls == []
