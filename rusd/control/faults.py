@@ -10,7 +10,7 @@ when the client asks for its next watch.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from difflib import get_close_matches
 from fnmatch import fnmatchcase
 from functools import partial
@@ -71,6 +71,7 @@ class Fault:
     """
 
     pattern: str
+    methods: Collection[str]  # those that the fault is for
     left: int | None
     seconds: float = 0.0
     error: StatusError | None = None
@@ -148,27 +149,26 @@ class Faults:
         pattern like ``KV/*``.  Raises :class:`ValueError` if there is no such method.
         """
         kinds = self._find(method)
-        if applied:
-            _refuse_streams(kinds, "applied=True")
-        self._faults.append(Fault(method, _checked(times), error=error, applied=applied))
+        methods = _without_streams(kinds, "applied=True") if applied else kinds
+        self._faults.append(Fault(method, methods, _checked(times), error=error, applied=applied))
 
     def delay(self, method: str, seconds: float, *, times: int | None = None) -> None:
         """Let the next ``times`` calls of ``method`` wait before they are served; with ``None``, all of them.
 
         Raises :class:`ValueError` if there is no such method.
         """
-        self._find(method)
+        methods = self._find(method)
         if seconds < 0:
             raise ValueError(f"a delay must not be negative: {seconds:g}")
-        self._faults.append(Fault(method, _checked(times), seconds=seconds))
+        self._faults.append(Fault(method, methods, _checked(times), seconds=seconds))
 
     def drop_answer(self, method: str, *, times: int | None = 1) -> None:
         """Carry out the next ``times`` calls of ``method`` without an answer; with ``None``, all of them.
 
         Raises :class:`ValueError` if there is no such method.
         """
-        _refuse_streams(self._find(method), "a dropped answer")
-        self._faults.append(Fault(method, _checked(times), unanswered=True))
+        methods = _without_streams(self._find(method), "a dropped answer")
+        self._faults.append(Fault(method, methods, _checked(times), unanswered=True))
 
     def clear(self) -> None:
         """Drop all faults."""
@@ -288,7 +288,7 @@ class Faults:
         if self._shared is not None and (shared := self._shared._take(name, is_delay=is_delay)):
             return shared
         for fault in self._faults:
-            if fault.is_delay == is_delay and fnmatchcase(name, fault.pattern):
+            if fault.is_delay == is_delay and name in fault.methods:
                 fault.met += 1
                 if fault.left is not None:
                     fault.left -= 1
@@ -367,10 +367,12 @@ async def _withhold(effect: _Effect) -> None:
         raise effect.error.again()
 
 
-def _refuse_streams(kinds: Mapping[str, HandlerKind], what: str) -> None:
-    streams = ", ".join(name for name, kind in kinds.items() if kind is HandlerKind.STREAM)
-    if streams:
-        raise ValueError(f"{what} needs calls with one answer, and {streams} is a stream")
+def _without_streams(kinds: Mapping[str, HandlerKind], what: str) -> Collection[str]:
+    """Return the methods that have one answer.  Raises :class:`ValueError` if there are none."""
+    unary = {name for name, kind in kinds.items() if kind is not HandlerKind.STREAM}
+    if not unary:
+        raise ValueError(f"{what} needs calls with one answer, and {', '.join(kinds)} is a stream")
+    return unary
 
 
 def _checked(times: int | None) -> int | None:

@@ -302,3 +302,11 @@ def test_a_cluster_meets_errors_at_any_member_and_can_lose_its_leader() -> None:
         cluster.advance(3700)  # a new leader gives leases an election timeout more
         assert one.get(b"k") is None
         assert cluster.calls.count("KV/Put") == 5
+
+
+def test_an_applied_error_for_a_whole_service_leaves_its_streams_alone(etcd: Etcd, client: Client) -> None:
+    lease = client.grant(3600)
+    etcd.fail("Lease/*", "request timed out", applied=True)
+    assert len(list(client.keep_alive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)])))) == 1
+    with pytest.raises(grpc.RpcError, match="request timed out"):
+        client.grant(3600)
