@@ -154,11 +154,14 @@ class Cluster(WithBlock):
     def break_watches(self, error: str = "no leader") -> int:
         """End all watches, see :meth:`rusd.testing.Member.break_watches`, and return how many there were.
 
-        Watches on paused members go on.
+        Watches on paused members go on.  With "required revision has been compacted", so do those on members
+        that can't reach a leader, because these members can't compact their history.
         """
         if find_error(error).message == errors.COMPACTED.text:
-            self._loop.run(self._wait_for_agreement)  # because only a leader can compact the history
-        return sum(member.break_watches(error) for member in self._running() if not member.is_paused)
+            members = self._loop.run(self._wait_for_agreement)
+        else:
+            members = [member for member in self._running() if not member.is_paused]
+        return sum(member.break_watches(error) for member in members)
 
     # -- members
 
@@ -170,7 +173,7 @@ class Cluster(WithBlock):
     def restart(self, index: int, *, wiped: bool = False) -> None:
         """Start a member, which is killed before if it runs.
 
-        This returns when the member serves clients again, or at once if it can't reach a majority.  With
+        This returns when the member serves clients again, or at once if it may not reach a leader.  With
         ``wiped``, its disk is empty.  Then the other members refuse it, because it could have forgotten
         acknowledged writes, and this raises :class:`rusd.StartError`.  To replace the member, let a client
         remove it and add it again with the same peer URL before.
@@ -293,7 +296,7 @@ class Cluster(WithBlock):
         await self._kill(index)
         if wiped and len(self) > 1:
             member.configure(initial_cluster_state="existing")  # in case it was removed and added again
-        if self._has_majority(index):
+        if self._will_reach_leader(index):
             await member.start(wiped=wiped)
         else:
             member.start_soon(wiped=wiped)
@@ -326,6 +329,13 @@ class Cluster(WithBlock):
         """Return whether member ``index``, once it runs, can talk to enough members to elect a leader."""
         return len(self._reachable(index)) + 1 > len(self) // 2
 
+    def _will_reach_leader(self, index: int) -> bool:
+        """Return whether member ``index`` is linked to the leader, or else to all that may be elected."""
+        running = [other for other, member in enumerate(self) if member.is_running]
+        leaders = [other for other in running if self._is_followed(other, self[other])]
+        candidates = leaders or [other for other in running if self._has_majority(other)]
+        return self._has_majority(index) and all(self._are_linked(index, other) for other in candidates)
+
     async def _wait_for_leader(self, wanted: int | None = None) -> int:
         with trio.move_on_after(START_SECONDS):
             while True:
@@ -335,16 +345,20 @@ class Cluster(WithBlock):
                 await trio.sleep(POLL_SECONDS)
         raise RuntimeError(f"the cluster has no leader after {START_SECONDS:g} s\n\n{self.log}")
 
-    async def _wait_for_agreement(self) -> None:
-        """Wait until all members that can talk to the leader follow it, unless there is no majority."""
-        if not any(self._has_majority(index) for index, member in enumerate(self) if member.is_serving):
-            return
-        while True:
-            leader = await self._wait_for_leader()
-            others = [self[other] for other in self._reachable(leader) if self[other].is_serving]
-            if all(other.follows(self[leader]) for other in others):
-                return
-            await trio.sleep(POLL_SECONDS)
+    async def _wait_for_agreement(self) -> list[Member]:
+        """Wait until all members that can talk to the leader follow it.  Return the leader and these members.
+
+        Without a majority, return no members at once.
+        """
+        with trio.move_on_after(START_SECONDS):
+            while any(self._has_majority(index) for index, member in enumerate(self) if member.is_running):
+                leader = await self._wait_for_leader()
+                others = [self[other] for other in self._reachable(leader)]
+                if all(other.follows(self[leader]) for other in others):
+                    return [self[leader], *others]
+                await trio.sleep(POLL_SECONDS)
+            return []
+        raise RuntimeError(f"the members don't agree on a leader after {START_SECONDS:g} s\n\n{self.log}")
 
     def _is_followed(self, index: int, member: Member) -> bool:
         if self._pauses[index].active or not member.is_leader:

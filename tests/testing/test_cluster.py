@@ -187,3 +187,22 @@ def test_a_member_and_its_cluster_list_the_same_calls(cluster: Cluster) -> None:
     assert cluster[0].calls == cluster.calls == ["KV/Put"]
     cluster.clear_calls()
     assert cluster[0].calls == cluster.calls == []
+
+
+def test_a_member_restarts_behind_a_cut_link_to_the_leader(cluster: Cluster) -> None:
+    leader = cluster.leader
+    follower = (leader + 1) % 3
+    cluster.cut(leader, follower)
+    cluster.restart(follower)
+    cluster.heal()
+    assert cluster[follower].is_serving
+
+
+def test_watches_can_be_compacted_while_a_member_is_cut_off(cluster: Cluster) -> None:
+    cluster.cut((cluster.leader + 1) % 3)
+    with Client(cluster[cluster.leader].endpoint) as client:
+        request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k"))
+        answers = client.watch(iter([request]))
+        assert next(answers).created
+        assert cluster.break_watches("required revision has been compacted") == 1
+        assert next(answers).canceled
