@@ -213,6 +213,8 @@ class Cluster(WithBlock):
     # -- helpers
 
     def _member(self, index: int) -> Member:
+        if not isinstance(index, int):
+            raise TypeError(f"a member is given by its number, for example 0, not {index!r}")
         if not 0 <= index < len(self):
             raise IndexError(f"there is no member {index}: the members are 0 to {len(self) - 1}")
         return self._members[index]

@@ -96,7 +96,7 @@ class FaultyServer(Faulty):
         known = [field.name for field in attrs.fields(Config)]
         for name in settings:
             if name not in known:
-                similar = get_close_matches(name, known, n=3, cutoff=0.3)
+                similar = get_close_matches(name, [*known, "frozen_time"], n=3, cutoff=0.3)
                 raise TypeError(f"etcd has no setting {name!r}; similar ones are: {', '.join(similar)}")
         self._settings = dict(settings)
 

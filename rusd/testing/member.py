@@ -70,6 +70,7 @@ class Member(FaultyServer):
         super().__init__(loop, settings, shared_faults)
         self._transport = transport
         self._pause = pause
+        self._is_in_cluster = shared_faults is not None
         self._clock = RealClock() if pause is None else PausableClock(pause)
         self.lease_clock = LeaseClock(self._clock, frozen=frozen_time)
         """The time of leases on this member.  Change it only in the event loop."""
@@ -94,6 +95,15 @@ class Member(FaultyServer):
     def log(self) -> str:
         """What the server has logged since it first served clients: the latest 2000 lines."""
         return str(self._log)
+
+    def advance(self, seconds: float) -> None:
+        """Let leases get older by ``seconds``.  When this returns, those that have expired are gone.
+
+        Raises :class:`ValueError` on a member of a cluster that is not its leader.
+        """
+        if self._is_in_cluster and not self.is_leader:
+            raise ValueError("leases expire only on the leader: call advance() on the cluster instead")
+        super().advance(seconds)
 
     def _run(self, command: Callable[..., Awaitable[T]], *arguments: object) -> T:
         if self.is_paused:

@@ -206,3 +206,10 @@ def test_watches_can_be_compacted_while_a_member_is_cut_off(cluster: Cluster) ->
         assert next(answers).created
         assert cluster.break_watches("required revision has been compacted") == 1
         assert next(answers).canceled
+
+
+def test_mistakes_with_members_are_explained(cluster: Cluster) -> None:
+    with pytest.raises(ValueError, match="on the cluster instead"):
+        cluster[(cluster.leader + 1) % 3].advance(60)
+    with pytest.raises(TypeError, match="given by its number"):
+        cluster.cut(cluster[0])  # type: ignore[arg-type]

@@ -99,3 +99,8 @@ def test_a_start_that_asyncio_cancels_leaves_no_server() -> None:
 def test_a_fault_before_the_start_is_refused() -> None:
     with pytest.raises(RuntimeError, match="use it in a with statement"):
         Etcd().fail("KV/Put", "no leader")
+
+
+def test_frozen_time_is_suggested_for_a_similar_name() -> None:
+    with pytest.raises(TypeError, match="similar ones are: frozen_time"):
+        Etcd(frozen=True)
