@@ -180,10 +180,12 @@ def _settings(request: pytest.FixtureRequest) -> dict[str, Any]:
 def _parse(option: str) -> dict[str, Any]:
     from rusd.config import FLAGS
 
-    name, _, text = option.removeprefix("--").partition("=")
+    name, separator, text = option.removeprefix("--").partition("=")
     flag = FLAGS.get(name)
     if flag is None:
         raise pytest.UsageError(f"etcd has no flag --{name}")
+    if not separator and flag.kind.is_boolean:
+        text = "true"
     try:
         return {flag.attribute: flag.kind.read(text)}
     except ValueError as error:

@@ -249,3 +249,8 @@ def test_the_plugin_imports_nothing_before_it_is_used() -> None:
     code += "print(*sorted(set(sys.modules) - before))"
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert set(done.stdout.split()) == {"rusd", "rusd.testing", "rusd.testing.pytest_plugin", "rusd.version"}
+
+
+def test_a_boolean_flag_needs_no_value(project: Path) -> None:
+    result = run(project, "def test_it(etcd): pass", "--etcd-option=strict-reconfig-check")
+    assert result.status == pytest.ExitCode.OK
