@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import pytest
 
 if TYPE_CHECKING:
+    from rusd.control import SeenCall
     from rusd.testing.cluster import Cluster
     from rusd.testing.etcd import Etcd
     from rusd.testing.real_etcd import RealEtcd
@@ -21,6 +22,7 @@ SHOWN_LINES = 200
 """How many lines of a server's log are shown when a test fails."""
 
 SHOWN_CALLS = 50
+SHOWN_KEY_BYTES = 100
 
 _running = pytest.StashKey[list[Any]]()
 """The servers that run now."""
@@ -83,10 +85,16 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
     if call.excinfo is None or call.excinfo.errisinstance(pytest.skip.Exception):
         return
     for server in item.config.stash[_running]:
-        if server.calls:
-            item.add_report_section(call.when, "etcd calls", "\n".join(server.calls[-SHOWN_CALLS:]))
+        if calls := server.calls[-SHOWN_CALLS:]:
+            item.add_report_section(call.when, "etcd calls", "\n".join(map(_describe, calls)))
         if lines := server.log.splitlines()[-SHOWN_LINES:]:
             item.add_report_section(call.when, "etcd log", "\n".join(lines))
+
+
+def _describe(call: SeenCall) -> str:
+    """Return the method of a call, and its key if it has one.  Values are left out: they can be secret."""
+    key = getattr(call.request, "key", b"")
+    return f"{call} {key[:SHOWN_KEY_BYTES]!r}" if key else call
 
 
 @pytest.fixture

@@ -93,6 +93,7 @@ def test_cluster(etcd_cluster):
     result = run(project, test)
     assert "1 failed, 5 passed" in result.output
     assert "Captured etcd calls call" in result.output
+    assert "KV/Put b'k'" in result.output
     assert "Captured etcd log call" in result.output
     assert "exceeded backend quota; raising alarm" in result.output
 
