@@ -48,6 +48,7 @@ class Run:
     tls: bool = False
     auth: bool = False
     application: bool = False
+    stale_reads: bool = False
 
 
 @attrs.frozen(cache_hash=True)

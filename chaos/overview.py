@@ -62,7 +62,7 @@ class _Overview:
         )
         return (
             f'<svg class="overview" xmlns="http://www.w3.org/2000/svg" width="100%" height="{self._y + 4}">'
-            f"{self._axis()}{bands}{''.join(self._parts)}{marks}</svg>"
+            f"{self._axis()}{bands}{marks}{''.join(self._parts)}</svg>"
         )
 
     def _faults(self, faults: list[Fault]) -> None:

@@ -18,6 +18,7 @@ from .overview import overview
 from .timeline import end_of, timeline
 
 SHOWN_VIOLATIONS = 200
+UNFOLDED_VIOLATIONS = 3
 SHOWN_OPERATIONS_EACH = 5
 
 _STYLE = """
@@ -26,6 +27,7 @@ body { font: 15px/1.5 system-ui, sans-serif; margin: 0 auto; padding: 1em 1.5em;
 h1 { font-size: 1.5em; margin: 0; } h2 { font-size: 1.15em; margin: 2em 0 .5em; }
 h1 b { color: white; border-radius: .25em; padding: .05em .4em; margin-right: .3em; }
 .PASS b { background: #2a7d2e; } .FAIL b { background: #b3261e; }
+.meaning { font-size: 1.1em; margin: .4em 0; } summary { cursor: pointer; }
 .about { color: #555; margin: .3em 0 1.2em; overflow-wrap: anywhere; }
 code, pre { background: #f4f4f4; padding: .1em .3em; overflow-wrap: anywhere; white-space: pre-wrap; }
 ol.violations { padding: 0; list-style: none; }
@@ -61,13 +63,27 @@ _LEGEND = {
     "ok": "answered request",
     "failed": "failed request",
     "unknown": "unknown whether executed",
-    "wrong": "part of a violation",
+    "wrong": "violation",
     "fault": "fault",
     "running": "member runs",
     "leader": "leader",
     "paused": "paused",
     "stopped": "not running",
 }
+_MEANINGS = {
+    "linearizability": "An answer was outdated or wrong: a single server could not have given it.",
+    "agreement": "Members reported different changes for the same revision.",
+    "completeness": "A revision is missing.",
+    "watch": "A watcher missed events, or got wrong ones.",
+    "lease": "A lease or its keys did not end when they should have.",
+    "lock": "A lock did not keep other clients out.",
+    "totals": "A counter, a list or the sum of the accounts was wrong.",
+    "access": "A request was executed or refused against the rights of its user.",
+    "certificate": "A member with a wrong certificate was accepted.",
+    "hash": "Members have different data.",
+    "election": "Members named different leaders for the same term.",
+}
+"""What a violation of a rule means.  The violations of other rules explain themselves."""
 
 
 def render(history: History, verdict: Verdict, command: str = "", *, recording: str = "") -> str:
@@ -75,11 +91,13 @@ def render(history: History, verdict: Verdict, command: str = "", *, recording: 
     word = "PASS" if verdict.passed else "FAIL"
     end = max((one.ended for one in history.of(Fault)), default=0.0)
     end = max(end, *(end_of(one) for one in history.operations), 1.0)
+    headline = escape(_headline(history, verdict)).replace(" s,", "&nbsp;s,")
     parts = [
         '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<title>chaos: {word}</title><style>{_STYLE}</style></head><body>",
-        f'<h1 class="{word}"><b>{word}</b>{escape(_headline(history, verdict))}</h1>',
+        f'<h1 class="{word}"><b>{word}</b>{headline}</h1>',
+        _explanation(verdict),
         f'<p class="about">{escape(verdict.line())}</p>',
         f'<p><a href="{escape(recording)}">Play this run like a film</a></p>' if recording else "",
         overview(history, verdict.violations, end),
@@ -100,10 +118,24 @@ def _headline(history: History, verdict: Verdict) -> str:
     """Return in one sentence what broke first, when, and after which fault."""
     if verdict.passed:
         return f"No violation in {verdict.outcomes.total()} requests"
-    first = min(verdict.violations, key=lambda one: float("inf") if one.at is None else one.at)
+    first = min(verdict.violations, key=_time)
     if first.at is None:
         return f"Problem with {first.rule}"
     return f"Problem with {first.rule} at {first.at:.1f} s, {circumstances(first.at, history.of(Fault))}"
+
+
+def _time(one: Violation) -> float:
+    return float("inf") if one.at is None else one.at
+
+
+def _explanation(verdict: Verdict) -> str:
+    """Return the first violation in plain words, and a note if the run was meant to fail."""
+    sentences = []
+    if not verdict.passed:
+        sentences.append(_MEANINGS.get(min(verdict.violations, key=_time).rule, ""))
+    if verdict.run is not None and verdict.run.stale_reads:
+        sentences.append("With --stale-reads, a proxy in front of n0 returns outdated values on purpose.")
+    return "".join(f'<p class="meaning">{sentence}</p>' for sentence in sentences if sentence)
 
 
 def _legend() -> str:
@@ -122,11 +154,15 @@ def _violations(history: History, verdict: Verdict) -> str:
         return ""
     operations = {one.id: one for one in history.operations}
     faults = history.of(Fault)
-    items = [_violation(one, operations, faults) for one in verdict.violations[:SHOWN_VIOLATIONS]]
-    more = len(verdict.violations) - len(items)
-    return f'<h2>Violations</h2><ol class="violations">{"".join(items)}</ol>' + (
-        f"<p>and {more} more</p>" if more > 0 else ""
-    )
+    violations = sorted(verdict.violations, key=_time)
+    items = [_violation(one, operations, faults) for one in violations[:SHOWN_VIOLATIONS]]
+    if len(violations) > len(items):
+        items.append(f"<li>and {len(violations) - len(items)} more</li>")
+    text = f'<h2>Violations</h2><ol class="violations">{"".join(items[:UNFOLDED_VIOLATIONS])}</ol>'
+    if folded := "".join(items[UNFOLDED_VIOLATIONS:]):
+        summary = f"<summary>Show {len(violations) - UNFOLDED_VIOLATIONS} more</summary>"
+        text += f'<details>{summary}<ol class="violations">{folded}</ol></details>'
+    return text
 
 
 def _violation(one: Violation, operations: dict[int, Operation], faults: list[Fault]) -> str:

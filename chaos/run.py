@@ -144,6 +144,7 @@ def _head(settings: Settings) -> Run:
         tls=settings.tls,
         auth=settings.auth,
         application=settings.serve_clients,
+        stale_reads=settings.stale_reads,
     )
 
 

@@ -34,7 +34,7 @@ class Verdict:
             about = (
                 f" {self.run.server} nodes={self.run.nodes} seed={self.run.seed}"
                 f" duration={self.run.duration:g}s{' tls' * self.run.tls}{' auth' * self.run.auth}"
-                f" faults={faults}"
+                f"{' stale-reads' * self.run.stale_reads} faults={faults}"
             )
         if self.passed:
             return f"PASS{about}: {self.outcomes.total()} operations ({counts}), no violation"

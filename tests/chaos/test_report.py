@@ -105,7 +105,7 @@ def test_the_title_says_what_broke_and_after_which_fault() -> None:
     history = with_answer(play.history(), read, results=((),))
     history.records.append(Fault("kill", 0.5, 1.0, "kill -9 n1"))
     text = "".join(parsed(render(history, judge(history))).text)
-    assert "Problem with linearizability at 2.4 s, 1.4 s after the end of kill (kill -9 n1)" in text
+    assert "Problem with linearizability at 2.4\xa0s, 1.4 s after the end of kill (kill -9 n1)" in text
 
 
 def test_an_applications_changes_are_shown_instead_of_requests() -> None:
@@ -131,3 +131,22 @@ def test_a_long_run_is_thinned_but_keeps_what_is_special() -> None:
 
 def test_an_empty_history_has_a_page() -> None:
     parsed(render(History(), judge(History())))
+
+
+def test_the_page_explains_the_rule_and_says_that_stale_reads_were_intended() -> None:
+    history, play = a_run()
+    run = history.of(Run)[0]
+    history = changed(history, run, attrs.evolve(run, stale_reads=True))
+    history = with_answer(history, play.operations[-1], results=((),))
+    page = render(history, judge(history))
+    assert "An answer was outdated or wrong" in page
+    assert "outdated values on purpose" in page
+    assert " stale-reads faults=" in page
+
+
+def test_the_earliest_violations_are_shown_and_the_others_are_folded() -> None:
+    history, _ = a_run()
+    history.records.extend(Trouble(at, f"trouble {at}", fatal=True) for at in range(5, 0, -1))
+    page = render(history, judge(history))
+    parsed(page)
+    assert page.index("trouble 1") < page.index("Show 2 more") < page.index("trouble 5")
