@@ -28,12 +28,12 @@ from rusd.grpc import (
     HandlerKind,
     LongAnswer,
     Method,
-    PendingAnswer,
     Requests,
     Responses,
     StatusError,
 )
 from rusd.mvcc.requests import Request
+from rusd.services.recipes import wait_for_answer
 from rusd.state.proposal import AnyRequest
 
 
@@ -229,15 +229,11 @@ class Faults:
         self, effect: _Effect, handler: Callable[..., Any], call: Call, request: AnyRequest, out: AnswerParts
     ) -> None:
         await self.suffer(effect)
-        answer = handler(call, request)
-        if isinstance(answer, PendingAnswer):
-            answer = await _settled(answer)
+        # The whole answer comes first, because a handler's LongAnswer does its work only when it is sent.
+        answer = await wait_for_answer(handler(call, request))
         await _withhold(effect)
-        if isinstance(answer, LongAnswer):
-            await answer.send(out)
-        else:
-            out.begin(len(answer))
-            await out.send(answer)
+        out.begin(len(answer))
+        await out.send(answer)
 
     async def _serve_task(
         self, name: str, handler: Callable[..., Awaitable[bytes]], call: Call, request: AnyRequest
@@ -348,15 +344,6 @@ class ControlHooks(Hooks):
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         """Return a handler for ``method`` whose calls meet the faults."""
         return self._faults.wrap(method, method.handler)
-
-
-async def _settled(answer: PendingAnswer) -> bytes | LongAnswer:
-    """Wait for an answer, and return it or raise its error."""
-    done = trio.Event()
-    answer.on_settled = lambda _: done.set()
-    if not answer.settled:
-        await done.wait()
-    return answer.result()
 
 
 async def _withhold(effect: _Effect) -> None:

@@ -10,9 +10,10 @@ import grpc
 import pytest
 
 from etcdpb import rpc_pb2
-from rusd.control import Faults
+from rusd.control import Faults, find_error
 from rusd.environment import Hooks, RealClock
-from rusd.grpc import Call, Registry
+from rusd.grpc import AnswerParts, Call, LongAnswer, Registry, StatusError
+from rusd.services.recipes import wait_for_answer
 from rusd.testing import Cluster, Etcd
 from tests.testing.clients import Client
 
@@ -310,3 +311,23 @@ def test_an_applied_error_for_a_whole_service_leaves_its_streams_alone(etcd: Etc
     assert len(list(client.keep_alive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)])))) == 1
     with pytest.raises(grpc.RpcError, match="request timed out"):
         client.grant(3600)
+
+
+async def test_an_applied_error_waits_for_a_handler_that_works_later() -> None:
+    """A write is such a call if the token of its client must be verified first."""
+    applied = []
+
+    async def write(out: AnswerParts) -> None:
+        applied.append(True)
+        out.begin(0)
+        await out.send(b"")
+
+    registry = Registry()
+    registry.inline("/etcdserverpb.KV/Put", rpc_pb2.PutRequest, lambda *_: LongAnswer(write))
+    (method,) = registry.methods.values()
+    faults = Faults(RealClock())
+    handler = faults.wrap(method, method.handler)
+    faults.fail("KV/Put", find_error("request timed out"), applied=True)
+    with pytest.raises(StatusError, match="request timed out"):
+        await wait_for_answer(handler(None, rpc_pb2.PutRequest()))
+    assert applied
