@@ -159,6 +159,7 @@ class Lab:
             raise ValueError(f"{restarted.name} is running already: kill it first")
         if self._restarting:  # rule() starts it, and two servers can't share a port
             raise ValueError(f"a new cluster is starting, and {restarted.name} with it")
+        self._apply_cuts()  # it may have been killed in a pause, which blocks its links
         self._start(restarted)
         self._end_fault(f"kill {member}")
 

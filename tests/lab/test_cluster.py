@@ -221,3 +221,13 @@ async def test_a_member_that_has_missed_much_gets_a_snapshot() -> None:
         lab.restart(victim)
         await page.until(lambda: page.of_kind("send", type="snapshot", to=victim))
         await page.until(lambda: page.members[victim]["applied"] > 2500)
+
+
+async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_restart() -> None:
+    async with running_lab() as (lab, page):
+        victim = next(number for number in page.members if number != page.leader())
+        lab.pause(victim)
+        await lab.kill(victim)
+        lab.restart(victim)
+        await lab.put("a", "1")
+        await page.until(lambda: any(entry[1] == "a=1" for entry in page.logs[victim]))
