@@ -111,6 +111,7 @@ class Feed:
         self._on_listening = on_listening
         self._listeners: set[Listener] = set()
         self._batch = Batch()
+        self._fields: dict[str, Any] = {}  # of the latest flush
 
     def add(self, event: Event) -> None:
         """Add an event to the current batch."""
@@ -121,6 +122,7 @@ class Feed:
         """Add a listener, whose first message is the present state.  Call :meth:`leave` in the end."""
         if not self._listeners:
             self._on_listening(True)
+        self.flush(self._fields)  # only to the others, because these events are older than the present state
         listener = Listener(*trio.open_memory_channel[dict[str, Any]](MOST_BATCHES))
         self._reset(listener)
         self._listeners.add(listener)
@@ -135,6 +137,7 @@ class Feed:
 
     def flush(self, fields: dict[str, Any], *, always: bool = False) -> None:
         """Send the current batch with these fields, unless it is empty and not ``always`` sent."""
+        self._fields = fields
         batch, self._batch = self._batch, Batch(self._batch.left_out)
         events = batch.events()
         if not events and not batch.skipped and not always:

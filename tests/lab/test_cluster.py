@@ -231,3 +231,13 @@ async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_rest
         lab.restart(victim)
         await lab.put("a", "1")
         await page.until(lambda: any(entry[1] == "a=1" for entry in page.logs[victim]))
+
+
+async def test_a_second_page_gets_no_event_that_its_first_state_contains() -> None:
+    async with running_lab(1) as (lab, first):
+        lab.drop(0.5)
+        second = Page(lab)
+        lab.drop(0)
+        await first.until(lambda: first.of_kind("fault", ended=True))
+        await second.until(lambda: second.of_kind("fault", ended=True))
+        assert second.of_kind("fault") == first.of_kind("fault")
