@@ -37,6 +37,17 @@ class SeenCall:
     request: Any
     known_revision: int
 
+    @property
+    def reads(self) -> list[rpc_pb2.RangeRequest] | None:
+        """The ranges of a call that only reads keys, or None for any other call."""
+        if isinstance(self.request, rpc_pb2.RangeRequest):
+            return [self.request]
+        if isinstance(self.request, rpc_pb2.TxnRequest):
+            operations = [*self.request.success, *self.request.failure]
+            if all(each.HasField("request_range") for each in operations):
+                return [each.request_range for each in operations]
+        return None
+
 
 class Calls:
     """Writes an event at the beginning and at the end of each call.
@@ -75,7 +86,7 @@ class Calls:
     def appended(self, call: SeenCall) -> None:
         """Record the log entry of a write, if the member that was asked leads."""
         replica = call.member.replica
-        is_write = call.method in _ANSWERS and call.method != "KV/Range"
+        is_write = call.method in _ANSWERS and call.reads is None
         if is_write and replica is not None and replica.is_leader:
             index = replica.core.node.last_index
             self._emit({"at": self._now(), "kind": "call", "id": call.id, "index": index})
@@ -89,7 +100,7 @@ class Calls:
             event["answer"] = describe_answer(answer)
             self._check_revision(call, answer.header.revision)
             replica = call.member.replica
-            if replica is not None and call.method != "KV/Range":
+            if replica is not None and call.reads is None:
                 event["index"] = replica.applied_index  # the callback of a write is called as it is applied
         self._emit(event)
 
@@ -101,7 +112,7 @@ class Calls:
 
     def fail(self, call: SeenCall, error: StatusError) -> None:
         """Record that a call has failed."""
-        outcome = "unknown" if error.code in _UNKNOWN and call.method != "KV/Range" else "failed"
+        outcome = "unknown" if error.code in _UNKNOWN and call.reads is None else "failed"
         event = {
             "at": self._now(),
             "kind": "call",
@@ -112,8 +123,8 @@ class Calls:
         self._emit(event)
 
     def _check_revision(self, call: SeenCall, revision: int) -> None:
-        is_old = isinstance(call.request, rpc_pb2.RangeRequest) and call.request.serializable
-        if not is_old and revision < call.known_revision:
+        may_be_old = call.reads is not None and all(read.serializable for read in call.reads)
+        if not may_be_old and revision < call.known_revision:
             self._warn(
                 f"{call.member.name} has answered with revision {revision}, but a client had already seen"
                 f" revision {call.known_revision}",
