@@ -187,8 +187,7 @@ class SkipsPreVote(Node):
     """Breaks thesis 9.6: a server asks whether it could win before it increases its term (PreVote)."""
 
     def _begin_pre_vote(self) -> None:
-        self.term += 1
-        super()._begin_pre_vote()
+        self._begin_election(context=b"")
 
 
 class HeedsEveryCandidate(Node):

@@ -114,3 +114,10 @@ def test_a_rule_is_found_by_its_method_or_its_mutant() -> None:
         find_mutant("hard_state")
     with pytest.raises(LessonError, match="`--without may_commit`"):
         find_mutant("may_comit", LESSONS["figure-8"].rule)
+
+
+def test_servers_without_pre_vote_ask_for_no_pre_votes() -> None:
+    lesson = LESSONS["pre-vote"]
+    text = "".join(piece.text for piece in play(lesson, PLAIN, lesson.rule.broken))
+    assert "pre-vote request" not in text
+    assert "becomes leader of term 1" in text
