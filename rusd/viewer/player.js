@@ -33,7 +33,7 @@ export class Player {
   /** Take over the lab's clock.  `real` is the time of performance.now(). */
   setClock(now, speed, real) {
     this.clock = { now, speed, received: real };
-    if (this.follows) this.speed = speed;
+    if (this.follows && speed > 0) this.speed = speed;
   }
 
   /** Let `elapsed` ms of real time pass.  `real` is the time of performance.now(). */
@@ -65,10 +65,9 @@ export class Player {
   }
 
   _move(time) {
-    time = Math.min(time, this.end);
-    if (time === this.time) return;
-    this.time = time;
-    this.cursor.advance(time, (event, state) => {
+    this.time = Math.min(time, this.end);
+    // Also if the time is the same, because members can be killed and keys written while it stands still.
+    this.cursor.advance(this.time, (event, state) => {
       this.version += 1;
       this.onEvent(event, state);
     });
@@ -101,7 +100,7 @@ export class Player {
   goLive() {
     this.follows = true;
     this.isPlaying = true;
-    this.speed = this.clock.speed;
+    this.speed = this.clock.speed || this.speed;
     this.time = this.clock.now;
     this.cursor = this.history.cursorAt(this.time);
     this.version += 1;

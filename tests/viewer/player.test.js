@@ -72,3 +72,23 @@ test("the stream of events may be divided anywhere", async () => {
     assert.deepEqual(found, [{ text: "é" }, 2]);
   }
 });
+
+test("a live page shows what happens while time stands still", () => {
+  const player = new Player(load(), { isLive: true });
+  player.setClock(100, 0, 0);
+  player.goLive();
+  player.history.append([{ at: 100, kind: "member", member: 1, state: "down" }]);
+  player.tick(FRAME, 0);
+  assert.equal(player.state.members.get(1).state, "down");
+});
+
+test("the past of a lab can be played while its time stands still", () => {
+  const player = new Player(load(), { isLive: true });
+  player.setClock(99, 0.25, 0);
+  player.setClock(100, 0, 0);
+  player.goLive();
+  player.seek(10);
+  player.play();
+  player.tick(FRAME, 0);
+  assert.equal(player.time, 14);
+});
