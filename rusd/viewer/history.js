@@ -175,6 +175,13 @@ export class History {
     return cursor;
   }
 
+  /** The events between two times, both inclusive, as far as they are not forgotten. */
+  between(from, to) {
+    return this.chapters
+      .filter((chapter) => chapter.start <= to && chapter.events.at(-1)?.at >= from)
+      .flatMap((chapter) => chapter.events.filter((event) => event.at >= from && event.at <= to));
+  }
+
   /** The time of the next event after `time` at which something is to be seen, or undefined. */
   nextStep(time) {
     for (let at = this._chapterAt(time); at < this.chapters.length; at++) {

@@ -9,30 +9,28 @@ const AFTERWARDS = 3000; // ms after the answer in which the other members learn
 const MOST_CALLS = 12;
 
 /**
- * Follow the write of a finished call: when the entry was in each member's log, on its disk, committed and
- * applied, in ms.  Returns `{ index, term, members: Map(id → { log, durable, commit, applied }) }`.
+ * Follow the write of a call up to the time `now`: when the entry was in each member's log, on its disk, committed,
+ * applied or deleted, in ms.  Returns `{ index, term, members: Map(id → { log, durable, commit, applied, deleted }) }`.
  */
-export function follow(history, call) {
-  const { index } = call;
+export function follow(history, call, now = Infinity) {
+  const { index, from, to = history.end } = call;
+  const events = history.between(from, to + AFTERWARDS);
+  const termIn = (event) => event.kind === "log" && event.entries[index - event.from]?.[0];
+  // Leaders of different terms may use the same index.  A write that has succeeded is the entry that stayed.
+  const terms = events.filter((event) => event.member === call.member && event.at <= to).map(termIn).filter(Boolean);
+  const term = terms.at(call.outcome === "ok" ? -1 : 0) ?? 0;
   const members = new Map([...history.head.members.keys()].map((id) => [id, {}]));
-  let term = 0;
-  const last = (call.to ?? history.end) + AFTERWARDS;
-  for (const chapter of history.chapters) {
-    if (chapter.start > last) break;
-    for (const event of chapter.events) {
-      if (event.at < call.from || event.at > last) continue;
-      const seen = members.get(event.member);
-      if (!seen) continue;
-      if (event.kind === "log") {
-        const entry = event.entries[index - event.from];
-        if (entry) {
-          seen.log ??= event.at;
-          term ||= entry[0];
-        }
-      } else if (event.kind === "member" && seen.log !== undefined) {
-        for (const field of ["durable", "commit", "applied"]) {
-          if (event[field] >= index) seen[field] ??= event.at;
-        }
+  for (const event of events) {
+    const seen = members.get(event.member);
+    if (!seen || event.at > now) continue;
+    const hasIt = seen.log !== undefined && seen.deleted === undefined;
+    if (termIn(event) === term) {
+      if (!hasIt) members.set(event.member, { log: event.at });
+    } else if (hasIt && event.kind === "log" && event.from <= index) {
+      seen.deleted = event.at;
+    } else if (hasIt && event.kind === "member") {
+      for (const field of ["durable", "commit", "applied"]) {
+        if (event[field] >= index) seen[field] ??= event.at;
       }
     }
   }
@@ -82,6 +80,7 @@ function Journey({ history, call }) {
     ],
     committed && [committed[1].commit, `${name(committed[0])} knows that it is committed. It can't be lost any more.`],
     applied && [Math.min(applied[1].applied, call.to ?? Infinity), `${name(applied[0])} applies it to its keys.`],
+    ...byTime("deleted").map(([id, times]) => [times.deleted, `${name(id)} no longer has it in its log.`]),
     call.to !== undefined && [call.to, `The client has its answer: ${call.answer ?? call.outcome}.`],
   ].filter(Boolean).sort((one, other) => one[0] - other[0]);
   const end = Math.max(call.to ?? 0, ...seen.flatMap(([, times]) => Object.values(times)), begin + 0.01);
@@ -102,10 +101,11 @@ function Journey({ history, call }) {
 /** The entry's life at one member, in the style of the logs: in memory, on disk, committed. */
 function Stretches({ times, term, begin, end }) {
   const place = (at) => (100 * (at - begin)) / (end - begin);
+  const last = times.deleted ?? end;
   const phases = [
-    ["memory", times.log, Math.min(times.durable ?? end, times.commit ?? end)],
-    ["durable", times.durable, times.commit ?? end],
-    ["committed", times.commit, end],
+    ["memory", times.log, Math.min(times.durable ?? last, times.commit ?? last)],
+    ["durable", times.durable, times.commit ?? last],
+    ["committed", times.commit, last],
   ];
   return phases.filter(([, from, to]) => from !== undefined && to > from).map(([phase, from, to]) => html`
     <i key=${phase} class="term ${phase}"

@@ -49,3 +49,12 @@ test("a write can be followed from the leader's log to the answer", () => {
 test("times are short", () => {
   assert.deepEqual([420, 12_340, 65_000].map(timeText), ["0.42 s", "12.3 s", "1:05.0"]);
 });
+
+test("the commit of another entry in the same place does not count for a write", () => {
+  const later = new History(recording);
+  later.append(structuredClone(recording.events));
+  later.append([2, 3].map((member) => ({ at: 95, kind: "member", member, durable: 3, commit: 3 })));
+  const { term, members } = follow(later, { member: 2, index: 3, from: 54, to: 99, outcome: "unknown" });
+  assert.equal(term, 1);
+  assert.deepEqual([...members.values()], [{}, { log: 55, deleted: 90 }, {}]);
+});
