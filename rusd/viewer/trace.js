@@ -40,8 +40,10 @@ export function follow(history, call, now = Infinity) {
 export function Trace({ app }) {
   const { history, player } = app;
   const calls = history.calls
-    .filter((call) => call.index && call.from <= player.time && call.to <= player.time)
-    .slice(-MOST_CALLS).reverse();
+    .filter((call) => call.index && call.from <= player.time)
+    .filter((call) => call.client !== "load" || call.to <= player.time) // its newest write never has an answer
+    .reverse()
+    .filter((call, place) => place < MOST_CALLS || call.id === app.selection.call);
   if (calls.length === 0) {
     return html`<p class="muted">No client has written anything yet.
       ${app.lab && " Write a key above, or with etcdctl."}</p>`;
@@ -54,12 +56,13 @@ export function Trace({ app }) {
         ${calls.map((call) => html`
           <option key=${call.id} value=${String(call.id)}>${call.text ?? call.method} (entry ${call.index})</option>`)}
       </select>
-      <${Journey} history=${history} call=${chosen} />
+      <${Journey} history=${history} call=${chosen} now=${player.time} />
     </div>`;
 }
 
-function Journey({ history, call }) {
-  const { index, term, members } = follow(history, call);
+function Journey({ history, call, now }) {
+  const { index, term, members } = follow(history, call, now);
+  const isAnswered = call.to <= now;
   const state = history.head;
   const name = (id) => nameOf(state, id);
   const seen = [...members].filter(([, times]) => times.log !== undefined);
@@ -81,13 +84,19 @@ function Journey({ history, call }) {
     committed && [committed[1].commit, `${name(committed[0])} knows that it is committed. It can't be lost any more.`],
     applied && [Math.min(applied[1].applied, call.to ?? Infinity), `${name(applied[0])} applies it to its keys.`],
     ...byTime("deleted").map(([id, times]) => [times.deleted, `${name(id)} no longer has it in its log.`]),
-    call.to !== undefined && [call.to, `The client has its answer: ${call.answer ?? call.outcome}.`],
+    isAnswered && [call.to, `The client has its answer: ${call.answer ?? call.outcome}.`],
   ].filter(Boolean).sort((one, other) => one[0] - other[0]);
-  const end = Math.max(call.to ?? 0, ...seen.flatMap(([, times]) => Object.values(times)), begin + 0.01);
+  const awaited =
+    committed ? `${name(call.member)} applies it and answers`
+    : seen.length > 0 && byTime("deleted").length === seen.length ? "its request times out"
+    : durable.length >= majority ? "the leader knows that it is committed"
+    : `a majority has it on disk: ${durable.length} of ${majority} so far`;
+  const end = Math.max(isAnswered ? call.to : now, ...seen.flatMap(([, times]) => Object.values(times)), begin + 0.01);
   return html`
     <ol class="steps">
       ${steps.map(([at, text], place) => html`<li key=${place}><time>${after(at)}</time><span>${text}</span></li>`)}
     </ol>
+    ${!isAnswered && html`<p class="muted">The client waits until ${awaited}.</p>`}
     <div class="journey" aria-hidden="true">
       ${seen.map(([id, times]) => html`
         <div key=${id}>

@@ -117,3 +117,15 @@ def test_after_a_jump_over_many_entries_each_one_can_be_read(tab: Page, tmp_path
     seek(tab, 1000)
     tab.clock.run_for(1000)
     tab.get_by_title("Entry 500, term 1: k=499 (only in memory)").wait_for()
+
+
+def test_a_write_that_has_no_answer_yet_says_what_it_waits_for(opened: Page) -> None:
+    opened.get_by_role("tab", name="Follow a write").click()
+    for time, text in (
+        (33, "a majority has it on disk: 1 of 2 so far"),
+        (38, "the leader knows that it is committed"),
+        (40, "b applies it and answers"),
+    ):
+        seek(opened, time)
+        opened.get_by_text(f"The client waits until {text}.").wait_for()
+        assert opened.get_by_text("The client has its answer").count() == 0
