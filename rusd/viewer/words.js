@@ -64,7 +64,8 @@ const sentences = {
     }
     const lines = [];
     if (deleted.length) lines.push(line(MAIN, who, `deletes ${entriesText(deleted)}`));
-    if (event.base > old.log.base) {
+    // After a restart, `base` only says where the shown part of the log begins.
+    if (event.base > old.log.base && old.state !== "down") {
       lines.push(line(MAIN, who, `replaces its entries up to ${event.base} by a snapshot`));
     }
     const added = event.entries.slice(Math.max(0, old.log.last + 1 - event.from));
@@ -74,7 +75,8 @@ const sentences = {
 
   send(state, event, line) {
     const who = [nameOf(state, event.from), nameOf(state, event.to)];
-    const isQuiet = QUIET_TYPES.has(event.type) || !event.text || event.text === event.type;
+    const hasNoNews = !event.text || (event.text === event.type && !event.type.endsWith("vote"));
+    const isQuiet = QUIET_TYPES.has(event.type) || hasNoNews;
     const level = isQuiet ? ALL : MESSAGES;
     return [line(level, who, event.text || event.type)];
   },
@@ -174,7 +176,8 @@ export function grouped(lines, count = Infinity) {
 export function timeText(ms) {
   const seconds = Math.max(0, ms) / 1000;
   if (seconds < 60) return `${seconds.toFixed(seconds < 10 ? 2 : 1)} s`;
-  return `${Math.floor(seconds / 60)}:${(seconds % 60).toFixed(1).padStart(4, "0")}`;
+  const rounded = Math.round(seconds * 10) / 10;
+  return `${Math.floor(rounded / 60)}:${(rounded % 60).toFixed(1).padStart(4, "0")}`;
 }
 
 /** "0.42 ms", "13 ms", "1.2 s": how long something took. */

@@ -58,3 +58,20 @@ test("the commit of another entry in the same place does not count for a write",
   assert.equal(term, 1);
   assert.deepEqual([...members.values()], [{}, { log: 55, deleted: 90 }, {}]);
 });
+
+test("votes are listed with the other messages", () => {
+  assert.ok(said(10, MESSAGES).includes("a → b vote"));
+});
+
+test("a restart with a long log is no snapshot", () => {
+  const restart = new History(recording);
+  restart.append([
+    { at: 1, kind: "member", member: 1, state: "down" },
+    { at: 2, kind: "log", member: 1, base: 200, from: 201, entries: [[1, "x"]] },
+  ]);
+  assert.deepEqual(restart.linesAt(2).map(({ text }) => text), ["stops; only its disk survives"]);
+});
+
+test("a minute has no second 60", () => {
+  assert.equal(timeText(119_970), "2:00.0");
+});
