@@ -79,6 +79,9 @@ export class History {
         break;
       }
       case "member":
+        if (event.state === "down" && [...this.head.members.values()].every(({ state }) => state === "down")) {
+          this._commit = 0; // a new cluster may begin, with empty logs
+        }
         if (event.commit > this._commit) {
           if (this._commit > 0) this.rate.addCommitted(event.at, event.commit - this._commit);
           this._commit = event.commit;

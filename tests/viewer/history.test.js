@@ -106,3 +106,11 @@ test("a page that moves on is not confused when old events are forgotten", () =>
   }
   assert.equal(cursor.state.members.get(1).log.last, 19_999);
 });
+
+test("the commits of a new cluster count, although its log is shorter", () => {
+  const history = new History(recording);
+  const commit = (at, index) => ({ at, kind: "member", member: 1, state: "up", commit: index });
+  history.append([commit(0, 500), ...[1, 2, 3].map((member) => ({ at: 1, kind: "member", member, state: "down" }))]);
+  history.append([commit(2, 3), commit(1000, 10)]);
+  assert.equal(history.rate.seconds.get(1)?.committed, 7);
+});
