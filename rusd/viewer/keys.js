@@ -10,16 +10,19 @@ export function Keys({ app }) {
   const [found, setFound] = useState({ keys: [], watches: [] });
   useEffect(() => {
     let timer;
+    let isWanted = true; // the prefix or the tab may change while a request is on its way
     const read = async () => {
-      try {
-        setFound(await app.lab.get(`keys?prefix=${encodeURIComponent(prefix)}`));
-      } catch (error) {
-        setFound((before) => ({ ...before, error: error.message }));
-      }
+      const answer = await app.lab.get(`keys?prefix=${encodeURIComponent(prefix)}`)
+        .catch((error) => ({ error: error.message }));
+      if (!isWanted) return;
+      setFound((before) => (answer.error ? { ...before, ...answer } : answer));
       timer = setTimeout(read, EVERY);
     };
     read();
-    return () => clearTimeout(timer);
+    return () => {
+      isWanted = false;
+      clearTimeout(timer);
+    };
   }, [prefix]);
   const { keys = [], watches = [], error } = found;
   return html`

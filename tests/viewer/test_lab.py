@@ -85,3 +85,17 @@ def test_a_leader_that_is_cut_off_is_replaced(tab: Page, lab: Lab) -> None:
 
     tab.get_by_role("tab", name="Keys").click()
     tab.get_by_role("row", name="colour blue").wait_for()
+
+
+def test_the_page_stops_asking_for_keys_that_it_no_longer_shows(tab: Page, lab: Lab) -> None:
+    tab.clock.install()
+    tab.goto(lab.url)
+    leader(tab)
+    tab.evaluate("() => { window.asked = []; rusd.lab.get = () => new Promise((done) => asked.push(done)); }")
+    tab.get_by_role("tab", name="Keys").click()
+    tab.wait_for_function("() => asked.length === 1")
+    tab.get_by_role("tab", name="Events").click()
+    tab.get_by_label("Which events").wait_for()
+    tab.evaluate("asked[0]({})")
+    tab.clock.fast_forward(2000)
+    assert tab.evaluate("asked.length") == 1
