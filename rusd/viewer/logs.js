@@ -14,7 +14,7 @@ export function Logs({ app }) {
   const { state } = app.player;
   const box = useRef();
   const [width, setWidth] = useState(0);
-  const [back, setBack] = useState(0); // how many entries the reader has gone back
+  const [wantedBack, setBack] = useState(0); // how many entries the reader has gone back
   const speed = useRef({ isFast: false, last: 0, real: 0 });
   useLayoutEffect(() => {
     const observer = new ResizeObserver(([{ contentRect }]) => setWidth(contentRect.width));
@@ -24,6 +24,7 @@ export function Logs({ app }) {
 
   const members = [...state.members.values()];
   const last = Math.max(0, ...members.map((member) => member.log.last));
+  const back = wantedBack < last ? wantedBack : 0; // logs are shorter in the past, and in a new cluster
   const isFast = measure(speed.current, last, app.runs);
   const label = width < 560 ? 76 : 162;
   const shown = choose(members, last - back, last, width - label);

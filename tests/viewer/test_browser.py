@@ -117,6 +117,9 @@ def test_after_a_jump_over_many_entries_each_one_can_be_read(tab: Page, tmp_path
     seek(tab, 1000)
     tab.clock.run_for(1000)
     tab.get_by_title("Entry 500, term 1: k=499 (only in memory)").wait_for()
+    tab.get_by_title("Earlier entries").click()
+    seek(tab, 0)  # the log is now shorter than the reader has gone back
+    tab.get_by_title("Entry 1, term 1: k=0 (only in memory)").wait_for()
 
 
 def test_a_write_that_has_no_answer_yet_says_what_it_waits_for(opened: Page) -> None:
