@@ -100,6 +100,16 @@ class App {
     this.changed();
   }
 
+  /** Go to the next or the previous main event, such as an election or a fault. */
+  jump(direction) {
+    const { history, player } = this;
+    const times = history.lines[MAIN].map((line) => line.at);
+    const next = times.find((at) => at > player.time);
+    if (direction < 0) this.seek(times.findLast((at) => at < player.time) ?? history.start);
+    else if (next === undefined && this.lab) this.goLive();
+    else this.seek(next ?? player.end);
+  }
+
   // -- the lab -----------------------------------------------------------------
 
   async command(name, body) {
@@ -233,7 +243,8 @@ function listenToKeys(app) {
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest("input:not([type=range]), select, textarea")) return;
     if (event.key === " " && event.target.closest("button, a, [role=button]")) return;
-    const actions = { " ": () => app.togglePlay(), ArrowRight: () => app.step(1), ArrowLeft: () => app.step(-1) };
+    const move = (direction) => (event.shiftKey ? app.jump(direction) : app.step(direction));
+    const actions = { " ": () => app.togglePlay(), ArrowRight: () => move(1), ArrowLeft: () => move(-1) };
     const action = actions[event.key];
     if (!action) return;
     event.preventDefault();

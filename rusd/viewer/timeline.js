@@ -47,14 +47,14 @@ function Transport({ app }) {
   const runs = app.runs;
   return html`
     <div class="transport" role="group" aria-label="Time">
-      <button onClick=${() => app.step(-1)} title="One step back (←)" aria-label="One step back">
+      <button onClick=${() => app.step(-1)} title="One step back (←; Shift+← for the previous main event)" aria-label="One step back">
         <${Icon} d="M6 5v14M18 6l-8 6 8 6z" />
       </button>
       <button class="main" onClick=${() => app.togglePlay()} title="${runs ? "Stop" : "Play"} (space)"
         aria-label=${runs ? "Stop" : "Play"}>
         <${Icon} d=${runs ? "M8 5v14M16 5v14" : "M7 4l13 8-13 8z"} />
       </button>
-      <button onClick=${() => app.step(1)} title="One step on (→)" aria-label="One step on">
+      <button onClick=${() => app.step(1)} title="One step on (→; Shift+→ for the next main event)" aria-label="One step on">
         <${Icon} d="M18 5v14M6 6l8 6-8 6z" />
       </button>
       <select aria-label="Speed" title="Speed" value=${String(app.speed)}

@@ -132,3 +132,12 @@ def test_a_write_that_has_no_answer_yet_says_what_it_waits_for(opened: Page) -> 
         seek(opened, time)
         opened.get_by_text(f"The client waits until {text}.").wait_for()
         assert opened.get_by_text("The client has its answer").count() == 0
+
+
+def test_the_keyboard_jumps_between_the_main_events(opened: Page) -> None:
+    seek(opened, 90)
+    times = []
+    for key in ("Shift+ArrowLeft", "Shift+ArrowLeft", "Shift+ArrowRight", "Home", "Shift+ArrowRight"):
+        opened.keyboard.press(key)
+        times.append(opened.evaluate("rusd.player.time"))
+    assert times == [80, 70, 80, 0, 20]
