@@ -12,6 +12,9 @@ export function Controls({ app }) {
   const [entry, setEntry] = useState({ key: "greeting", value: "hello" });
   const change = (field) => (event) => setEntry({ ...entry, [field]: event.target.value });
   const titles = app.history.recording.rules ?? {};
+  const rules = (labState.rules ?? [])
+    .map(({ breaks, rule, text }) => ({ breaks, title: titles[rule]?.title ?? text }))
+    .sort((one, other) => one.title.localeCompare(other.title));
   const isHurt = app.player.state.cut.size > 0;
   return html`
     <div class="controls" role="group" aria-label="The lab">
@@ -36,8 +39,7 @@ export function Controls({ app }) {
       <label>Without the rule
         <select value=${labState.broken_rule ?? ""} onChange=${(event) => app.command("rule", { breaks: event.target.value || null })}>
           <option value="">(all rules hold)</option>
-          ${labState.rules?.map(({ breaks, rule, text }) => html`
-            <option key=${breaks} value=${breaks}>${titles[rule]?.title ?? text}</option>`)}
+          ${rules.map(({ breaks, title }) => html`<option key=${breaks} value=${breaks}>${title}</option>`)}
         </select>
       </label>
       <button disabled=${!isHurt} onClick=${() => app.command("heal")}>Heal all links</button>

@@ -57,7 +57,7 @@ function Line({ app, line, isSelected }) {
         onClick=${() => app.select({ event: isSelected ? undefined : event })}>
         <time>${timeText(at)}</time>
         <span>${who.length > 0 && html`<b>${who.join(" → ")}</b> `}${text}</span>
-        ${known && html`<small>${known.paper?.split(",")[0] ?? "rule"}</small>`}
+        ${known && html`<small>${isOfThesis(known.paper) && "thesis "}${known.paper?.split(",")[0] ?? "rule"}</small>`}
       </button>
       ${isSelected && html`
         <div class="more">
@@ -76,9 +76,9 @@ export function Rule({ app, rule }) {
       <h3>${rule.title}</h3>
       <p>${rule.text}</p>
       <dl>
-        ${rule.paper && html`<dt>Read</dt><dd><a href=${sourceOf(rule.paper)}>${sourceText(rule.paper)}</a></dd>`}
+        ${rule.paper && html`<dt>Read</dt><dd><a href=${sourceOf(rule.paper)} target="_blank">${sourceText(rule.paper)}</a></dd>`}
         <dt>Code</dt>
-        <dd><code>${rule.method}</code> in ${app.lab ? html`<a href=${code}>${place}</a>` : place}</dd>
+        <dd><code>${rule.method}</code> in ${app.lab ? html`<a href=${code} target="_blank">${place}</a>` : place}</dd>
         ${rule.lesson && html`<dt>Lesson</dt><dd><code>rusd learn ${rule.lesson}</code></dd>`}
       </dl>
     </section>`;

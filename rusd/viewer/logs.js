@@ -26,7 +26,7 @@ export function Logs({ app }) {
   const last = Math.max(0, ...members.map((member) => member.log.last));
   const back = wantedBack < last ? wantedBack : 0; // logs are shorter in the past, and in a new cluster
   const isFast = measure(speed.current, last, app.runs);
-  const label = width < 560 ? 76 : 162;
+  const label = width < 560 ? 76 : 170;
   const shown = choose(members, last - back, last, width - label);
   return html`
     <div class="logs" ref=${box}>
@@ -35,9 +35,9 @@ export function Logs({ app }) {
         <${Key} />
         ${!isFast && (shown.first > 1 || back > 0) && html`
           <nav aria-label="Part of the logs">
-            <button title="Earlier entries" disabled=${shown.first === 1}
+            <button title="Earlier entries" aria-label="Earlier entries" disabled=${shown.first === 1}
               onClick=${() => setBack(last - shown.first + 1)}>‹</button>
-            <button title="Later entries" disabled=${back === 0}
+            <button title="Later entries" aria-label="Later entries" disabled=${back === 0}
               onClick=${() => setBack(Math.max(0, back - shown.columns.length))}>›</button>
           </nav>`}
       </header>

@@ -37,7 +37,7 @@ export function Timeline({ app }) {
           aria-valuetext=${text} onInput=${(event) => app.seek(Number(event.target.value))} />
         <i class="handle" style="left: ${place(player.time)}" aria-hidden="true"></i>
       </div>
-      <output>${text}</output>
+      <output aria-live="off">${text}</output>
     </div>`;
 }
 
