@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import socket
-from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -17,6 +16,7 @@ from rusd.environment.memory import MemoryDisk
 from rusd.environment.memory_network import MemoryTransport
 from rusd.lab.clock import LabClock
 from rusd.state.members import member_id
+from rusd.testing.member import RecentLines
 from rusd.testing.member_environment import PEER_PORT, MemberTransport, Pause, peer_host
 from rusd.testing.ports import reserve_port
 
@@ -27,8 +27,6 @@ T = TypeVar("T")
 
 SYNC_SECONDS = 0.005
 """How long a disk takes for a sync, in lab time, so that one can see which entries are not durable yet."""
-
-LOG_LINES = 200
 
 
 class LabThreads:
@@ -57,16 +55,6 @@ class MemberClock:
     async def sleep_until(self, deadline: float) -> None:
         await self._clock.sleep_until(deadline)
         await self._pause.wait_end()
-
-
-class RecentLines:
-    """The latest lines of a member's log."""
-
-    def __init__(self) -> None:
-        self.lines: deque[str] = deque(maxlen=LOG_LINES)
-
-    def write(self, line: str) -> None:
-        self.lines.append(line)
 
 
 class Member:

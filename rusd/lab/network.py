@@ -69,11 +69,6 @@ class LabNetwork:
         """Disconnect a member that has ended.  Messages to it get lost."""
         self._inboxes.pop(member, None)
 
-    @property
-    def next_arrival(self) -> float | None:
-        """When the next message arrives, on the lab's clock."""
-        return self._on_the_way[0].arrival if self._on_the_way else None
-
     def send(self, message: Message) -> None:
         """Let a Raft message arrive later, or get lost."""
         message_id = self._recorder.sent(message, self._due())
