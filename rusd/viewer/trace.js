@@ -82,7 +82,7 @@ function Journey({ history, call, now }) {
       `A majority has it on disk: ${listed(durable.slice(0, majority).map(([id]) => name(id)))}.`,
     ],
     committed && [committed[1].commit, `${name(committed[0])} knows that it is committed. It can't be lost any more.`],
-    applied && [Math.min(applied[1].applied, call.to ?? Infinity), `${name(applied[0])} applies it to its keys.`],
+    applied && [Math.min(applied[1].applied, call.outcome === "ok" ? call.to : Infinity), `${name(applied[0])} applies it to its keys.`],
     ...byTime("deleted").map(([id, times]) => [times.deleted, `${name(id)} no longer has it in its log.`]),
     isAnswered && [call.to, `The client has its answer: ${call.answer ?? call.outcome}.`],
   ].filter(Boolean).sort((one, other) => one[0] - other[0]);

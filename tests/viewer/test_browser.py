@@ -141,3 +141,10 @@ def test_the_keyboard_jumps_between_the_main_events(opened: Page) -> None:
         opened.keyboard.press(key)
         times.append(opened.evaluate("rusd.player.time"))
     assert times == [80, 70, 80, 0, 20]
+
+
+def test_a_write_can_be_applied_after_its_client_has_got_an_error(opened: Page) -> None:
+    seek(opened, 90)
+    opened.evaluate("Object.assign(rusd.history.calls[0], { to: 33, outcome: 'unknown' })")
+    opened.get_by_role("tab", name="Follow a write").click()
+    assert "b applies it" in opened.locator(".steps li").last.inner_text()
