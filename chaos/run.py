@@ -36,7 +36,7 @@ from .observe import compare_hashes, watch_self, watch_status
 from .security import Certificates, Right, Security, User
 from .server import Server
 from .session import Session, pacing
-from .stale_reads import StaleReadProxy
+from .stale_reads import serve_stale_reads
 from .watching import Watcher
 from .workloads import Workload
 
@@ -175,10 +175,9 @@ class _Running:
             return f"access control could not be enabled\n{self._cluster.members[0].log_tail()}"
         if self._settings.stale_reads:
             target = self._cluster.addresses[0]
-            stale_proxy = StaleReadProxy(
-                self._environment, target, random.Random(f"liar {self._settings.seed}")
-            )
-            self._cluster.detours[0] = Address(target.host, await nursery.start(stale_proxy.serve))
+            rng = random.Random(f"liar {self._settings.seed}")
+            port = await nursery.start(serve_stale_reads, self._environment, target, rng)
+            self._cluster.detours[0] = Address(target.host, port)
         async with trio.open_nursery() as observers, AsyncExitStack() as stack:
             watchers = [await self._everything(stack, member) for member in members]
             self._stage.full_watchers = watchers

@@ -1,6 +1,6 @@
 """A proxy that puts faults before any etcd: ``rusd fault-proxy``.
 
-Messages are passed on as bytes, with the client's metadata and deadline, and with etcd's errors.  Only the
+Messages are passed on as bytes, with the client's metadata and deadline, and with etcd's errors.  The
 answers to watches are read, because the proxy must know the watches to cancel them.  Metadata of successful
 answers is dropped.  etcd sends none.
 """
@@ -24,6 +24,7 @@ from rusd.control.faults import Faults
 from rusd.control.http_proxy import HttpForwarder
 from rusd.control.methods import METHODS, path_of
 from rusd.control.server import WATCH
+from rusd.control.stale_reads import StaleReads
 from rusd.environment import Environment, Listener
 from rusd.gateway.responses import text_response
 from rusd.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
@@ -83,6 +84,8 @@ class Proxy:
         self._client: Client | None = None
         self._connecting = trio.Lock()
         self._watch_streams: set[_WatchStream] = set()
+        self.stale_reads = StaleReads(environment.random)
+        """Gives reads earlier answers, once it is switched on."""
 
     def registry(self) -> Registry:
         """Return all methods of etcd, with handlers that pass calls on."""
@@ -90,6 +93,8 @@ class Proxy:
         for name, method in METHODS.items():
             if name == WATCH:
                 registry.stream(path_of(name), None, self._pass_watches_on)
+            elif name == "KV/Range":
+                registry.task(path_of(name), None, self._pass_read_on)
             elif method.client_streaming or method.server_streaming:
                 registry.stream(path_of(name), None, self._pass_stream_on)
             else:
@@ -120,6 +125,10 @@ class Proxy:
     async def _pass_on(self, call: Call, request: bytes) -> bytes:
         client = await self._connected()
         return await client.unary(call.path, request, _metadata(call), self._seconds_left(call))
+
+    async def _pass_read_on(self, call: Call, request: bytes) -> bytes:
+        # A stale read goes to etcd too, because only etcd knows whether the user may still read these keys.
+        return self.stale_reads.choose(call, request, await self._pass_on(call, request))
 
     async def _pass_stream_on(self, call: Call, requests: Requests, responses: Responses) -> None:
         client = await self._connected()
@@ -235,6 +244,15 @@ class ProxyControl:
     def __init__(self, faults: Faults, proxy: Proxy) -> None:
         self.faults = faults
         self._proxy = proxy
+
+    def stale_reads(self, share: float = 1.0, serializable: bool = False) -> None:
+        """Give reads earlier answers until :meth:`clear_faults`, see :meth:`StaleReads.begin`."""
+        self._proxy.stale_reads.begin(share, serializable=serializable)
+
+    def clear_faults(self) -> None:
+        """Drop all planned errors and delays, and end stale reads."""
+        self.faults.clear()
+        self._proxy.stale_reads.end()
 
     async def advance(self, seconds: float) -> None:
         """Refuse, because time can't be moved for another process."""

@@ -38,6 +38,14 @@ class Control:
         self._context = server.components.context
         self._watch = server.components.services.watch
 
+    def stale_reads(self, share: float = 1.0, serializable: bool = False) -> None:
+        """Refuse, because only the proxy remembers answers."""
+        raise ValueError("a server does not repeat earlier answers; `rusd fault-proxy` can do that")
+
+    def clear_faults(self) -> None:
+        """Drop all planned errors and delays."""
+        self.faults.clear()
+
     async def advance(self, seconds: float) -> None:
         """Let leases get older by ``seconds``, and wait until those that have expired are gone.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from random import Random
 
 import trio
 
@@ -11,7 +12,7 @@ import rusd
 from chaos.client import Address, Client, opened
 from chaos.history import Delivery, Recorder, Watch, WatchEnd
 from chaos.model import Compact, Put, Range
-from chaos.stale_reads import StaleReadProxy
+from chaos.stale_reads import serve_stale_reads
 from chaos.watching import Watcher
 from rusd.environment import Environment
 from rusd.testing import MemoryTransport, local_config, make_environment
@@ -108,23 +109,14 @@ async def test_an_impatient_watcher_asks_before_it_is_told_anything() -> None:
         assert told == [(3, 2), (3, 0)]  # the answer to an early question comes after what it speaks of
 
 
-class Always:
-    """Chance that always says yes."""
-
-    def random(self) -> float:
-        return 0.0
-
-
 async def test_the_liar_answers_from_memory_and_passes_everything_else_on() -> None:
     async with served() as (environment, address, writer, _), trio.open_nursery() as nursery:
-        stale_proxy = StaleReadProxy(environment, address, Always())  # type: ignore[arg-type]
-        port: int = await nursery.start(stale_proxy.serve)
+        port: int = await nursery.start(serve_stale_reads, environment, address, Random(1), 1.0)
         async with opened([Address("127.0.0.1", port)], 0, environment) as client:
             await client.send(Put("k", "old"))
             honest = await client.send(Range("k"))
             await writer.send(Put("k", "new"))
             assert await client.send(Range("k")) == honest
-            assert stale_proxy.stale_answers == 1
             fresh = await client.send(Range("k", serializable=True))
             assert fresh.revision == 3
             recorder = Recorder(trio.current_time)

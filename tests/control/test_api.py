@@ -72,6 +72,12 @@ def test_a_planned_error_is_met_and_the_calls_are_listed(api: Api, client: Clien
     ]
 
 
+def test_stale_reads_need_the_proxy(api: Api) -> None:
+    status, text = api("/stale-reads", {})
+    assert status == 400
+    assert "`rusd fault-proxy` can do that" in text
+
+
 def test_other_users_see_neither_the_token_nor_passwords(server: Running, api: Api, client: Client) -> None:
     assert stat.S_IMODE(server.ready_file.stat().st_mode) == 0o600
     login = rpc_pb2.AuthenticateRequest(name="alice", password="secret")

@@ -108,6 +108,23 @@ def test_an_answer_is_late_or_never_comes(api: Api, client: Client) -> None:
     assert api("/unmet") == (200, [])
 
 
+def test_reads_are_stale_until_the_faults_are_cleared(api: Api, client: Client) -> None:
+    assert api("/stale-reads", {"share": 10}) == (400, "share must be more than 0 and at most 1: 10")
+    assert api("/stale-reads", {}) == (200, {})
+    for value in (b"old", b"new"):
+        client.put(b"stale", value)
+        assert client.get(b"stale") == b"old"
+    api("/clear-faults", {})
+    assert client.get(b"stale") == b"new"
+
+
+def test_a_read_that_etcd_refuses_gets_no_earlier_answer(etcd: Etcd, api: Api, client: Client) -> None:
+    api("/stale-reads", {})
+    client.get(b"k")
+    etcd.fail("KV/Range", "permission denied")
+    assert error_of(client.get, b"k")[1] == "etcdserver: permission denied"
+
+
 def test_watches_break_with_an_error(api: Api, client: Client) -> None:
     watch = Watch(client)
     assert watch.next().created

@@ -141,6 +141,8 @@ def test_everything_else_is_passed_on(etcdctl: Etcdctl, tmp_path: Path) -> None:
 def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) -> None:
     program("curl")
     (script,) = indented("export ETCDCTL_ENDPOINTS=http://127.0.0.1:2381")
+    (stale_reads,) = indented('curl -sf -H "$token" $proxy/stale-reads')
+    script = f"{script}\n{stale_reads}"
     script = script.replace("http://127.0.0.1:2381", proxy.ready["client_urls"][0])
     script = script.replace("http://127.0.0.1:2390", proxy.ready["control_url"])
     script = script.replace("Bearer secret", f"Bearer {proxy.ready['control_token']}")
@@ -149,4 +151,7 @@ def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) 
         ["sh", "-eu", "-c", script], capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path
     )
     assert done.returncode == 0, done
-    assert done.stdout.replace("{}", "") == "greeting\nhello\ngreeting\nbye\n"
+    assert (
+        done.stdout.replace("{}", "")
+        == "greeting\nhello\ngreeting\nbye\n" + "OK\nnews\nold\n" * 2 + "news\nnew\n"
+    )
