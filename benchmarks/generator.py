@@ -168,9 +168,9 @@ class Generator:
 
     @contextlib.contextmanager
     def _running(self, server: Target, op: str, flags: dict[str, Flag]) -> Iterator[subprocess.Popen[str]]:
-        flags = {"timeout": f"{RUN_SECONDS}s", **flags}
+        flags = {"address": server.address, "timeout": f"{RUN_SECONDS}s", **flags}
         process = subprocess.Popen(
-            [str(self.binary), f"-op={op}", f"-address={server.address}", *_arguments(flags)],
+            [str(self.binary), f"-op={op}", *_arguments(flags)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

@@ -89,6 +89,20 @@ def free_port() -> int:
         return port
 
 
+@attrs.frozen
+class TlsPort:
+    """A second port for clients, with TLS.  ``cert`` and ``key`` are the server's PEM files."""
+
+    cert: Path
+    key: Path
+    port: int = attrs.Factory(free_port)
+
+    @property
+    def address(self) -> str:
+        """The ``host:port`` for clients."""
+        return f"127.0.0.1:{self.port}"
+
+
 @attrs.define
 class Server:
     """A server process and its data.  As a context manager, it kills the server and deletes the data.
@@ -104,6 +118,7 @@ class Server:
     peer_port: int = attrs.Factory(free_port)
     name: str = "benchmark"
     initial_cluster: str = ""
+    tls: TlsPort | None = None
     _process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -200,15 +215,20 @@ class Server:
         return self.folder / "server.log"
 
     def _flags(self) -> list[str]:
+        client_urls, tls_flags = f"http://{self.address}", []
+        if self.tls is not None:
+            client_urls += f",https://{self.tls.address}"
+            tls_flags = [f"--cert-file={self.tls.cert}", f"--key-file={self.tls.key}"]
         return [
             f"--name={self.name}",
             f"--data-dir={self.folder / 'data'}",
-            f"--listen-client-urls=http://{self.address}",
-            f"--advertise-client-urls=http://{self.address}",
+            f"--listen-client-urls={client_urls}",
+            f"--advertise-client-urls={client_urls}",
             f"--listen-peer-urls={self.peer_url}",
             f"--initial-advertise-peer-urls={self.peer_url}",
             f"--initial-cluster={self.initial_cluster or f'{self.name}={self.peer_url}'}",
             f"--quota-backend-bytes={QUOTA_BYTES}",
+            *tls_flags,
         ]
 
     def _environment(self) -> dict[str, str]:

@@ -8,6 +8,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/tls"
 	"encoding/binary"
 	"net"
 	"os"
@@ -55,6 +56,7 @@ type call struct {
 
 // headers are those that a call sends besides the path.
 type headers struct {
+	scheme    string
 	authority string
 	deadline  time.Duration       // 0 for none; varies a little between calls, as with a real client
 	extra     []hpack.HeaderField // further headers of each call
@@ -64,6 +66,7 @@ type connection struct {
 	loop       *eventLoop
 	file       *os.File
 	fd         int
+	session    *session // nil without TLS
 	framer     *http2.Framer
 	input      []byte // a buffer for received bytes
 	filled     int    // how many bytes of it are in use
@@ -88,19 +91,23 @@ type connection struct {
 	failed     func(error)
 }
 
-// dial connects and sends the preface.  It calls failed if the connection ends.
+// dial connects and sends the preface.  secure is nil without TLS.  It calls failed if the connection ends.
 func dial(
-	loop *eventLoop, address string, with headers, seed uint64, failed func(error),
+	loop *eventLoop, address string, secure *tls.Config, with headers, seed uint64, failed func(error),
 ) (*connection, error) {
-	file, err := connect(address)
+	file, session, err := connect(address, secure)
 	if err != nil {
 		return nil, err
 	}
-	with.authority = address
+	with.scheme, with.authority = "http", address
+	if session != nil {
+		with.scheme = "https"
+	}
 	c := &connection{
 		loop:       loop,
 		file:       file,
 		fd:         int(file.Fd()),
+		session:    session,
 		input:      make([]byte, readBytes),
 		headers:    with,
 		chance:     seed,
@@ -132,13 +139,21 @@ func dial(
 }
 
 // connect returns a connected TCP socket without Nagle's delay.  Go's own poller doesn't use it.
-func connect(address string) (*os.File, error) {
+// The session is nil without TLS.
+func connect(address string, secure *tls.Config) (*os.File, *session, error) {
 	dialled, err := net.DialTimeout("tcp", address, dialTimeout)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer dialled.Close()
-	return dialled.(*net.TCPConn).File()
+	var established *session
+	if secure != nil {
+		if established, err = handshake(dialled, secure); err != nil {
+			return nil, nil, err
+		}
+	}
+	file, err := dialled.(*net.TCPConn).File()
+	return file, established, err
 }
 
 func (c *connection) close() {
@@ -165,7 +180,7 @@ func (c *connection) open(path string, to receiver) *call {
 	c.block.Reset()
 	// The same order as in grpc-go.
 	c.header(":method", "POST")
-	c.header(":scheme", "http")
+	c.header(":scheme", c.headers.scheme)
 	c.header(":path", path)
 	c.header(":authority", c.headers.authority)
 	c.header("content-type", "application/grpc")

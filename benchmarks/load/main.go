@@ -8,6 +8,7 @@
 package main
 
 import (
+	"crypto/tls"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -39,6 +40,7 @@ type options struct {
 	seed                                    int64
 	seconds, deadline, probe, lead, timeout time.Duration
 	prefixes                                bool
+	secure                                  *tls.Config // nil without TLS
 }
 
 func parse() options {
@@ -66,9 +68,14 @@ func parse() options {
 	flag.IntVar(&o.writers, "writers", 16, "the number of puts in flight, for -op fan-out")
 	flag.BoolVar(&o.prefixes, "prefixes", false, "each watcher watches its own prefix; by default, all watch one key")
 	flag.DurationVar(&o.timeout, "timeout", 5*time.Minute, "exit with an error after this time")
+	caFile := flag.String("cacert", "", "use TLS, and trust the CA in this PEM file")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		fail(fmt.Errorf("unknown argument %q", flag.Arg(0)))
+	}
+	var err error
+	if o.secure, err = tlsConfig(*caFile, o.address); err != nil {
+		fail(err)
 	}
 	return o
 }
@@ -92,7 +99,7 @@ func fail(err error) {
 func run(o options) Report {
 	loop := newEventLoop(o.timeout)
 	if o.op == "ready" {
-		return Report{AnsweredAt: waitUntilReady(loop, o.address)}
+		return Report{AnsweredAt: waitUntilReady(loop, o.address, o.secure)}
 	}
 	space, err := newKeySpace(o.prefix, o.keys, o.order, o.seed)
 	if err != nil {
@@ -158,7 +165,7 @@ func mustDial(loop *eventLoop, o options, seed uint64) *connection {
 	if name, value, given := strings.Cut(o.header, ":"); given {
 		with.extra = append(with.extra, hpack.HeaderField{Name: name, Value: value})
 	}
-	made, err := dial(loop, o.address, with, seed+uint64(o.seed)<<32, fail)
+	made, err := dial(loop, o.address, o.secure, with, seed+uint64(o.seed)<<32, fail)
 	if err != nil {
 		fail(err)
 	}

@@ -4,6 +4,7 @@ package main
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"time"
 )
@@ -12,18 +13,18 @@ const readyInterval = time.Millisecond
 
 // waitUntilReady reads a key until there is an answer, and returns the time in nanoseconds since 1970.  The read
 // is linearizable, so a server that answers it has restored its data and has a leader.
-func waitUntilReady(loop *eventLoop, address string) int64 {
+func waitUntilReady(loop *eventLoop, address string, secure *tls.Config) int64 {
 	for {
-		if err := tryOnce(loop, address); err == nil {
+		if err := tryOnce(loop, address, secure); err == nil {
 			return time.Now().UnixNano()
 		}
 		loop.sleep(readyInterval)
 	}
 }
 
-func tryOnce(loop *eventLoop, address string) error {
+func tryOnce(loop *eventLoop, address string, secure *tls.Config) error {
 	var trouble error
-	connection, err := dial(loop, address, headers{}, 1, func(err error) { trouble = err })
+	connection, err := dial(loop, address, secure, headers{}, 1, func(err error) { trouble = err })
 	if err != nil {
 		return err
 	}

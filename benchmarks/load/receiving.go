@@ -45,6 +45,14 @@ func (c *connection) receive() error {
 	if err != nil {
 		return err
 	}
+	if c.session != nil {
+		return c.decrypt(c.input[c.filled:][:count])
+	}
+	return c.parse(count)
+}
+
+// parse handles all complete frames, after count bytes were added to the input.
+func (c *connection) parse(count int) error {
 	c.filled += count
 	rest := c.input[:c.filled]
 	for len(rest) >= frameHeadBytes {
@@ -79,16 +87,24 @@ func (c *connection) take(whole []byte) error {
 
 // flush sends the written frames, as far as the socket accepts them.
 func (c *connection) flush() {
-	if c.blocked || c.output.Len() == 0 {
+	pending := &c.output
+	if c.session != nil {
+		if _, err := c.output.WriteTo(c.session.plain); err != nil {
+			c.failed(err)
+			return
+		}
+		pending = &c.session.records.outgoing
+	}
+	if c.blocked || pending.Len() == 0 {
 		return
 	}
-	count, err := write(c.fd, c.output.Bytes())
+	count, err := write(c.fd, pending.Bytes())
 	if err != nil {
 		c.failed(err)
 		return
 	}
-	c.output.Next(count)
-	if c.output.Len() > 0 {
+	pending.Next(count)
+	if pending.Len() > 0 {
 		c.blocked = true
 		c.loop.wantWrite(c.fd, true)
 	}
