@@ -50,10 +50,15 @@ class Control:
         """Let leases get older by ``seconds``, and wait until those that have expired are gone.
 
         If there is no leader, wait for one first, because a new leader gives every lease its full TTL again.
+        Raises :class:`ValueError` if another member is the leader.
         """
         replica, lessor = self._context.replica, self._context.lessor
         with _translated_refusals():
             await self._wait_for_leader()
+            if not replica.is_leader:
+                raise ValueError(
+                    f"leases expire only on the leader: send this command to member {replica.leader_id:x}"
+                )
             self._lease_clock.advance(seconds)
             term = replica.term
             # The server's own loop revokes them too.  But after a failure, it waits on the clock for leases,

@@ -25,6 +25,16 @@ async def test_leases_expire_on_a_leader_that_has_just_stood_still(autojump_cloc
         assert await leader.value(b"k") is None
 
 
+async def test_a_follower_refuses_to_advance_and_names_the_leader(autojump_clock: Any) -> None:
+    async with running_cluster("a", "b", "c", frozen_time=True) as cluster:
+        leader = await cluster.leader()
+        follower, _ = await cluster.followers()
+        before = follower.lease_clock.monotonic()
+        with pytest.raises(ValueError, match=f"only on the leader: .* member {leader.id:x}"):
+            await control_of(follower).advance(3600)
+        assert follower.lease_clock.monotonic() == before
+
+
 @pytest.mark.parametrize("arguments", [("advance", 10.0), ("compact", 1), ("fill_quota",)])
 async def test_without_a_leader_commands_fail_with_the_error_of_etcd(
     autojump_clock: Any, arguments: tuple[Any, ...]
