@@ -327,9 +327,14 @@ class Cluster(WithBlock):
             if other != index and member.is_running and self._are_linked(index, other)
         }
 
+    def _majority(self) -> int:
+        """Return how many members are a majority now, because clients may have removed or added some."""
+        _, voters = max(member.known_voters() for member in self)  # of the member that has applied the most
+        return voters // 2 + 1
+
     def _has_majority(self, index: int) -> bool:
         """Return whether member ``index``, once it runs, can talk to enough members to elect a leader."""
-        return len(self._reachable(index)) + 1 > len(self) // 2
+        return len(self._reachable(index)) + 1 >= self._majority()
 
     def _will_reach_leader(self, index: int) -> bool:
         """Return whether member ``index`` is linked to the leader, or else to all that may be elected."""
@@ -366,7 +371,7 @@ class Cluster(WithBlock):
         if self._pauses[index].active or not member.is_leader:
             return False
         followers = [other for other in self._reachable(index) if self[other].follows(member)]
-        return len(followers) + 1 > len(self) // 2
+        return len(followers) + 1 >= self._majority()
 
     async def _move_leader(self, to: int | None) -> int:
         leader = await self._wait_for_leader()

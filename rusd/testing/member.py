@@ -83,6 +83,7 @@ class Member(FaultyServer):
         self._ended = trio.Event()
         self._ended.set()
         self._url = ""
+        self._last_voters = (0, 0)
 
     @property
     def url(self) -> str:
@@ -138,6 +139,15 @@ class Member(FaultyServer):
     def is_leader(self) -> bool:
         """Whether the server serves clients and believes that it leads the cluster."""
         return self._server is not None and self._replica.is_leader
+
+    def known_voters(self) -> tuple[int, int]:
+        """Return the applied index, and the number of voting members at that index.
+
+        A server that has ended gives its last values, and one that has never served gives zeros.
+        """
+        if self._server is None:
+            return self._last_voters
+        return self._replica.applied_index, len(self._server.components.context.machine.members.voters())
 
     def follows(self, leader: Member) -> bool:
         """Return whether this member knows ``leader`` as its leader."""
@@ -224,5 +234,6 @@ class Member(FaultyServer):
                 raise
             self._log.write(f"the server has ended: {error!r}")
         finally:
+            self._last_voters = self.known_voters()
             self._server = None
             self._ended.set()

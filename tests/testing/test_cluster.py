@@ -65,6 +65,20 @@ def test_a_member_that_lost_its_data_can_be_replaced() -> None:
         assert get(cluster, 0) == b"1"
 
 
+def test_removed_members_do_not_count_for_a_majority() -> None:
+    with Cluster(2, heartbeat_interval=20, election_timeout=200, strict_reconfig_check=False) as cluster:
+        with Client(cluster[cluster.move_leader(0)].endpoint) as client:
+            request = rpc_pb2.MemberListRequest()
+            members = client.call("Cluster/MemberList", request, rpc_pb2.MemberListResponse).members
+            (other,) = (member for member in members if member.name != "member0")
+            removal = rpc_pb2.MemberRemoveRequest(ID=other.ID)
+            client.call("Cluster/MemberRemove", removal, rpc_pb2.MemberRemoveResponse)
+        cluster.kill(1)
+        assert cluster.leader == 0
+        cluster.restart(0)
+        assert cluster[0].is_serving
+
+
 def test_a_paused_leader_answers_nobody_until_it_continues(cluster: Cluster) -> None:
     leader = cluster.leader
     with Client(cluster[leader].endpoint) as client:
