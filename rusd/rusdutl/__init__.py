@@ -1,6 +1,7 @@
 """The command ``rusdutl``: work on the files of a server that isn't running.
 
-It has the commands and flags of etcd's ``etcdutl``, and two of its own.
+``snapshot``, ``hashkv`` and ``version`` are as in etcd's ``etcdutl``.  ``migrate`` and ``wal dump`` are its
+own.  There is no ``defrag``.
 
 =============  =========================================================================
 ``command``    the command line
