@@ -14,8 +14,9 @@ import heapq
 import math
 import sys
 from collections.abc import Callable
+from typing import Final
 
-_SWEEP_ABOVE = 1024  # with fewer cancelled entries, a sweep is not worth it
+_SWEEP_ABOVE: Final = 1024  # with fewer cancelled entries, a sweep is not worth it
 
 
 class Deadline:
@@ -76,20 +77,23 @@ class Deadlines:
         return heap[0].at if heap else None
 
     def arm(self) -> float | None:
-        """Return :attr:`next_at`, and call ``on_earlier`` for each new entry that is before it.
+        """Return until when to wait, or ``None`` for ever.  Each new entry before that calls ``on_earlier``.
 
-        If that entry is cancelled later, the owner wakes up for nothing.  That is cheaper than setting its
-        alarm anew for each call.
+        The alarm stays set even if its entry is cancelled, so the owner may wake up for nothing.  Otherwise,
+        each call of a lone client would wake the owner, because it would be the earliest entry.
         """
         at = self.next_at
-        self._armed = math.inf if at is None else at
-        return at
+        if at is not None and at < self._armed:
+            self._armed = at
+        return None if self._armed == math.inf else self._armed
 
     def expire(self, now: float, most: int = sys.maxsize) -> int:
         """Call the actions that are due at ``now``, the earliest first; return how many there were.
 
         No more than ``most`` are called.
         """
+        if self._armed <= now:
+            self._armed = math.inf
         count = 0
         while count < most and (at := self.next_at) is not None and at <= now:
             entry = heapq.heappop(self._heap)

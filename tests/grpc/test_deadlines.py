@@ -82,6 +82,18 @@ def test_the_alarm_is_set_anew_only_for_something_earlier() -> None:
     assert deadlines.arm() == 4.0
 
 
+def test_calls_that_end_before_their_deadlines_wake_the_owner_only_once() -> None:
+    wake_ups: list[None] = []
+    deadlines = Deadlines(lambda: wake_ups.append(None))
+    for now in (0.0, 0.1, 0.2):
+        deadlines.cancel(deadlines.add(now + 5, lambda: None))
+        deadlines.expire(now)
+        assert deadlines.arm() == 5.0
+    assert len(wake_ups) == 1
+    assert deadlines.expire(5.0) == 0
+    assert deadlines.arm() is None
+
+
 def test_no_more_actions_are_called_at_once_than_allowed() -> None:
     deadlines, called = Deadlines(), []
     for number in range(5):
