@@ -116,8 +116,8 @@ class Snapshotter:
         self.sync_seconds = Histogram(doubling(0.001, 14))  # several for each snapshot
 
     def entries_applied(self) -> None:
-        """Called after entries have been applied.  Wakes :meth:`run` if a snapshot may be necessary."""
-        if self._replica.core.applied_index - self._last_index >= self._snapshot_count:
+        """Called after entries have been applied.  Wakes :meth:`run` if a snapshot is due."""
+        if self._is_due():
             self._due.set()
 
     def shrink(self) -> None:
