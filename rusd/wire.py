@@ -27,12 +27,12 @@ def varint(value: int) -> bytes:
         return (spread | (value & 0x1F_C000) << 2 | 0x8080).to_bytes(3, "little")
     if value < 0:
         value += 1 << 64
-    out = bytearray()
-    while value > 127:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
+    # Four bytes at a time.  A loop over single bytes took 5 % of a renewal (benchmark "lease").
+    low, rest = value & 0xFFF_FFFF, value >> 28
+    spread = low & 0x7F | (low & 0x3F80) << 1 | (low & 0x1F_C000) << 2 | (low & 0xFE0_0000) << 3
+    if not rest:
+        return (spread | 0x80_8080).to_bytes(4, "little")
+    return (spread | 0x8080_8080).to_bytes(4, "little") + varint(rest)
 
 
 def tag(field_number: int, wire_type: int) -> bytes:

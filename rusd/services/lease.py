@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from etcdpb import rpc_pb2
 from rusd.auth.errors import AuthError
@@ -36,8 +36,8 @@ _MAX_ID = (1 << 63) - 1
 _KEYS = tag(5, LENGTH_DELIMITED)  # of LeaseTimeToLiveResponse
 _LEASES = tag(2, LENGTH_DELIMITED)  # of LeaseLeasesResponse
 _LEASE_ID = tag(1, VARINT)  # of LeaseStatus
-_RENEWED_ID = tag(2, VARINT)  # of LeaseKeepAliveResponse
-_RENEWED_TTL = tag(3, VARINT)
+_RENEWED_ID: Final = tag(2, VARINT)  # of LeaseKeepAliveResponse
+_RENEWED_TTL: Final = tag(3, VARINT)
 
 
 class LeaseService:
