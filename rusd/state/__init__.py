@@ -23,7 +23,7 @@ from rusd.state.errors import (
 )
 from rusd.state.machine import AlarmResult, GrantResult, Observer, StateMachine, may_put
 from rusd.state.members import Member, Members, cluster_id, member_id
-from rusd.state.proposal import Proposal, RequestId, RequestKind
+from rusd.state.proposal import Proposal, RequestKind
 
 __all__ = [
     "CORRUPT",
@@ -45,7 +45,6 @@ __all__ = [
     "Observer",
     "PeerUrlExistsError",
     "Proposal",
-    "RequestId",
     "RequestKind",
     "StateMachine",
     "TooManyLearnersError",

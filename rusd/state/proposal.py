@@ -25,7 +25,6 @@ import struct
 from collections.abc import Callable
 from typing import Final
 
-import attrs
 from google.protobuf.message import DecodeError, Message
 
 from etcdpb import rpc_pb2, rusd_pb2
@@ -67,10 +66,12 @@ class RequestKind(enum.IntEnum):
     ROLE_REVOKE_PERMISSION = 24
 
 
+_KINDS: Final = {int(kind): kind for kind in RequestKind}
+
 AnyRequest = Message | Request
 """A request that can be proposed."""
 
-DECODERS: dict[RequestKind, Callable[[bytes], AnyRequest]] = {
+DECODERS: Final[dict[RequestKind, Callable[[bytes], AnyRequest]]] = {
     RequestKind.PUT: decode_put,
     RequestKind.DELETE_RANGE: decode_delete_range,
     RequestKind.TXN: decode_txn,
@@ -99,28 +100,21 @@ DECODERS: dict[RequestKind, Callable[[bytes], AnyRequest]] = {
 """How to decode the requests in entries.  All raise :class:`google.protobuf.message.DecodeError`."""
 
 
-@attrs.frozen
-class RequestId:
-    """Identifies a proposal.  ``boot`` is a random number that the member's process draws when it starts."""
-
-    member: int
-    boot: int
-    number: int
-
-
-@attrs.frozen
 class Proposal:
-    """A decoded entry.
+    """A decoded entry.  :func:`read_head` returns its request id.
 
     ``term`` is the leader's if the leader made the request by itself, else 0.  ``identity`` is the user who
     sent the request, or None if access control was disabled or the client had not logged in.
     """
 
-    kind: RequestKind
-    request_id: RequestId
-    term: int
-    request: AnyRequest
-    identity: Identity | None = None
+    # Not an attrs class, whose constructor can't be compiled, because a follower makes one for each entry.
+    __slots__ = ("identity", "kind", "request", "term")
+
+    def __init__(self, kind: RequestKind, term: int, request: AnyRequest, identity: Identity | None) -> None:
+        self.kind = kind
+        self.term = term
+        self.request = request
+        self.identity = identity
 
 
 def encode(
@@ -184,8 +178,10 @@ def decode(data: bytes) -> Proposal:
     """
     if len(data) < _HEAD.size:
         raise ValueError(f"log entry of {len(data)} bytes is shorter than its head")
-    kind_number, member, boot, number, term = _HEAD.unpack_from(data)
-    kind = RequestKind(kind_number & ~WITH_IDENTITY)
+    kind_number, _, _, _, term = _HEAD.unpack_from(data)
+    kind = _KINDS.get(kind_number & ~WITH_IDENTITY)
+    if kind is None:
+        raise ValueError(f"{kind_number & ~WITH_IDENTITY} is not a valid RequestKind")
     start = _HEAD.size
     identity = None
     if kind_number & WITH_IDENTITY:
@@ -194,7 +190,7 @@ def decode(data: bytes) -> Proposal:
         request = DECODERS[kind](data[start:])
     except DecodeError as error:  # it is not a ValueError
         raise ValueError(f"log entry of kind {kind.name} without its request: {error}") from error
-    return Proposal(kind, RequestId(member, boot, number), term, request, identity)
+    return Proposal(kind, term, request, identity)
 
 
 def _decode_identity(data: bytes, start: int) -> tuple[Identity, int]:

@@ -280,8 +280,7 @@ class Log:
             return
         decoded = proposal.decode(entry.data)
         head = proposal.read_head(entry.data)
-        request_id = decoded.request_id
-        assert head == (decoded.kind, request_id.member, request_id.boot, request_id.number, decoded.term)
+        assert (head[0], head[-1]) == (decoded.kind, decoded.term)
         if decoded.term not in (0, entry.term):
             return
         try:

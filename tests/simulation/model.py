@@ -104,8 +104,7 @@ class Model:
 
     def _apply(self, entry: Entry) -> Outcome | None:
         decoded = proposal.decode(entry.data)
-        name = decoded.request_id
-        request_id = name.member, name.boot, name.number
+        request_id = proposal.read_head(entry.data)[1:4]
         if request_id in self.request_ids:
             text = f"proposal {request_id} stands at {self.request_ids[request_id]} and at {entry.index}"
             raise Violation(properties.ONCE, text)

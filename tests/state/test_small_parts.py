@@ -38,7 +38,6 @@ def test_a_proposal_comes_back_as_it_went_in(
     decoded = proposal.decode(data)
     assert (decoded.kind, decoded.term) == (kind, term)
     assert as_message(decoded.request) == as_message(request)
-    assert decoded.request_id == proposal.RequestId(member, boot, number)
     assert proposal.read_head(data) == (kind, member, boot, number, term)
 
 
