@@ -147,8 +147,7 @@ class Context:
             envelope += _MAX_ENVELOPE_BYTES + 4 * len(identity.user)
         if size + envelope > self.limits.max_request_bytes:
             self._check_size(proposal.smallest_size_of(request), identity)
-        if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
-            raise errors.USER_EMPTY()
+        self._check_anonymous_size(size, identity)
         answer = ReplicaAnswer(self._log, finish)
         try:
             self.replica.propose(kind, request, answer.settle_with, identity=identity)
@@ -164,12 +163,15 @@ class Context:
         identity = self.access.identify(call) if self.machine.auth.enabled else None
         size = proposal.smallest_size_of(request)
         self._check_size(size, identity)
-        if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
-            raise errors.USER_EMPTY()
+        self._check_anonymous_size(size, identity)
         try:
             return await self.replica.propose_and_wait(kind, request, identity=identity)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
+
+    def _check_anonymous_size(self, size: int, identity: Identity | None) -> None:
+        if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
+            raise errors.USER_EMPTY()
 
     def _check_size(self, size: int, identity: Identity | None) -> None:
         """Raise an error if etcd would refuse a request of ``size`` bytes.
