@@ -55,7 +55,7 @@ class Cluster(WithBlock):
         self._is_split = False  # whether no member can talk to another one
         self._leaderless = trio.CancelScope()  # of the task that ends the latest lose_leader()
         self._ports = [reserve_port() for _ in range(size)]
-        peer_urls = [f"http://{peer_host(index)}:{PEER_PORT}" for index in range(size)]
+        self._peer_urls = peer_urls = [f"http://{peer_host(index)}:{PEER_PORT}" for index in range(size)]
         initial_cluster = ",".join(f"member{index}={url}" for index, url in enumerate(peer_urls))
         self._members = []
         for index, (pause, peer_url) in enumerate(zip(self._pauses, peer_urls, strict=True)):
@@ -327,14 +327,15 @@ class Cluster(WithBlock):
             if other != index and member.is_running and self._are_linked(index, other)
         }
 
-    def _majority(self) -> int:
-        """Return how many members are a majority now, because clients may have removed or added some."""
+    def _are_majority(self, indexes: set[int]) -> bool:
+        """Return whether these members are a majority of the voters, which clients may have changed."""
         _, voters = max(member.known_voters() for member in self)  # of the member that has applied the most
-        return voters // 2 + 1
+        voters = voters or self._peer_urls
+        return sum(self._peer_urls[index] in voters for index in indexes) > len(voters) // 2
 
     def _has_majority(self, index: int) -> bool:
         """Return whether member ``index``, once it runs, can talk to enough members to elect a leader."""
-        return len(self._reachable(index)) + 1 >= self._majority()
+        return self._are_majority({index, *self._reachable(index)})
 
     def _will_reach_leader(self, index: int) -> bool:
         """Return whether member ``index`` is linked to the leader, or else to all that may be elected."""
@@ -371,7 +372,7 @@ class Cluster(WithBlock):
         if self._pauses[index].active or not member.is_leader:
             return False
         followers = [other for other in self._reachable(index) if self[other].follows(member)]
-        return len(followers) + 1 >= self._majority()
+        return self._are_majority({index, *followers})
 
     async def _move_leader(self, to: int | None) -> int:
         leader = await self._wait_for_leader()

@@ -83,7 +83,7 @@ class Member(FaultyServer):
         self._ended = trio.Event()
         self._ended.set()
         self._url = ""
-        self._last_voters = (0, 0)
+        self._last_voters: tuple[int, list[str]] = (0, [])
 
     @property
     def url(self) -> str:
@@ -140,14 +140,15 @@ class Member(FaultyServer):
         """Whether the server serves clients and believes that it leads the cluster."""
         return self._server is not None and self._replica.is_leader
 
-    def known_voters(self) -> tuple[int, int]:
-        """Return the applied index, and the number of voting members at that index.
+    def known_voters(self) -> tuple[int, list[str]]:
+        """Return the applied index, and a peer URL of each voting member at that index.
 
-        A server that has ended gives its last values, and one that has never served gives zeros.
+        A server that has ended gives its last values, and one that has never served knows no voters.
         """
         if self._server is None:
             return self._last_voters
-        return self._replica.applied_index, len(self._server.components.context.machine.members.voters())
+        voters = self._server.components.context.machine.members.voters()
+        return self._replica.applied_index, [url for voter in voters for url in voter.peer_urls[:1]]
 
     def follows(self, leader: Member) -> bool:
         """Return whether this member knows ``leader`` as its leader."""

@@ -65,7 +65,7 @@ def test_a_member_that_lost_its_data_can_be_replaced() -> None:
         assert get(cluster, 0) == b"1"
 
 
-def test_removed_members_do_not_count_for_a_majority() -> None:
+def test_removed_members_and_learners_do_not_count_for_a_majority() -> None:
     with Cluster(2, heartbeat_interval=20, election_timeout=200, strict_reconfig_check=False) as cluster:
         with Client(cluster[cluster.move_leader(0)].endpoint) as client:
             request = rpc_pb2.MemberListRequest()
@@ -77,6 +77,12 @@ def test_removed_members_do_not_count_for_a_majority() -> None:
         assert cluster.leader == 0
         cluster.restart(0)
         assert cluster[0].is_serving
+        with Client(cluster[0].endpoint) as client:
+            learner = rpc_pb2.MemberAddRequest(peerURLs=other.peerURLs, isLearner=True)
+            client.call("Cluster/MemberAdd", learner, rpc_pb2.MemberAddResponse)
+        cluster.restart(1, wiped=True)
+        cluster.kill(0)
+        cluster.heal()  # would wait for a leader in vain, if the learner counted
 
 
 def test_a_paused_leader_answers_nobody_until_it_continues(cluster: Cluster) -> None:
