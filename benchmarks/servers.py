@@ -91,10 +91,15 @@ def free_port() -> int:
 
 @attrs.frozen
 class TlsPort:
-    """A second port for clients, with TLS.  ``cert`` and ``key`` are the server's PEM files."""
+    """A second port for clients, with TLS.  ``cert`` and ``key`` are the server's PEM files.
+
+    With ``grpc_only``, plain HTTP requests get a third port.  That makes etcd much faster with TLS, because
+    it serves a shared port through Go's ``net/http``.
+    """
 
     cert: Path
     key: Path
+    grpc_only: bool = False
     port: int = attrs.Factory(free_port)
 
     @property
@@ -219,6 +224,8 @@ class Server:
         if self.tls is not None:
             client_urls += f",https://{self.tls.address}"
             tls_flags = [f"--cert-file={self.tls.cert}", f"--key-file={self.tls.key}"]
+            if self.tls.grpc_only:
+                tls_flags.append(f"--listen-client-http-urls=http://127.0.0.1:{free_port()}")
         return [
             f"--name={self.name}",
             f"--data-dir={self.folder / 'data'}",

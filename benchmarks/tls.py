@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -20,14 +21,14 @@ RUNS = (True, False, False, True) * 2
 """Whether each of the runs that are compared uses TLS."""
 
 
-def measure_tls(bench: Bench, subject: Subject) -> Iterator[Reading]:
+def measure_tls(bench: Bench, subject: Subject, *, grpc_only: bool = False) -> Iterator[Reading]:
     """PUTs and GETs on open connections, so handshakes are not measured.
 
     Each row is measured in short runs on the same server, as in :mod:`benchmarks.access_control`.
     """
     authority = Authority(bench.folder.resolve())  # because the server runs in another folder
     issued = authority.issue("server")
-    with attrs.evolve(bench.server(subject), tls=TlsPort(issued.cert, issued.key)) as server:
+    with attrs.evolve(bench.server(subject), tls=TlsPort(issued.cert, issued.key, grpc_only)) as server:
         bench.generator.start(server)
         bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
         for op, full in (("put", WRITES), ("get", READS)):
@@ -49,10 +50,13 @@ def _compare(bench: Bench, server: Server, ca: Path, op: str, shape: Shape, call
             flags |= {"address": server.tls.address, "cacert": str(ca)}
         rates[encrypted].append(run_calls(bench, server, op, shape, **flags).rate)
     with_tls, without = (statistics.median(rates[encrypted]) for encrypted in (True, False))
-    row = f"{op.upper()} {shape}"
+    row = f"{op.upper()} {shape}" + (", ports only for gRPC" if server.tls.grpc_only else "")
     yield rate(TABLE, row, "with TLS", with_tls)
     yield rate(TABLE, row, "without", without)
     yield Reading(TABLE, row, "with / without", "", Better.HIGHER, with_tls / without)
 
 
-PARTS = (Part("tls", "PUT and GET, with and without TLS", measure_tls),)
+PARTS = (
+    Part("tls", "PUT and GET, with and without TLS", measure_tls),
+    Part("tls-grpc", "the same with --listen-client-http-urls", partial(measure_tls, grpc_only=True)),
+)
