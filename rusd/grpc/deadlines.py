@@ -77,10 +77,10 @@ class Deadlines:
         return heap[0].at if heap else None
 
     def arm(self) -> float | None:
-        """Return until when to wait, or ``None`` for ever.  Each new entry before that calls ``on_earlier``.
+        """Return the time of the alarm, or ``None`` if there is none.  Earlier entries call ``on_earlier``.
 
-        The alarm stays set even if its entry is cancelled, so the owner may wake up for nothing.  Otherwise,
-        each call of a lone client would wake the owner, because it would be the earliest entry.
+        Only :meth:`expire` clears the alarm.  If its entry is cancelled, the owner wakes up for nothing.
+        Otherwise, each call of a lone client would wake the owner, because it would be the earliest entry.
         """
         at = self.next_at
         if at is not None and at < self._armed:
