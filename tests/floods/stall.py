@@ -18,7 +18,8 @@ CONNECTING_AT_ONCE = 500
 def client_hello() -> bytes:
     """Return the first bytes of a TLS client."""
     context = ssl.create_default_context()
-    context.set_ecdh_curve("X25519")  # what most clients offer first
+    with contextlib.suppress(ssl.SSLError):  # Python 3.11.2 refuses this name
+        context.set_ecdh_curve("X25519")  # what most clients offer first
     outgoing = ssl.MemoryBIO()
     client = context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
     with contextlib.suppress(ssl.SSLWantReadError):
