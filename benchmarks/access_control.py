@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import statistics
 from collections.abc import Iterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 
 import trio
 from google.protobuf.message import Message
 
-from benchmarks.bench import Bench, Part, Shape, rate
-from benchmarks.calls import GET_KEYS, READS, VALUE_BYTES, WARMUP_SHARE, WRITES, run_calls
+from benchmarks.bench import Bench, Part, rate
+from benchmarks.calls import GET_KEYS, VALUE_BYTES
+from benchmarks.feature_cost import compare_rates
+from benchmarks.generator import Flag
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Server, Subject
 from chaos.client import Silence
@@ -23,56 +25,29 @@ TABLE = "Calls of a user with a token, while access control is enabled and disab
 CALL_SECONDS = 30.0
 USER, PASSWORD, ROLE = "benchmark", "secret", "user of some prefixes"
 PREFIXES = ("get/", "probe/", "put/")
-RUNS = (True, False, False, True) * 2
-"""Whether access control is enabled in each of the runs that are compared."""
 
 
 def measure_access(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """PUTs and GETs of a user whose role has permissions for three prefixes.
-
-    A server becomes slower while its data grows, and a virtual machine may change its speed by half within a
-    second.  So each row is measured in short runs on the same server, in the order of :data:`RUNS`.
-    """
+    """PUTs and GETs of a user whose role has permissions for three prefixes."""
     with bench.server(subject) as server:
         bench.generator.start(server)
         bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
         trio.run(_add_users, server)
-        for op, full in (("put", WRITES), ("get", READS)):
-            for shape in bench.shapes:
-                calls = bench.calls(full.get(shape, full[Shape(64, 1)]) * 2 // len(RUNS))
-                yield from _compare(bench, server, op, shape, calls)
+        for row, with_checks, without in compare_rates(bench, server, partial(_switch, server)):
+            yield rate(TABLE, row, "enabled", with_checks)
+            yield rate(TABLE, row, "disabled", without)
+            yield Reading(TABLE, row, "enabled / disabled", "", Better.HIGHER, with_checks / without)
 
 
-def _compare(bench: Bench, server: Server, op: str, shape: Shape, calls: int) -> Iterator[Reading]:
-    """Measure the runs, with ``calls`` calls each.  Access control is disabled before and afterwards."""
-    rates: dict[bool, list[float]] = {True: [], False: []}
-    for number, enabled in enumerate(RUNS):
-        token = trio.run(_enable, server)
-        if not enabled:  # only now, so that a login comes before each run
-            trio.run(_disable, server)
-        warmup = round(calls * WARMUP_SHARE)
-        keys, prefix = GET_KEYS, "get/"
-        if op == "put":
-            keys, prefix = max(512, (calls + warmup) // 2), f"put/{shape}/{number}/"
-        outcome = run_calls(
-            bench,
-            server,
-            op,
-            shape,
-            calls=calls,
-            warmup=warmup,
-            keys=keys,
-            prefix=prefix,
-            header=f"token:{token}",  # the server ignores it while access control is disabled
-        )
-        rates[enabled].append(outcome.rate)
-        if enabled:
-            trio.run(_disable, server)
-    with_checks, without = (statistics.median(rates[enabled]) for enabled in (True, False))
-    row = f"{op.upper()} {shape}"
-    yield rate(TABLE, row, "enabled", with_checks)
-    yield rate(TABLE, row, "disabled", without)
-    yield Reading(TABLE, row, "enabled / disabled", "", Better.HIGHER, with_checks / without)
+@contextmanager
+def _switch(server: Server, enabled: bool) -> Iterator[dict[str, Flag]]:
+    """Provide a token for one run.  Access control is disabled before and afterwards."""
+    token = trio.run(_enable, server)
+    if not enabled:  # only now, so that a login comes before each run
+        trio.run(_disable, server)
+    yield {"header": f"token:{token}"}  # the server ignores it while access control is disabled
+    if enabled:
+        trio.run(_disable, server)
 
 
 async def _add_users(server: Server) -> None:
