@@ -56,12 +56,12 @@ class Cluster(WithBlock):
         self._leaderless = trio.CancelScope()  # of the task that ends the latest lose_leader()
         self._ports = [reserve_port() for _ in range(size)]
         self._peer_urls = peer_urls = [f"http://{peer_host(index)}:{PEER_PORT}" for index in range(size)]
-        initial_cluster = ",".join(f"member{index}={url}" for index, url in enumerate(peer_urls))
+        initial_cluster = ",".join(f"{_name(index)}={url}" for index, url in enumerate(peer_urls))
         self._members = []
         for index, (pause, peer_url) in enumerate(zip(self._pauses, peer_urls, strict=True)):
             url = f"http://127.0.0.1:{self._ports[index].getsockname()[1]}"
             own = {
-                "name": f"member{index}",
+                "name": _name(index),
                 "data_dir": "/data",
                 "listen_peer_urls": peer_url,
                 "initial_advertise_peer_urls": peer_url,
@@ -329,9 +329,17 @@ class Cluster(WithBlock):
 
     def _are_majority(self, indexes: set[int]) -> bool:
         """Return whether these members are a majority of the voters, which clients may have changed."""
-        _, voters = max(member.known_voters() for member in self)  # of the member that has applied the most
-        voters = voters or self._peer_urls
-        return sum(self._peer_urls[index] in voters for index in indexes) > len(voters) // 2
+        # The member that has applied the most knows the newest voters.
+        _, voters = max((member.known_voters() for member in self), key=lambda known: known[0])
+        if not voters:
+            return len(indexes) > len(self) // 2
+        names = {_name(index) for index in indexes}
+        urls = {self._peer_urls[index] for index in indexes}
+        # Clients can change peer URLs, so those only identify a new member, which has no name yet.
+        votes = sum(
+            voter.name in names if voter.name else bool(urls & set(voter.peer_urls)) for voter in voters
+        )
+        return votes > len(voters) // 2
 
     def _has_majority(self, index: int) -> bool:
         """Return whether member ``index``, once it runs, can talk to enough members to elect a leader."""
@@ -385,3 +393,7 @@ class Cluster(WithBlock):
             raise ValueError("there is no other member that runs and is linked to the leader")
         await self[leader].hand_over(self[to])
         return await self._wait_for_leader(to)
+
+
+def _name(index: int) -> str:
+    return f"member{index}"

@@ -14,6 +14,7 @@ from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.environment import Environment, RealClock, Transport
 from rusd.environment.memory import MemoryDisk
 from rusd.replica import Replica
+from rusd.state import members
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import FaultyServer
 from rusd.testing.kit import local_config
@@ -83,7 +84,7 @@ class Member(FaultyServer):
         self._ended = trio.Event()
         self._ended.set()
         self._url = ""
-        self._last_voters: tuple[int, list[str]] = (0, [])
+        self._last_voters: tuple[int, list[members.Member]] = (0, [])
 
     @property
     def url(self) -> str:
@@ -140,15 +141,14 @@ class Member(FaultyServer):
         """Whether the server serves clients and believes that it leads the cluster."""
         return self._server is not None and self._replica.is_leader
 
-    def known_voters(self) -> tuple[int, list[str]]:
-        """Return the applied index, and a peer URL of each voting member at that index.
+    def known_voters(self) -> tuple[int, list[members.Member]]:
+        """Return the applied index, and the voting members at that index.
 
         A server that has ended gives its last values, and one that has never served knows no voters.
         """
         if self._server is None:
             return self._last_voters
-        voters = self._server.components.context.machine.members.voters()
-        return self._replica.applied_index, [url for voter in voters for url in voter.peer_urls[:1]]
+        return self._replica.applied_index, self._server.components.context.machine.members.voters()
 
     def follows(self, leader: Member) -> bool:
         """Return whether this member knows ``leader`` as its leader."""

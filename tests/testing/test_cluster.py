@@ -85,6 +85,17 @@ def test_removed_members_and_learners_do_not_count_for_a_majority() -> None:
         cluster.heal()  # would wait for a leader in vain, if the learner counted
 
 
+def test_a_member_with_a_changed_peer_url_counts_for_a_majority() -> None:
+    with Cluster(1) as cluster:
+        with Client(cluster[0].endpoint) as client:
+            listed = client.call(
+                "Cluster/MemberList", rpc_pb2.MemberListRequest(), rpc_pb2.MemberListResponse
+            )
+            update = rpc_pb2.MemberUpdateRequest(ID=listed.members[0].ID, peerURLs=["http://127.0.0.1:1"])
+            client.call("Cluster/MemberUpdate", update, rpc_pb2.MemberUpdateResponse)
+        assert cluster.leader == 0
+
+
 def test_a_paused_leader_answers_nobody_until_it_continues(cluster: Cluster) -> None:
     leader = cluster.leader
     with Client(cluster[leader].endpoint) as client:
