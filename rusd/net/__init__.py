@@ -14,6 +14,7 @@ web              ordinary HTTP requests on a client's HTTP/2 connection
 http             requests and responses, for http1 and its handlers
 client           calls to another server
 tls              encrypted connections, and their handshakes
+admission        slows down hosts whose handshakes stall
 certificates     a server's certificates, and what those of clients must say
 self_signed      certificates for --auto-tls
 sniff            which protocol a connection speaks

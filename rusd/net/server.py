@@ -22,6 +22,7 @@ from rusd.grpc.registry import Registry
 from rusd.grpc.request_checks import CallFilter
 from rusd.grpc.server_call import SlowCalls
 from rusd.logs import Logger
+from rusd.net.admission import Admission
 from rusd.net.flusher import Flusher
 from rusd.net.grpc_connection import GrpcConnection
 from rusd.net.http import HttpHandler
@@ -33,7 +34,7 @@ from rusd.net.timer import Timer
 from rusd.scheduling.signal import Signal
 
 if TYPE_CHECKING:
-    from rusd.net.tls import TlsListener
+    from rusd.net.tls import TlsChannel, TlsListener
 
 _ACCEPTED_AT_ONCE = 16
 _ACCEPTING_SECONDS = 0.0003
@@ -132,6 +133,7 @@ class Server:
         self._newcomers = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
         # A client that answers in its TLS handshake doesn't wait for those that have just connected.
         self._handshakes = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
+        self._admission = Admission(self._timer.deadlines, monotonic)
         self._accepting = trio.CancelScope()
         self._connections: dict[_Connection, None] = {}
         self._serving = 0  # connection tasks, also those whose protocol is not known yet
@@ -309,15 +311,33 @@ class Server:
         if self._tls is None or protocol is Protocol.NONE:
             return _Client(protocol, channel, first)
         if protocol is Protocol.TLS:
-            secured = await self._tls.accept(channel, first, scope, partial(_wait_for_turn, self._handshakes))
+            secured = await self._secure(self._tls, channel, first, scope)
             if secured is None:
                 return None
             protocol, first = await sniff(secured, wait_readable)
             return _Client(protocol, secured, first, is_secure=True, identity=secured.identity)
         if not self.plain:
-            self._tls.refuse_plain(channel)
+            self._tls.report_refusal(channel, "tls: first record does not look like a TLS handshake")
             return None
         return _Client(protocol, channel, first)
+
+    async def _secure(
+        self, tls: TlsListener, channel: Channel, first: bytes, scope: trio.CancelScope
+    ) -> TlsChannel | None:
+        """Do the handshake when it is this client's turn.  Returns None if the client was refused."""
+        host = channel.peer.rpartition(":")[0]
+        try:
+            await self._admission.enter(host, scope)
+        except trio.Cancelled:
+            if scope.cancel_called:
+                tls.report_refusal(channel, "too many unfinished handshakes from this host")
+            raise
+        secured: TlsChannel | None = None
+        try:
+            secured = await tls.accept(channel, first, scope, partial(_wait_for_turn, self._handshakes))
+        finally:
+            self._admission.leave(host, succeeded=secured is not None)
+        return secured
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:
         async with trio.open_nursery() as nursery:

@@ -310,9 +310,9 @@ class TlsListener:
             oldest.cancel()
         await wait(channel)
 
-    def refuse_plain(self, channel: Channel) -> None:
-        """Log that a client does not speak TLS on a listener that requires it."""
-        self._report(None, channel, "tls: first record does not look like a TLS handshake")
+    def report_refusal(self, channel: Channel, reason: str) -> None:
+        """Log that a client was refused before its handshake began."""
+        self._report(None, channel, reason)
 
     def _report(
         self, secured: TlsChannel | None, channel: Channel, reason: str, *, level: str = "warn"

@@ -1,4 +1,4 @@
-"""Thousands of TLS handshakes that stall: ``python -m tests.floods.stall PORT CONNECTIONS SECONDS``.
+"""Thousands of TLS handshakes that stall: ``python -m tests.floods.stall PORT CONNECTIONS SECONDS CURVE``.
 
 Each connection sends the first message of a handshake and then nothing more.
 """
@@ -15,11 +15,10 @@ import time
 CONNECTING_AT_ONCE = 500
 
 
-def client_hello() -> bytes:
-    """Return the first bytes of a TLS client."""
+def client_hello(curve: str) -> bytes:
+    """Return the first bytes of a TLS client that offers only ``curve``, given by OpenSSL's name."""
     context = ssl.create_default_context()
-    with contextlib.suppress(ssl.SSLError):  # Python 3.11.2 refuses this name
-        context.set_ecdh_curve("X25519")  # what most clients offer first
+    context.set_ecdh_curve(curve)
     outgoing = ssl.MemoryBIO()
     client = context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
     with contextlib.suppress(ssl.SSLWantReadError):
@@ -27,9 +26,9 @@ def client_hello() -> bytes:
     return outgoing.read()
 
 
-def main(port: int, connections: int, seconds: float) -> None:
+def main(port: int, connections: int, seconds: float, curve: str) -> None:
     """Open the connections as fast as the server takes them, and keep them for ``seconds``."""
-    hello = client_hello()
+    hello = client_hello(curve)
     connecting: dict[int, socket.socket] = {}
     stalled: list[socket.socket] = []
     poll = select.poll()
@@ -53,4 +52,4 @@ def main(port: int, connections: int, seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]))
+    main(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]), sys.argv[4])

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.long
 
 CONNECTIONS = 10_000
 ATTACK_SECONDS = 8.0
-CALLS_BEFORE = 1000
+CALLS_BEFORE = 5000
 SLOWER = 3.0
 SLOWER_ON_A_BUSY_MACHINE_SECONDS = 0.2
 LARGEST_GROWTH_KB = 400 * 1024
@@ -38,7 +38,9 @@ def timed(action: Callable[[], object]) -> float:
     return time.perf_counter() - start
 
 
-def test_other_clients_hardly_notice_stalled_handshakes(tmp_path: Path) -> None:
+@pytest.mark.parametrize("curve", ["prime256v1", "secp384r1"])
+def test_other_clients_hardly_notice_stalled_handshakes(tmp_path: Path, curve: str) -> None:
+    """The client chooses the curve.  The second one costs OpenSSL 3.0 several times as much as the first."""
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < CONNECTIONS + 200:
         pytest.skip("too few file descriptors are allowed")
     authority = Authority(tmp_path)
@@ -55,7 +57,7 @@ def test_other_clients_hardly_notice_stalled_handshakes(tmp_path: Path) -> None:
             forget_peak(server.pid)
             command = [sys.executable, "-m", "tests.floods.stall", str(port), str(CONNECTIONS)]
             attacker = subprocess.Popen(
-                [*command, str(ATTACK_SECONDS)],
+                [*command, str(ATTACK_SECONDS), curve],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 text=True,
@@ -79,7 +81,8 @@ def test_other_clients_hardly_notice_stalled_handshakes(tmp_path: Path) -> None:
 
             new = timed(connect)
     print(
-        f"\n{stalled} handshakes: p99 {p99(before) * 1e3:.1f} ms before, {p99(during) * 1e3:.1f} during, "
+        f"\n{curve}, {stalled} handshakes: "
+        f"p99 {p99(before) * 1e3:.2f} ms before, {p99(during) * 1e3:.2f} during, "
         f"{len(during)} calls; memory {memory // 1024} MB + {growth // 1024}; new client {new * 1e3:.0f} ms"
     )
     assert growth < LARGEST_GROWTH_KB

@@ -22,6 +22,7 @@ from rusd.environment import Channel
 from rusd.environment.memory_network import channel_pair
 from rusd.logs import make_logger
 from rusd.net import ConnectionLimits, HttpRequest, HttpResponse
+from rusd.net.admission import WINDOW
 from rusd.net.certificates import TlsSettings
 from rusd.net.tls import TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
@@ -204,6 +205,26 @@ async def test_if_too_many_handshakes_stall_the_oldest_ends(
         assert stalled[0].try_receive(100) == b""
         assert (await get(running, authority, alice)).endswith(b"GET /health")
         for channel in stalled:
+            channel.close()
+
+
+async def test_a_host_with_many_stalled_handshakes_has_to_wait(
+    serve: Any, service: Any, mutual: TlsSettings
+) -> None:
+    hello = client_hello()
+    async with serve(service.registry, health, tls=mutual, plain=True, clock=ManualClock()) as running:
+        *stalled, late = [await running.connect() for _ in range(WINDOW + 1)]
+        for channel in stalled:
+            channel.try_send(hello)
+            await channel.wait_readable()
+        late.try_send(hello)
+        for _ in range(20):  # gives the server enough passes to answer
+            assert await ask_at_once(running, clients=1) == [True]
+        assert late.try_receive(10000) is None
+        stalled[0].close()
+        await late.wait_readable()
+        assert late.try_receive(10000)
+        for channel in (*stalled, late):
             channel.close()
 
 
