@@ -245,8 +245,14 @@ class WriteTransaction:
         range_end: bytes,
         turn: Turn,
         deleted: list[Record] | None = None,
+        *,
+        alone: bool = False,
     ) -> Steps[int]:
-        """Delete the keys of a range in steps.  Return how many, and add their records to ``deleted``."""
+        """Delete the keys of a range in steps.  Return how many, and add their records to ``deleted``.
+
+        ``alone`` promises that this is the transaction's only operation.  Then nothing reads the overlay, and
+        leaving it empty saves a tenth of the time (benchmark "growth").
+        """
         self._store.deletes += 1
         count = 0
         start: bytes | None = key
@@ -254,7 +260,10 @@ class WriteTransaction:
         while start is not None:
             # The next page begins after the keys that are deleted here.
             victims, start = self._page(start, range_end, turn)
-            self._delete(victims)
+            if alone:
+                self._add_tombstones(victims)
+            else:
+                self._delete(victims)
             count += len(victims)
             if deleted is not None:
                 deleted += victims
@@ -270,14 +279,17 @@ class WriteTransaction:
         self._delete([record for record in records if record is not None])
 
     def _delete(self, victims: list[Record]) -> None:
-        revision = self.revision + 1
-        records, overlay = self._records, self._overlay
-        if len(records) > LARGE_OVERLAY and isinstance(overlay, dict):
+        first, overlay = len(self._records), self._overlay
+        if first > LARGE_OVERLAY and isinstance(overlay, dict):
             overlay = self._overlay = KeyTable(overlay)
+        self._add_tombstones(victims)
+        for record in self._records[first:]:
+            overlay[record.key] = record
+
+    def _add_tombstones(self, victims: list[Record]) -> None:
+        revision, records = self.revision + 1, self._records
         for victim in victims:
-            record = tombstone_record(victim.key, revision, len(records))
-            overlay[victim.key] = record
-            records.append(record)
+            records.append(tombstone_record(victim.key, revision, len(records)))
         self._previous += victims
 
     def count_txn(self) -> None:

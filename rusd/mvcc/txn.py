@@ -191,14 +191,14 @@ def _is_one_key(operations: list[Operation]) -> bool:
 
 
 def delete_steps(
-    transaction: WriteTransaction, request: DeleteRangeRequest, turn: Turn
+    transaction: WriteTransaction, request: DeleteRangeRequest, turn: Turn, *, alone: bool = False
 ) -> Steps[DeleteResult]:
-    """Carry out a DeleteRange in steps."""
+    """Carry out a DeleteRange in steps.  ``alone`` promises that the transaction has no other operation."""
     if not request.range_end:
         turn.left -= 1
         return _delete_key(transaction, request)
     previous: list[Record] | None = [] if request.prev_kv else None
-    deleted = yield from transaction.delete_steps(request.key, request.range_end, turn, previous)
+    deleted = yield from transaction.delete_steps(request.key, request.range_end, turn, previous, alone=alone)
     return DeleteResult(transaction.view_revision, deleted, previous or ())
 
 

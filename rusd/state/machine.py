@@ -259,7 +259,7 @@ class StateMachine:
 
     def _delete_range_steps(self, request: DeleteRangeRequest, turn: Turn) -> Steps[DeleteResult]:
         transaction = self.store.begin()
-        result = yield from delete_steps(transaction, request, turn)
+        result = yield from delete_steps(transaction, request, turn, alone=True)
         yield from self._publish_steps(transaction, turn)
         return result
 
