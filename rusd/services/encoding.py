@@ -119,8 +119,17 @@ def long_delete_response(header: bytes, result: DeleteResult, turn: Turn) -> Ste
 def txn_response(header: bytes, result: TxnResult) -> bytes:
     """Encode a ``TxnResponse``.  The answers in it have headers that hold only the revision."""
     parts = [header, varint_field(_TXN_SUCCEEDED, result.succeeded)]
+    # Without a previous value, the answer to a put holds only the revision.  Encoding it once saves 3 % of a
+    # Txn with 100 puts (benchmark "growth").
+    plain_put, revision = b"", -1
     for response in result.responses:
-        parts.append(length_delimited(_TXN_RESPONSES, _op_response(response)))  # noqa: PERF401
+        if isinstance(response, PutResult) and response.previous is None:
+            if response.revision != revision:
+                plain_put = length_delimited(_TXN_RESPONSES, _op_response(response))
+                revision = response.revision
+            parts.append(plain_put)
+        else:
+            parts.append(length_delimited(_TXN_RESPONSES, _op_response(response)))
     return b"".join(parts)
 
 

@@ -7,7 +7,7 @@ They run before a request is proposed, so that a malformed request never reaches
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import Final
 
@@ -118,11 +118,11 @@ class _Changes:
         self._merged = None
 
     def put(self, keys: Iterable[bytes]) -> None:
-        """Add keys.  Raises an error if one of them is there already, or is in a deleted range."""
+        """Add keys.  Raises an error if one of them is put twice, or is in a deleted range."""
         for key in keys:
-            if key in self.puts or self._is_deleted(key):
+            if key in self.puts or (self.deletes and self._is_deleted(key)):
                 raise errors.DUPLICATE_KEY()
-        self.puts.update(keys)
+            self.puts.add(key)
 
     def _is_deleted(self, key: bytes) -> bool:
         if self._merged is None:
@@ -133,7 +133,7 @@ class _Changes:
         return position > 0 and key < self._merged[position - 1][1]
 
 
-def _changes(ops: Sequence[Operation]) -> _Changes:
+def _changes(ops: list[Operation]) -> _Changes:
     """Collect what one branch changes, including nested transactions, in etcd's order.
 
     The order matters because it decides what is refused.  A put must not be in a range that its branch
@@ -150,9 +150,7 @@ def _changes(ops: Sequence[Operation]) -> _Changes:
         found.put(other.puts - then.puts)
         found.delete(then.deletes)
         found.delete(other.deletes)
-    for op in ops:
-        if isinstance(op, PutRequest):
-            found.put((op.key,))
+    found.put([op.key for op in ops if isinstance(op, PutRequest)])
     return found
 
 
