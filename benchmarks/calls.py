@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import product
 
 import attrs
 
 from benchmarks.bench import Bench, Part, Shape, milliseconds, rate
-from benchmarks.generator import Flag, Latency, Outcome
+from benchmarks.generator import Flag, Latency, Outcome, Target
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Server, Subject
 
@@ -47,9 +48,9 @@ class CallOptions:
     flags: Mapping[str, Flag]
 
 
-def call_variants() -> tuple[CallOptions, ...]:
+def call_variants(deadline: str = "5s") -> tuple[CallOptions, ...]:
     """Return the options of minimal calls, and of calls with a deadline and a token, as real clients make."""
-    dressed: dict[str, Flag] = {"deadline": "5s", "header": f"token:{_TOKEN}"}
+    dressed: dict[str, Flag] = {"deadline": deadline, "header": f"token:{_TOKEN}"}
     return CallOptions("", {}), CallOptions(REAL_CLIENTS, dressed)
 
 
@@ -115,7 +116,7 @@ def _one_key(
                 yield from readings(f"{_TITLES[op]} {shape}{options.name}", outcome)
 
 
-def run_calls(bench: Bench, server: Server, op: str, shape: Shape, **flags: Flag) -> Outcome:
+def run_calls(bench: Bench, server: Target, op: str, shape: Shape, **flags: Flag) -> Outcome:
     """Make calls that use one key each, beside a client that shows how long others wait."""
     return bench.generator.run(
         server,
@@ -198,11 +199,12 @@ def measure_lease(bench: Bench, subject: Subject) -> Iterator[Reading]:
     """Create leases, and renew them.  Each LeaseKeepAlive stream renews one lease."""
     with bench.server(subject) as server:
         bench.generator.start(server)
-        for title, op, full in (
-            ("lease grant", "lease-grant", WRITES),
-            ("lease keep-alive", "lease-keepalive", READS),
+        for title, op, full, variants in (
+            ("lease grant", "lease-grant", WRITES, call_variants()),
+            # A stream's deadline has to last for all of its renewals.
+            ("lease keep-alive", "lease-keepalive", READS, call_variants(deadline="90s")),
         ):
-            for shape in bench.shapes:
+            for shape, options in product(bench.shapes, variants):
                 calls = bench.calls(full.get(shape, full[Shape(64, 1)]) // 2)
                 outcome = bench.generator.run(
                     server,
@@ -212,8 +214,9 @@ def measure_lease(bench: Bench, subject: Subject) -> Iterator[Reading]:
                     calls=calls,
                     warmup=round(calls * WARMUP_SHARE),
                     probe=PROBE_INTERVAL,
+                    **options.flags,
                 )
-                yield from readings(f"{title} {shape}", outcome)
+                yield from readings(f"{title} {shape}{options.name}", outcome)
 
 
 PARTS = (

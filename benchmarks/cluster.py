@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from benchmarks.bench import Bench, Part, Shape
-from benchmarks.calls import GET_KEYS, PROBE_INTERVAL, VALUE_BYTES, WARMUP_SHARE, readings
-from benchmarks.generator import Outcome
+from benchmarks.calls import GET_KEYS, VALUE_BYTES, WARMUP_SHARE, call_variants, readings, run_calls
+from benchmarks.generator import Flag, Outcome
 from benchmarks.members import Through
 from benchmarks.readings import Reading
 from benchmarks.servers import BenchmarkError, Subject
@@ -28,31 +28,22 @@ def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
         for shape in bench.shapes:
             calls = bench.calls(_WRITES.get(shape, _WRITES[READERS]))
             keys = max(2 * shape.connections * shape.streams, calls // 2)
-            outcome = _run(bench, through_leader, "put", shape, calls, keys=keys, prefix=f"put/{shape}/")
-            yield from readings(f"cluster: PUT {shape}", outcome, TABLE)
+            for number, options in enumerate(call_variants()):
+                flags = {"keys": keys, "prefix": f"put/{shape}/{number}/", **options.flags}
+                outcome = _run(bench, through_leader, "put", shape, calls, **flags)
+                yield from readings(f"cluster: PUT {shape}{options.name}", outcome, TABLE)
         follower = cluster.through(cluster.followers()[0])
         for target, way in ((through_leader, "the leader"), (follower, "a follower")):
-            outcome = _run(bench, target, "get", READERS, bench.calls(_READS), keys=GET_KEYS, prefix="get/")
-            yield from readings(f"cluster: GET {READERS} through {way}", outcome, TABLE)
+            for options in call_variants():
+                flags = {"keys": GET_KEYS, "prefix": "get/", **options.flags}
+                outcome = _run(bench, target, "get", READERS, bench.calls(_READS), **flags)
+                yield from readings(f"cluster: GET {READERS} through {way}{options.name}", outcome, TABLE)
         if cluster.leader() is not leader:
             raise BenchmarkError("another leader was elected during the measurement")
 
 
-def _run(
-    bench: Bench, target: Through, op: str, shape: Shape, calls: int, *, keys: int, prefix: str
-) -> Outcome:
-    return bench.generator.run(
-        target,
-        op,
-        connections=shape.connections,
-        streams=shape.streams,
-        calls=calls,
-        warmup=round(calls * WARMUP_SHARE),
-        keys=keys,
-        prefix=prefix,
-        value=VALUE_BYTES,
-        probe=PROBE_INTERVAL,
-    )
+def _run(bench: Bench, target: Through, op: str, shape: Shape, calls: int, **flags: Flag) -> Outcome:
+    return run_calls(bench, target, op, shape, calls=calls, warmup=round(calls * WARMUP_SHARE), **flags)
 
 
 PARTS = (Part("cluster", "three members: PUT; GET through the leader and through a follower", measure),)

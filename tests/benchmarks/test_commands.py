@@ -169,6 +169,7 @@ def test_a_quick_run_measures_a_cluster(tmp_path: Path) -> None:
     }
     for row in ("PUT 4x64", "GET 64x1 through the leader", "GET 64x1 through a follower"):
         assert readings[f"cluster: {row}", "calls"] > 0
+        assert readings[f"cluster: {row}, deadline and token", "calls"] > 0
     assert readings["time to the first write through another member, longest", ""] > 0
     assert readings["PUT 64x1, one member down", ""] > 0
     assert readings["rate while it catches up, relative to all members running", ""] > 0
