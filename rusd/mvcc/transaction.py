@@ -250,8 +250,8 @@ class WriteTransaction:
     ) -> Steps[int]:
         """Delete the keys of a range in steps.  Return how many, and add their records to ``deleted``.
 
-        ``alone`` promises that this is the transaction's only operation.  Then nothing reads the overlay, and
-        leaving it empty saves a tenth of the time (benchmark "growth").
+        ``alone`` promises that this is the transaction's only operation.  Then the overlay can stay empty,
+        which saves a tenth of the time (benchmark "growth").
         """
         self._store.deletes += 1
         count = 0
@@ -341,6 +341,7 @@ class WriteTransaction:
         records = self._records
         size = 0
         try:
+            # The overlay is empty after a delete that was alone, which changes no key twice.
             newest = self._overlay if 0 < len(self._overlay) < len(records) else None
             commit_index = yield from store.index.add_steps(records, newest, turn)
             for start in range(0, len(records), PAGE):

@@ -25,6 +25,14 @@ class ConnectionLimits:
     """Connections that are served at a time.  Further ones wait in the listener's backlog."""
     newcomers_per_second: float = 1000.0
     """This many new connections are served even if the server is busy; see :mod:`rusd.net.pace`."""
+    handshake_window: int = 64
+    """A host with fewer unfinished TLS handshakes is never delayed; see :mod:`rusd.net.admission`."""
+    flood_seconds: float = 0.1
+    """A host with a full window is delayed if it has also begun as many handshakes within this time."""
+    handshake_delay: float = 0.05
+    """The longest time between two delayed handshakes of a host."""
+    max_delayed_handshakes: int = 2000
+    """Connections of all hosts that may wait for their handshake to begin."""
     turn_frames: int = 256
     """HTTP/2 frames of one connection before it is another one's turn."""
     receive_bytes: int = 64 * 1024

@@ -133,7 +133,7 @@ class Server:
         self._newcomers = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
         # A client that answers in its TLS handshake doesn't wait for those that have just connected.
         self._handshakes = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
-        self._admission = Admission(self._timer.deadlines, monotonic)
+        self._admission = Admission(self._timer.deadlines, monotonic, limits)
         self._accepting = trio.CancelScope()
         self._connections: dict[_Connection, None] = {}
         self._serving = 0  # connection tasks, also those whose protocol is not known yet
@@ -329,7 +329,7 @@ class Server:
         try:
             await self._admission.enter(host, scope)
         except trio.Cancelled:
-            if scope.cancel_called:
+            if scope.cancel_called and not self.is_draining:
                 tls.report_refusal(channel, "too many unfinished handshakes from this host")
             raise
         secured: TlsChannel | None = None

@@ -7,17 +7,20 @@ import trio
 import trio.testing
 
 from rusd.grpc.deadlines import Deadlines
-from rusd.net.admission import DELAY_SECONDS, Admission
+from rusd.net.admission import Admission
+from rusd.net.limits import ConnectionLimits
+
+LIMITS = ConnectionLimits(handshake_window=2, max_delayed_handshakes=3)
 
 
 class Clients:
-    """Clients with names of one letter, before a window of two handshakes and a queue of three."""
+    """Clients with names of one letter, in the order in which they were admitted or refused."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
         self._now = 0.0
         self.deadlines = Deadlines()
-        self._admission = Admission(self.deadlines, lambda: self._now, max_waiting=3, window=2)
+        self._admission = Admission(self.deadlines, lambda: self._now, LIMITS)
         self.scopes: dict[str, trio.CancelScope] = {}
         self.admitted = ""
         self.refused = ""
@@ -39,7 +42,7 @@ class Clients:
         await trio.testing.wait_all_tasks_blocked()
 
     async def pass_delay(self) -> None:
-        self._now += DELAY_SECONDS
+        self._now += LIMITS.handshake_delay
         self.deadlines.expire(self._now)
         await trio.testing.wait_all_tasks_blocked()
 
@@ -64,11 +67,11 @@ async def test_other_hosts_do_not_wait(clients: Clients) -> None:
     assert clients.admitted == "abx"
 
 
-async def test_a_finished_handshake_passes_its_place_on(clients: Clients) -> None:
+async def test_a_finished_handshake_admits_two_more(clients: Clients) -> None:
     await clients.connect("abcde")
     await clients.pass_delay()
     await clients.leave(succeeded=True)
-    assert clients.admitted == "abed"
+    assert sorted(clients.admitted) == list("abcde")
 
 
 async def test_a_failed_handshake_only_frees_a_place_in_the_window(clients: Clients) -> None:
@@ -83,6 +86,20 @@ async def test_a_failed_handshake_only_frees_a_place_in_the_window(clients: Clie
 async def test_a_full_queue_refuses_its_oldest_clients(clients: Clients) -> None:
     await clients.connect("abcdefg")
     assert clients.refused == "cd"
+
+
+async def test_the_host_with_the_longest_queue_makes_room(clients: Clients) -> None:
+    await clients.connect("xyz", host="other")
+    await clients.connect("abcde")
+    assert clients.refused == "c"
+
+
+async def test_stalled_handshakes_delay_no_client_after_the_flood(clients: Clients) -> None:
+    await clients.connect("ab")
+    for _ in range(3):
+        await clients.pass_delay()
+    await clients.connect("c")
+    assert clients.admitted == "abc"
 
 
 async def test_a_client_that_has_timed_out_takes_no_place(clients: Clients) -> None:

@@ -22,7 +22,6 @@ from rusd.environment import Channel
 from rusd.environment.memory_network import channel_pair
 from rusd.logs import make_logger
 from rusd.net import ConnectionLimits, HttpRequest, HttpResponse
-from rusd.net.admission import WINDOW
 from rusd.net.certificates import TlsSettings
 from rusd.net.tls import TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
@@ -211,21 +210,24 @@ async def test_if_too_many_handshakes_stall_the_oldest_ends(
 async def test_a_host_with_many_stalled_handshakes_has_to_wait(
     serve: Any, service: Any, mutual: TlsSettings
 ) -> None:
-    hello = client_hello()
-    async with serve(service.registry, health, tls=mutual, plain=True, clock=ManualClock()) as running:
-        *stalled, late = [await running.connect() for _ in range(WINDOW + 1)]
-        for channel in stalled:
-            channel.try_send(hello)
+    limits = ConnectionLimits(handshake_window=1, max_delayed_handshakes=1)
+    async with serve(service.registry, health, tls=mutual, limits=limits, clock=ManualClock()) as running:
+        stalled, *late = [await running.connect() for _ in range(3)]
+        stalled.try_send(client_hello())
+        await stalled.wait_readable()
+        for channel in late:
+            channel.try_send(client_hello())
+        with trio.fail_after(60):
+            while not (refused := [line for line in running.sink.lines if line["msg"] == REFUSED]):
+                await trio.lowlevel.checkpoint()
+        assert [line["error"] for line in refused] == ["too many unfinished handshakes from this host"]
+        stalled.close()  # makes room for the other one
+        answered = []
+        for channel in late:
             await channel.wait_readable()
-        late.try_send(hello)
-        for _ in range(20):  # gives the server enough passes to answer
-            assert await ask_at_once(running, clients=1) == [True]
-        assert late.try_receive(10000) is None
-        stalled[0].close()
-        await late.wait_readable()
-        assert late.try_receive(10000)
-        for channel in (*stalled, late):
+            answered.append(bool(channel.try_receive(10000)))
             channel.close()
+        assert sorted(answered) == [False, True]
 
 
 def client_hello() -> bytes:
