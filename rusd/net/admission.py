@@ -21,9 +21,10 @@ from rusd.net.limits import ConnectionLimits
 
 
 class _Host:
-    """A host with unfinished handshakes.  Its queue is empty unless its window is full."""
+    """A host with unfinished or delayed handshakes."""
 
-    def __init__(self, window: int) -> None:
+    def __init__(self, address: str, window: int) -> None:
+        self.address = address
         self.handshakes = 0
         self.arrivals: deque[float] = deque(maxlen=window)  # when its latest connections came
         self.queue: dict[trio.lowlevel.Task, trio.CancelScope] = {}  # oldest first
@@ -50,7 +51,7 @@ class Admission:
         now, window = self._now(), self._limits.handshake_window
         host = self._hosts.get(address)
         if host is None:
-            host = self._hosts[address] = _Host(window)
+            host = self._hosts[address] = _Host(address, window)
         is_flooding = host.handshakes >= window and now - host.arrivals[0] < self._limits.flood_seconds
         host.arrivals.append(now)
         if not is_flooding:
@@ -63,17 +64,22 @@ class Admission:
         await trio.lowlevel.wait_task_rescheduled(partial(self._abort, host, task))
 
     def leave(self, address: str, *, succeeded: bool) -> None:
-        """Note that a handshake of the host ``address`` has ended."""
+        """Note that a handshake of the host ``address`` has ended.
+
+        A failure admits no other connection.  When an attacker has gone, its whole queue would otherwise be
+        answered at full speed, ahead of good clients.
+        """
         host = self._hosts[address]
         host.handshakes -= 1
         if succeeded:
             # Two for one, as in TCP's slow start, so that many good clients need only a few round trips.
             self._admit_newest(host)
             self._admit_newest(host)
-        elif host.handshakes < self._limits.handshake_window:
-            self._admit_newest(host)
-        if not host.handshakes:
-            del self._hosts[address]
+        self._forget_if_idle(host)
+
+    def _forget_if_idle(self, host: _Host) -> None:
+        if not host.handshakes and host not in self._delayed:
+            del self._hosts[host.address]
 
     def _make_room(self) -> None:
         """If too many connections wait, cancel the oldest one of the longest queue."""
@@ -90,6 +96,7 @@ class Admission:
         self._delayed.remove(host)
         self._admit_newest(host)
         self._set_timer(host)
+        self._forget_if_idle(host)
 
     def _admit_newest(self, host: _Host) -> None:
         if host.queue:

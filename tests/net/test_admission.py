@@ -74,13 +74,14 @@ async def test_a_finished_handshake_admits_two_more(clients: Clients) -> None:
     assert sorted(clients.admitted) == list("abcde")
 
 
-async def test_a_failed_handshake_only_frees_a_place_in_the_window(clients: Clients) -> None:
+async def test_a_failed_handshake_admits_no_other(clients: Clients) -> None:
     await clients.connect("abcde")
+    await clients.leave(succeeded=False)
+    await clients.leave(succeeded=False)
+    assert clients.admitted == "ab"
     await clients.pass_delay()
     await clients.leave(succeeded=False)
     assert clients.admitted == "abe"
-    await clients.leave(succeeded=False)
-    assert clients.admitted == "abed"
 
 
 async def test_a_full_queue_refuses_its_oldest_clients(clients: Clients) -> None:

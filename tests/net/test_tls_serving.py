@@ -211,7 +211,8 @@ async def test_a_host_with_many_stalled_handshakes_has_to_wait(
     serve: Any, service: Any, mutual: TlsSettings
 ) -> None:
     limits = ConnectionLimits(handshake_window=1, max_delayed_handshakes=1)
-    async with serve(service.registry, health, tls=mutual, limits=limits, clock=ManualClock()) as running:
+    clock = ManualClock()
+    async with serve(service.registry, health, tls=mutual, limits=limits, clock=clock) as running:
         stalled, *late = [await running.connect() for _ in range(3)]
         stalled.try_send(client_hello())
         await stalled.wait_readable()
@@ -221,7 +222,8 @@ async def test_a_host_with_many_stalled_handshakes_has_to_wait(
             while not (refused := [line for line in running.sink.lines if line["msg"] == REFUSED]):
                 await trio.lowlevel.checkpoint()
         assert [line["error"] for line in refused] == ["too many unfinished handshakes from this host"]
-        stalled.close()  # makes room for the other one
+        stalled.close()
+        clock.advance(limits.handshake_delay)
         answered = []
         for channel in late:
             await channel.wait_readable()
