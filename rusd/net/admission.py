@@ -6,6 +6,8 @@ keep a processor busy for seconds, and other clients wait for it (``tests/floods
 So a new connection has to wait if its host has a full *window* of unfinished handshakes, and also connects
 about as fast as the server could answer.  Slower hosts never wait, because a host may be a proxy.  One of its
 clients could otherwise lock out the others with a few connections per second.
+
+A connection that waits has no task yet, because making and cancelling one costs as much as a handshake.
 """
 
 from __future__ import annotations
@@ -13,11 +15,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
-import trio
-
+from rusd.environment import Channel
 from rusd.grpc.deadlines import Deadlines
 from rusd.net.limits import ConnectionLimits
+
+_EXPIRED_AT_ONCE: Final = 16
+"""Connections of a host that time out together.  Closing thousands at once would block the event loop."""
 
 
 class _Host:
@@ -27,65 +32,79 @@ class _Host:
         self.address = address
         self.handshakes = 0
         self.arrivals: deque[float] = deque(maxlen=window)  # when its latest connections came
-        self.queue: dict[trio.lowlevel.Task, trio.CancelScope] = {}  # oldest first
+        self.queue: deque[tuple[float, Channel]] = deque()  # with the time of arrival, oldest first
 
 
 class Admission:
-    """Decides when the handshake of a new connection may begin.  ``now`` returns monotonic seconds.
+    """Decides when a new connection is served.  ``now`` returns monotonic seconds.
 
-    The newest connection in a queue goes first, because the oldest ones may have given up already.
+    Each connection is passed either to ``serve`` or to ``refuse``.  The newest one in a queue is served
+    first, because the oldest ones may have given up already.
     """
 
-    def __init__(self, deadlines: Deadlines, now: Callable[[], float], limits: ConnectionLimits) -> None:
+    def __init__(
+        self,
+        deadlines: Deadlines,
+        now: Callable[[], float],
+        limits: ConnectionLimits,
+        *,
+        serve: Callable[[Channel], None],
+        refuse: Callable[[Channel], None],
+    ) -> None:
         self._deadlines = deadlines
         self._now = now
         self._limits = limits
+        self._serve = serve
+        self._refuse = refuse
         self._hosts: dict[str, _Host] = {}
         self._delayed: set[_Host] = set()  # hosts with a running timer, which includes all with a queue
 
-    async def enter(self, address: str, scope: trio.CancelScope) -> None:
-        """Wait until the host ``address`` may begin a handshake.  If this returns, call :meth:`leave` later.
-
-        ``scope`` is around this call.  It is cancelled if too many connections wait.
-        """
-        now, window = self._now(), self._limits.handshake_window
-        host = self._hosts.get(address)
-        if host is None:
-            host = self._hosts[address] = _Host(address, window)
-        is_flooding = host.handshakes >= window and now - host.arrivals[0] < self._limits.flood_seconds
-        host.arrivals.append(now)
-        if not is_flooding:
-            host.handshakes += 1
+    def add(self, channel: Channel) -> None:
+        """Serve a new connection now, or put it into the queue of its host."""
+        host, now = self._hosts.get(_address(channel)), self._now()
+        if host is not None:
+            host.arrivals.append(now)
+        if host is None or not self._is_flooding(host):
+            self._serve(channel)
             return
-        self._make_room()
-        task = trio.lowlevel.current_task()
-        host.queue[task] = scope
+        host.queue.append((now, channel))
         self._set_timer(host)
-        await trio.lowlevel.wait_task_rescheduled(partial(self._abort, host, task))
+        queues = [delayed.queue for delayed in self._delayed]
+        if sum(map(len, queues)) > self._limits.max_delayed_handshakes:
+            self._refuse(max(queues, key=len).popleft()[1])
 
-    def leave(self, address: str, *, succeeded: bool) -> None:
-        """Note that a handshake of the host ``address`` has ended.
+    def begin_handshake(self, channel: Channel) -> None:
+        """Count a handshake as unfinished until :meth:`end_handshake`."""
+        address = _address(channel)
+        if address not in self._hosts:
+            self._hosts[address] = _Host(address, self._limits.handshake_window)
+        self._hosts[address].handshakes += 1
+
+    def end_handshake(self, channel: Channel, *, succeeded: bool) -> None:
+        """Note that a handshake has ended.
 
         A failure admits no other connection.  When an attacker has gone, its whole queue would otherwise be
         answered at full speed, ahead of good clients.
         """
-        host = self._hosts[address]
+        host = self._hosts[_address(channel)]
         host.handshakes -= 1
         if succeeded:
             # Two for one, as in TCP's slow start, so that many good clients need only a few round trips.
-            self._admit_newest(host)
-            self._admit_newest(host)
+            self._serve_newest(host)
+            self._serve_newest(host)
         self._forget_if_idle(host)
 
-    def _forget_if_idle(self, host: _Host) -> None:
-        if not host.handshakes and host not in self._delayed:
-            del self._hosts[host.address]
+    def take_delayed(self) -> list[Channel]:
+        """Empty all queues.  Return their connections, which the caller has to close."""
+        channels = [channel for host in self._delayed for _, channel in host.queue]
+        for host in self._delayed:
+            host.queue.clear()
+        return channels
 
-    def _make_room(self) -> None:
-        """If too many connections wait, cancel the oldest one of the longest queue."""
-        queues = [host.queue for host in self._delayed]
-        if sum(map(len, queues)) >= self._limits.max_delayed_handshakes:
-            next(iter(max(queues, key=len).values())).cancel()
+    def _is_flooding(self, host: _Host) -> bool:
+        if min(host.handshakes, len(host.arrivals)) < self._limits.handshake_window:
+            return False
+        return host.arrivals[-1] - host.arrivals[0] < self._limits.flood_seconds
 
     def _set_timer(self, host: _Host) -> None:
         if host.queue and host not in self._delayed:
@@ -94,16 +113,23 @@ class Admission:
 
     def _end_delay(self, host: _Host) -> None:
         self._delayed.remove(host)
-        self._admit_newest(host)
+        expired = self._now() - self._limits.first_bytes_timeout
+        for _ in range(_EXPIRED_AT_ONCE):
+            if host.queue and host.queue[0][0] <= expired:
+                self._refuse(host.queue.popleft()[1])
+        self._serve_newest(host)
         self._set_timer(host)
         self._forget_if_idle(host)
 
-    def _admit_newest(self, host: _Host) -> None:
+    def _serve_newest(self, host: _Host) -> None:
         if host.queue:
-            task, _ = host.queue.popitem()
-            host.handshakes += 1
-            trio.lowlevel.reschedule(task)
+            self._serve(host.queue.pop()[1])
 
-    def _abort(self, host: _Host, task: trio.lowlevel.Task, _: object) -> trio.lowlevel.Abort:
-        del host.queue[task]
-        return trio.lowlevel.Abort.SUCCEEDED
+    def _forget_if_idle(self, host: _Host) -> None:
+        if not host.handshakes and host not in self._delayed:
+            del self._hosts[host.address]
+
+
+def _address(channel: Channel) -> str:
+    """Return the client's address without the port.  All clients of a unix socket have the same one."""
+    return channel.peer.rpartition(":")[0]

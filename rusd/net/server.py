@@ -133,10 +133,13 @@ class Server:
         self._newcomers = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
         # A client that answers in its TLS handshake doesn't wait for those that have just connected.
         self._handshakes = Poller(now=monotonic, pace=Pace(monotonic, limits.newcomers_per_second).next)
-        self._admission = Admission(self._timer.deadlines, monotonic, limits)
+        self._admission = Admission(
+            self._timer.deadlines, monotonic, limits, serve=self._start, refuse=self._refuse
+        )
+        self._nursery: trio.Nursery | None = None  # of the connections, once serve() runs
         self._accepting = trio.CancelScope()
         self._connections: dict[_Connection, None] = {}
-        self._serving = 0  # connection tasks, also those whose protocol is not known yet
+        self._serving = 0  # connections, also those that are delayed or whose protocol is not known yet
         self._ended = Signal()  # tells drain that a connection has ended
         self._room = Signal()  # tells the accept loop the same
         self.is_draining = False
@@ -168,9 +171,10 @@ class Server:
                 if self._runs_poller:
                     helpers.start_soon(self._poller.run)
                 async with trio.open_nursery() as connections:
+                    self._nursery = connections
                     task_status.started()
                     with self._accepting:
-                        await self._accept(listener, connections)
+                        await self._accept(listener)
                     listener.close()
                 helpers.cancel_scope.cancel()
         finally:
@@ -207,7 +211,7 @@ class Server:
 
     # -- accepting --------------------------------------------------------------------------
 
-    async def _accept(self, listener: Listener, nursery: trio.Nursery) -> None:
+    async def _accept(self, listener: Listener) -> None:
         """Accept all connections that come, and serve a few of them in each pass of the event loop.
 
         With TLS, the newest one is served first.  So a new client doesn't wait for thousands that came before
@@ -251,13 +255,27 @@ class Server:
                 for _ in range(min(self._pace.next(), len(waiting))):
                     self._serving += 1
                     channel = waiting.popleft() if self._tls is None else waiting.pop()
-                    nursery.start_soon(self._serve_channel, channel)
+                    self._admission.add(channel)
                 if refused and not waiting:
                     self._log.warn("closed connections because too many clients connected", count=refused)
                     refused = 0
         finally:
             for channel in waiting:
                 channel.close()
+            self._close_delayed()
+
+    def _close_delayed(self) -> None:
+        for channel in self._admission.take_delayed():
+            self._close(channel)
+
+    def _start(self, channel: Channel) -> None:
+        assert self._nursery is not None
+        self._nursery.start_soon(self._serve_channel, channel)
+
+    def _refuse(self, channel: Channel) -> None:
+        assert self._tls is not None
+        self._tls.report_refusal(channel, "too many unfinished handshakes from this host")
+        self._close(channel)
 
     def _is_full(self, waiting: int) -> bool:
         """Return whether no more connections may be accepted while so many wait to be served."""
@@ -273,10 +291,13 @@ class Server:
         except Exception as error:
             self._log.error("connection failed", remote_addr=channel.peer, error=error)
         finally:
-            channel.close()
-            self._serving -= 1
-            self._ended.set()
-            self._room.set()
+            self._close(channel)
+
+    def _close(self, channel: Channel) -> None:
+        channel.close()
+        self._serving -= 1
+        self._ended.set()
+        self._room.set()
 
     async def _serve_protocol(self, channel: Channel) -> None:
         """Find out which protocol the client speaks, and serve that."""
@@ -324,19 +345,13 @@ class Server:
     async def _secure(
         self, tls: TlsListener, channel: Channel, first: bytes, scope: trio.CancelScope
     ) -> TlsChannel | None:
-        """Do the handshake when it is this client's turn.  Returns None if the client was refused."""
-        host = channel.peer.rpartition(":")[0]
-        try:
-            await self._admission.enter(host, scope)
-        except trio.Cancelled:
-            if scope.cancel_called and not self.is_draining:
-                tls.report_refusal(channel, "too many unfinished handshakes from this host")
-            raise
+        """Do the handshake.  Returns None if the client was refused."""
+        self._admission.begin_handshake(channel)
         secured: TlsChannel | None = None
         try:
             secured = await tls.accept(channel, first, scope, partial(_wait_for_turn, self._handshakes))
         finally:
-            self._admission.leave(host, succeeded=secured is not None)
+            self._admission.end_handshake(channel, succeeded=secured is not None)
         return secured
 
     async def _serve_grpc(self, client: _Client, registry: Registry) -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-import trio
-import trio.testing
 
+from rusd.environment import Channel
+from rusd.environment.memory_network import channel_pair
 from rusd.grpc.deadlines import Deadlines
 from rusd.net.admission import Admission
 from rusd.net.limits import ConnectionLimits
@@ -16,97 +16,101 @@ LIMITS = ConnectionLimits(handshake_window=2, max_delayed_handshakes=3)
 class Clients:
     """Clients with names of one letter, in the order in which they were admitted or refused."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
+    def __init__(self) -> None:
         self._now = 0.0
         self.deadlines = Deadlines()
-        self._admission = Admission(self.deadlines, lambda: self._now, LIMITS)
-        self.scopes: dict[str, trio.CancelScope] = {}
+        self.admission = Admission(
+            self.deadlines, lambda: self._now, LIMITS, serve=self._serve, refuse=self._refuse
+        )
+        self._served: list[Channel] = []
         self.admitted = ""
         self.refused = ""
 
-    async def connect(self, names: str, host: str = "one") -> None:
+    def connect(self, names: str, host: str = "one") -> None:
         for name in names:
-            self._nursery.start_soon(self._enter, name, host)
-            await trio.testing.wait_all_tasks_blocked()
+            self.admission.add(channel_pair(first=f"{host}:{name}")[1])
 
-    async def _enter(self, name: str, host: str) -> None:
-        with trio.CancelScope() as self.scopes[name]:
-            await self._admission.enter(host, self.scopes[name])
-            self.admitted += name
-            return
-        self.refused += name
+    def _serve(self, channel: Channel) -> None:
+        self.admitted += channel.peer[-1]
+        self._served.append(channel)
+        self.admission.begin_handshake(channel)
 
-    async def leave(self, *, succeeded: bool) -> None:
-        self._admission.leave("one", succeeded=succeeded)
-        await trio.testing.wait_all_tasks_blocked()
+    def _refuse(self, channel: Channel) -> None:
+        self.refused += channel.peer[-1]
 
-    async def pass_delay(self) -> None:
-        self._now += LIMITS.handshake_delay
+    def leave(self, *, succeeded: bool) -> None:
+        self.admission.end_handshake(self._served.pop(), succeeded=succeeded)
+
+    def pass_delay(self, seconds: float = LIMITS.handshake_delay) -> None:
+        self._now += seconds
         self.deadlines.expire(self._now)
-        await trio.testing.wait_all_tasks_blocked()
 
 
 @pytest.fixture
-def clients(nursery: trio.Nursery) -> Clients:
-    return Clients(nursery)
+def clients() -> Clients:
+    return Clients()
 
 
-async def test_a_full_window_admits_the_newest_client_after_each_delay(clients: Clients) -> None:
-    await clients.connect("abcde")
+def test_a_full_window_admits_the_newest_client_after_each_delay(clients: Clients) -> None:
+    clients.connect("abcde")
     assert clients.admitted == "ab"
     for expected in ("abe", "abed", "abedc"):
-        await clients.pass_delay()
+        clients.pass_delay()
         assert clients.admitted == expected
     assert not clients.deadlines
 
 
-async def test_other_hosts_do_not_wait(clients: Clients) -> None:
-    await clients.connect("abcde")
-    await clients.connect("x", host="other")
+def test_other_hosts_do_not_wait(clients: Clients) -> None:
+    clients.connect("abcde")
+    clients.connect("x", host="other")
     assert clients.admitted == "abx"
 
 
-async def test_a_finished_handshake_admits_two_more(clients: Clients) -> None:
-    await clients.connect("abcde")
-    await clients.pass_delay()
-    await clients.leave(succeeded=True)
-    assert sorted(clients.admitted) == list("abcde")
+def test_a_finished_handshake_admits_two_more(clients: Clients) -> None:
+    clients.connect("abcde")
+    clients.pass_delay()
+    clients.leave(succeeded=True)
+    assert clients.admitted == "abedc"
 
 
-async def test_a_failed_handshake_admits_no_other(clients: Clients) -> None:
-    await clients.connect("abcde")
-    await clients.leave(succeeded=False)
-    await clients.leave(succeeded=False)
+def test_a_failed_handshake_admits_no_other(clients: Clients) -> None:
+    clients.connect("abcde")
+    clients.leave(succeeded=False)
+    clients.leave(succeeded=False)
     assert clients.admitted == "ab"
-    await clients.pass_delay()
-    await clients.leave(succeeded=False)
+    clients.pass_delay()
+    clients.leave(succeeded=False)
     assert clients.admitted == "abe"
 
 
-async def test_a_full_queue_refuses_its_oldest_clients(clients: Clients) -> None:
-    await clients.connect("abcdefg")
+def test_a_full_queue_refuses_its_oldest_clients(clients: Clients) -> None:
+    clients.connect("abcdefg")
     assert clients.refused == "cd"
 
 
-async def test_the_host_with_the_longest_queue_makes_room(clients: Clients) -> None:
-    await clients.connect("xyz", host="other")
-    await clients.connect("abcde")
+def test_the_host_with_the_longest_queue_makes_room(clients: Clients) -> None:
+    clients.connect("xyz", host="other")
+    clients.connect("abcde")
     assert clients.refused == "c"
 
 
-async def test_stalled_handshakes_delay_no_client_after_the_flood(clients: Clients) -> None:
-    await clients.connect("ab")
+def test_stalled_handshakes_delay_no_client_after_the_flood(clients: Clients) -> None:
+    clients.connect("ab")
     for _ in range(3):
-        await clients.pass_delay()
-    await clients.connect("c")
+        clients.pass_delay()
+    clients.connect("c")
     assert clients.admitted == "abc"
 
 
-async def test_a_client_that_has_timed_out_takes_no_place(clients: Clients) -> None:
-    await clients.connect("abc")
-    clients.scopes["c"].cancel()
-    await clients.leave(succeeded=False)
-    await clients.pass_delay()
-    await clients.connect("de")
-    assert (clients.admitted, clients.refused) == ("abd", "c")
+def test_clients_that_have_waited_too_long_are_refused(clients: Clients) -> None:
+    clients.connect("abcd")
+    clients.pass_delay(LIMITS.first_bytes_timeout)
+    assert (clients.admitted, clients.refused) == ("ab", "cd")
+
+
+def test_connections_that_were_taken_back_are_not_served(clients: Clients) -> None:
+    clients.connect("abc")
+    assert [channel.peer for channel in clients.admission.take_delayed()] == ["one:c"]
+    clients.leave(succeeded=True)
+    clients.pass_delay()
+    assert clients.admitted == "ab"

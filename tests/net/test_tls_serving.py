@@ -213,9 +213,10 @@ async def test_a_host_with_many_stalled_handshakes_has_to_wait(
     limits = ConnectionLimits(handshake_window=1, max_delayed_handshakes=1)
     clock = ManualClock()
     async with serve(service.registry, health, tls=mutual, limits=limits, clock=clock) as running:
-        stalled, *late = [await running.connect() for _ in range(3)]
+        stalled = await running.connect()
         stalled.try_send(client_hello())
         await stalled.wait_readable()
+        late = [await running.connect() for _ in range(2)]
         for channel in late:
             channel.try_send(client_hello())
         with trio.fail_after(60):
@@ -224,12 +225,12 @@ async def test_a_host_with_many_stalled_handshakes_has_to_wait(
         assert [line["error"] for line in refused] == ["too many unfinished handshakes from this host"]
         stalled.close()
         clock.advance(limits.handshake_delay)
-        answered = []
+        answered = 0
         for channel in late:
             await channel.wait_readable()
-            answered.append(bool(channel.try_receive(10000)))
-            channel.close()
-        assert sorted(answered) == [False, True]
+            with contextlib.closing(channel), contextlib.suppress(ConnectionResetError):
+                answered += bool(channel.try_receive(10000))
+        assert answered == 1
 
 
 def client_hello() -> bytes:
