@@ -4,7 +4,7 @@ The answer to the first message of a handshake costs the server half a milliseco
 keep a processor busy for seconds, and other clients wait for it (``tests/floods/test_handshakes.py``).
 
 So a new connection has to wait if its host has a full *window* of unfinished handshakes, and also connects
-about as fast as the server could answer.  Slower hosts never wait, because a host may be a proxy.  One of its
+about as fast as the server could answer.  The rate matters because a host may be a proxy.  One of its
 clients could otherwise lock out the others with a few connections per second.
 
 A connection that waits has no task yet, because making and cancelling one costs as much as a handshake.
@@ -38,8 +38,8 @@ class _Host:
 class Admission:
     """Decides when a new connection is served.  ``now`` returns monotonic seconds.
 
-    Each connection is passed either to ``serve`` or to ``refuse``.  The newest one in a queue is served
-    first, because the oldest ones may have given up already.
+    Each connection is passed either to ``serve`` or to ``refuse``, unless the caller takes it back.  The
+    newest one in a queue is served first, because the oldest ones may have given up already.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Admission:
         self._serve = serve
         self._refuse = refuse
         self._hosts: dict[str, _Host] = {}
-        self._delayed: set[_Host] = set()  # hosts with a running timer, which includes all with a queue
+        self._delayed: dict[_Host, None] = {}  # hosts with a running timer, which includes all with a queue
 
     def add(self, channel: Channel) -> None:
         """Serve a new connection now, or put it into the queue of its host."""
@@ -69,9 +69,15 @@ class Admission:
             return
         host.queue.append((now, channel))
         self._set_timer(host)
-        queues = [delayed.queue for delayed in self._delayed]
-        if sum(map(len, queues)) > self._limits.max_delayed_handshakes:
+        if sum(len(delayed.queue) for delayed in self._delayed) > self._limits.max_delayed_handshakes:
+            self.make_room()
+
+    def make_room(self) -> bool:
+        """Refuse the oldest connection of the longest queue.  Return False if no connection waits."""
+        queues = [host.queue for host in self._delayed if host.queue]
+        if queues:
             self._refuse(max(queues, key=len).popleft()[1])
+        return bool(queues)
 
     def begin_handshake(self, channel: Channel) -> None:
         """Count a handshake as unfinished until :meth:`end_handshake`."""
@@ -108,11 +114,11 @@ class Admission:
 
     def _set_timer(self, host: _Host) -> None:
         if host.queue and host not in self._delayed:
-            self._delayed.add(host)
+            self._delayed[host] = None
             self._deadlines.add(self._now() + self._limits.handshake_delay, partial(self._end_delay, host))
 
     def _end_delay(self, host: _Host) -> None:
-        self._delayed.remove(host)
+        del self._delayed[host]
         expired = self._now() - self._limits.first_bytes_timeout
         for _ in range(_EXPIRED_AT_ONCE):
             if host.queue and host.queue[0][0] <= expired:

@@ -28,7 +28,7 @@ class ConnectionLimits:
     handshake_window: int = 64
     """A host with fewer unfinished TLS handshakes is never delayed; see :mod:`rusd.net.admission`."""
     flood_seconds: float = 0.1
-    """A host with a full window is delayed if it has also opened as many connections within this time."""
+    """A host with a full window is delayed if its last ``handshake_window`` connections came in this time."""
     handshake_delay: float = 0.05
     """The longest time between two delayed handshakes of a host."""
     max_delayed_handshakes: int = 2000

@@ -224,7 +224,7 @@ class Server:
         refused = 0
         try:
             while True:
-                while self._is_full(len(waiting)) and not waiting:
+                while self._is_full(len(waiting)) and not waiting and not self._admission.make_room():
                     await self._room.wait()
                 try:
                     if waiting:

@@ -233,6 +233,25 @@ async def test_a_host_with_many_stalled_handshakes_has_to_wait(
         assert answered == 1
 
 
+async def test_delayed_connections_make_room_in_a_full_server_and_end_with_it(
+    serve: Any, service: Any, mutual: TlsSettings
+) -> None:
+    limits = ConnectionLimits(handshake_window=1, max_connections=4)
+    async with serve(service.registry, health, tls=mutual, limits=limits, clock=ManualClock()) as running:
+        stalled = await running.connect()
+        stalled.try_send(client_hello())
+        await stalled.wait_readable()
+        late = [await running.connect() for _ in range(3)]
+        with trio.fail_after(60):
+            while not any(line["msg"] == REFUSED for line in running.sink.lines):
+                await trio.lowlevel.checkpoint()
+            assert running.server.connections == 3
+            await running.server.drain(float("inf"))
+        assert running.server.connections == 0
+        for channel in (stalled, *late):
+            channel.close()
+
+
 def client_hello() -> bytes:
     """The first bytes of a client, which then says nothing more."""
     outgoing = ssl.MemoryBIO()
