@@ -7,8 +7,8 @@ turn of each connection that is ready.  The connection's own task sleeps meanwhi
 everything that is not simply "read, parse, answer".
 
 If few clients are active, the task also polls for a little while before it sleeps again, because falling
-asleep and being woken costs as much as a request.  Where nothing comes in that time, it tries less and less
-often.
+asleep and being woken costs as much as a request.  Meanwhile it yields the processor to other processes, one
+of which may be the client.  Where nothing comes in that time, it tries less and less often.
 
 The answers of several turns are sent together, after the last of these turns.  To send wakes the client, and
 leaves little of the server's code and data in the processor's caches.  Sends that follow each other share
@@ -22,6 +22,7 @@ others are waited for by their own task.
 
 from __future__ import annotations
 
+import os
 import select
 from collections import deque
 from collections.abc import Callable
@@ -70,11 +71,14 @@ _FEW_TURNS: Final = 2
 """After a batch of so few turns the task polls for a while.  With more clients, one is always ready anyway.
 """
 
-_MOST_POLLED_BATCHES: Final = 4
-"""Batches that are found by polling between two checkpoints."""
+_POLLING_SECONDS: Final = 0.001
+"""After so long with polled batches, the other tasks run before the next one."""
+
+_MOST_POLLED_BATCHES: Final = 32
+"""The same limit as a number of batches, for clocks of tests that stand still."""
 
 _POLLS: Final = 100
-"""How often the epoll is asked before the task sleeps.  This takes about 150 microseconds."""
+"""How often the epoll is asked before the task sleeps.  On an idle processor, that takes 0.2 ms."""
 
 _MOST_FAILURES: Final = 8
 """After 8 fruitless tries in a row, 2 ** 8 batches go by before the next one."""
@@ -112,25 +116,38 @@ class Poller:
         try:
             while True:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-                polled = 0
-                while self._call_turns(epoll) and self._pace is None and self._poll(epoll):
+                polled, since = 0, self._now()
+                while self._call_turns(epoll) and self._may_poll():
                     polled += 1
-                    # A checkpoint costs half as much as going to sleep for what is there already.
-                    if polled % _MOST_POLLED_BATCHES == 0:
+                    # Before the polling, so that the other tasks run while the client reads its answer.
+                    if polled > _MOST_POLLED_BATCHES or self._now() - since > _POLLING_SECONDS:
                         await trio.lowlevel.checkpoint()
+                        polled, since = 0, self._now()
+                    if not self._poll(epoll):
+                        break
         finally:
             self._close(epoll)
 
-    def _poll(self, epoll: select.epoll) -> bool:
-        """Ask the epoll for a little while; return whether something can be read."""
+    def _may_poll(self) -> bool:
+        """Return whether to poll after this batch, and count the batch if not."""
         if self._batches_to_skip:
             self._batches_to_skip -= 1
             return False
+        return self._pace is None
+
+    def _poll(self, epoll: select.epoll) -> bool:
+        """Ask the epoll for a little while; return whether something can be read."""
+        end = self._now() + _POLLING_SECONDS  # because other processes may keep the processor for long
         for _ in range(_POLLS):
             if events := epoll.poll(0, _MOST_TURNS):
                 self._ready.extend(events)
                 self._failures = 0
                 return True
+            if self._now() > end:
+                break
+            # Linux may wake the client on this processor, where it would wait until the polling has failed.
+            # Yielding gives a lone client 8 % more writes (benchmark "put").
+            os.sched_yield()
         self._failures = min(self._failures + 1, _MOST_FAILURES)
         self._batches_to_skip = (1 << self._failures) - 1
         return False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import select
 import socket
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 
@@ -150,6 +151,38 @@ async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pa
         await wait_all_tasks_blocked()
     # Each wait in vain takes a hundred looks or so; of forty passes only five waited.
     assert 100 < looks.count < 40 * 100 / 4
+
+
+@pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 33), (0.0006, 2)])
+async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
+    nursery: trio.Nursery, pairs: Pairs, turn_seconds: float, most_turns: int
+) -> None:
+    channel, peer = pairs[0]
+    passes = 0
+    turns: list[int] = []
+
+    class Client:
+        """Sends its next request after each batch."""
+
+        def begin_turns(self) -> None: ...
+
+        def end_turns(self) -> None:
+            peer.send(b"x")
+
+    def turn() -> bool:
+        channel.try_receive(1)
+        turns.append(passes)
+        return len(turns) < 200
+
+    poller = Poller(Client(), now=lambda: len(turns) * turn_seconds)
+    nursery.start_soon(poller.run)
+    nursery.start_soon(poller.attend, channel, turn)
+    peer.send(b"x")
+    while len(turns) < 200:
+        await trio.lowlevel.checkpoint()
+        passes += 1
+    # Trio runs the tasks of a pass in random order, so two passes of the poller can have the same number.
+    assert 1 < max(Counter(turns).values()) <= 2 * most_turns
 
 
 async def test_other_tasks_run_between_long_turns_and_every_channel_gets_its_turn(
