@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import random
 from enum import Enum
+from typing import Final
 
 import attrs
 
@@ -23,10 +24,10 @@ from rusd.raft.errors import InvariantViolation
 from rusd.raft.log import Log
 from rusd.raft.messages import HardState, Message, MessageType, ReadState, Snapshot
 
-NOBODY = 0
+NOBODY: Final = 0
 """The id that stands for "no leader" or "no vote".  No replica has this id."""
 
-_NEVER_WAIT = frozenset(
+_NEVER_WAIT: Final = frozenset(
     {
         # Sent by leaders (thesis 10.2.1).  Their term and vote were durable before they were elected.
         MessageType.APPEND_ENTRIES,
@@ -140,6 +141,11 @@ class State:
         self.delivered_index = applied  # the last entry that ``Ready.committed`` has returned
         self.role = Role.FOLLOWER
         self.leader_id = NOBODY
+        self.expects_entries = False
+        """While the caller sets this, a leader sends a new commit index only together with other things.
+
+        This saves messages if the next entries come soon.  It is safe, because followers only apply later.
+        """
         # The term and vote that are on disk, and the hard state that is being written now, if any.
         self._durable_term = hard_state.term
         self._durable_vote = hard_state.vote

@@ -409,6 +409,11 @@ class Core:
         return self._reads
 
     @property
+    def has_proposals(self) -> bool:
+        """Whether a proposal of this member waits for its entry to be applied."""
+        return bool(self._pending)
+
+    @property
     def pending_calls(self) -> int:
         """The number of proposals and reads that wait for a result."""
         in_steps = self._long_entry is not None and self._long_entry.pending is not None

@@ -514,10 +514,18 @@ class Replica:
         self._has_collected = False
         if self._failure is not None:
             return
+        # A client that gets its answer now often sends its next write at once.  The append for that write can
+        # carry the new commit index, which gives a lone client a sixth more writes (benchmark "cluster").
+        # Otherwise, the main task sends the index in the next pass of the event loop.
+        node = self.core.node
+        node.expects_entries = self.core.has_proposals
         try:
             self._carry_out()
         except BaseException as error:
             self._fail(error)
+        node.expects_entries = False
+        if node.owes_appends():
+            self._work.set()
 
     def _fail(self, error: BaseException) -> None:
         """Have the main task raise ``error``."""

@@ -7,8 +7,15 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from etcdpb.rpc_pb2 import MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, RangeRequest
+from etcdpb.rpc_pb2 import (
+    MemberAddRequest,
+    MemberPromoteRequest,
+    MemberRemoveRequest,
+    PutRequest,
+    RangeRequest,
+)
 from rusd.replica import ReplicaError, TransferTimeoutError
+from rusd.state import RequestKind
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 HEALTHY_SECONDS = 6.0
@@ -41,6 +48,33 @@ async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_c
             assert (leader.replica.is_leader, leader.replica.term) == (True, term)
         leader.thread_seconds = lambda: 0.0
         await cluster.agree()
+
+
+@pytest.mark.parametrize("through_leader", [True, False])
+async def test_only_the_leaders_own_client_is_answered_before_followers_learn_of_the_commit(
+    autojump_clock: MockClock, through_leader: bool
+) -> None:
+    async with running_cluster("a", "b", "c") as cluster:
+        leader, (follower, other) = await roles(cluster)
+        await cluster.agree()
+        channel, began = leader.components.replication.network.channels[other.id], trio.current_time()
+        results: list[object] = []
+        proposer = leader if through_leader else follower
+        proposer.replica.propose(
+            RequestKind.PUT, PutRequest(key=b"k"), lambda *result: results.append(result)
+        )
+        before = channel.sent_bytes
+        while channel.sent_bytes == before:
+            await trio.lowlevel.checkpoint()
+        leader.replica.begin_turns()  # as the poller does, before it reads the followers' answers
+        await trio.testing.wait_all_tasks_blocked()
+        before = channel.sent_bytes
+        leader.replica.end_turns()
+        assert len(results) == through_leader
+        assert (channel.sent_bytes == before) is through_leader
+        await trio.testing.wait_all_tasks_blocked()
+        assert other.state.store.get(b"k") is not None
+        assert trio.current_time() == began  # so no heartbeat has told it
 
 
 async def test_a_write_without_a_quorum_waits_for_the_next_leader(autojump_clock: MockClock) -> None:

@@ -108,6 +108,18 @@ def test_the_commit_index_reaches_followers_with_the_next_message() -> None:
     assert [(m.to, m.commit) for m in sent(node)] == [(2, 1), (3, 0)]
 
 
+def test_a_leader_that_expects_entries_sends_the_commit_index_with_them() -> None:
+    node = replicating(make_leader(), 2, 3)
+    node.propose(b"x")
+    carry_out(node)
+    node.expects_entries = True
+    acknowledge(node, 2, 2)
+    assert sent(node) == []
+    assert not node.has_ready()
+    node.propose(b"y")
+    assert [(m.to, m.commit, len(m.entries)) for m in sent(node)] == [(2, 2, 1), (3, 2, 1)]
+
+
 def test_a_heartbeat_commits_no_more_than_it_says() -> None:
     """§5.3: beyond what the leader knows of this log, entries may be another leader's."""
     node = make_node([1, 1, 1])
