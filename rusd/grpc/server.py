@@ -13,7 +13,6 @@ its client half-closes.
 
 from __future__ import annotations
 
-from struct import Struct
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -23,7 +22,15 @@ from rusd.grpc.call import LongAnswer, PendingAnswer
 from rusd.grpc.deadlines import Deadlines
 from rusd.grpc.draining import Draining
 from rusd.grpc.feed import FeedCall
-from rusd.grpc.framing import PREFIX_SIZE, frame, is_compressed, supported_encoding, unsupported_encoding
+from rusd.grpc.framing import (
+    PREFIX,
+    PREFIX_SIZE,
+    frame,
+    is_compressed,
+    prefix,
+    supported_encoding,
+    unsupported_encoding,
+)
 from rusd.grpc.keepalive import TOO_MANY_PINGS, PingPolicy
 from rusd.grpc.lingering import Lingering, too_much_unread
 from rusd.grpc.metadata import Header, decode_timeout
@@ -51,8 +58,6 @@ DEFAULT_MAX_RECEIVE_BYTES: Final = 1572864 + 512 * 1024
 """etcd's max-request-bytes, and what it allows for gRPC."""
 
 DEFAULT_CONNECTION_WINDOW: Final = 1024 * 1024
-
-_PREFIX: Final = Struct(">BI")
 
 # Module-level names for what is looked up for each call, because an enum member costs two look-ups.
 _TASK: Final = HandlerKind.TASK
@@ -287,7 +292,7 @@ class ServerConnection:
             return
         if call.partial is None and not call.served and len(data) >= PREFIX_SIZE:
             # Nearly every unary request is one message in one frame.
-            flag, length = _PREFIX.unpack_from(data)
+            flag, length = PREFIX.unpack_from(data)
             if not flag and length == len(data) - PREFIX_SIZE and length <= self.max_receive_bytes:
                 call.ended = end_stream
                 if not end_stream or length > _ACKNOWLEDGED_BY_ANSWER:
@@ -356,7 +361,7 @@ class ServerConnection:
         """End a unary call well, with one encoded message."""
         if not call.open:
             return
-        head = _PREFIX.pack(0, len(payload))  # first, because it fails for what is no payload at all
+        head = prefix(len(payload))  # first, because it fails for what is no payload at all
         stream_id = call.stream_id
         counts = call.method.counts
         counts.sent += 1
