@@ -16,7 +16,7 @@ Numbers are little-endian.  :mod:`rusd.storage.snapshot` writes the chunks to fi
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rusd.mvcc.errors import SnapshotFormatError
 from rusd.mvcc.history import Cursor, History
@@ -26,16 +26,16 @@ from rusd.scheduling.steps import Steps, Turn
 if TYPE_CHECKING:
     from rusd.mvcc.store import Pin, Store
 
-FORMAT_VERSION = 1
+FORMAT_VERSION: Final = 1
 
-CHUNK_RECORDS = 1000
+CHUNK_RECORDS: Final = 1000
 """How many records a chunk has, if they are small.  Encoding them takes one or two milliseconds."""
 
-_HEADER = struct.Struct("<cBqq")
+_HEADER: Final = struct.Struct("<cBqq")
 # mod revision, create revision, version, lease, sub revision, length of the key, length of the field, offset
 # of the key in the field
-_RECORD = struct.Struct("<QQQqIIIB")
-_END = struct.Struct("<cQ")
+_RECORD: Final = struct.Struct("<QQQqIIIB")
+_END: Final = struct.Struct("<cQ")
 
 
 class Dump:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rusd.compiling import mypyc_attr
 from rusd.mvcc.index import Garbage, by_key
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rusd.mvcc.store import Pin, Store
 
 
-LARGE_OVERLAY = 10_000
+LARGE_OVERLAY: Final = 10_000
 """From this many keys on, a :class:`KeyTable` is used, because a dict would block the event loop to grow."""
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from typing import Final
 
 import trio
 
@@ -25,12 +26,12 @@ from rusd.replica.peers import PeerError
 from rusd.scheduling.histogram import Histogram, doubling
 from rusd.scheduling.signal import Signal
 
-QUEUE_BYTES = 32 * 1024 * 1024
+QUEUE_BYTES: Final = 32 * 1024 * 1024
 """The most bytes that wait for a peer.  Raft does not send more without an acknowledgement."""
 
-_RESERVE_BYTES = 1024 * 1024  # in addition, for messages without entries, which are small
+_RESERVE_BYTES: Final = 1024 * 1024  # in addition, for messages without entries, which are small
 
-_SLOW_SECONDS = 0.2  # an attempt that takes longer may have started while the network was down
+_SLOW_SECONDS: Final = 0.2  # an attempt that takes longer may have started while the network was down
 
 
 class PeerChannel:

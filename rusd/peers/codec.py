@@ -47,9 +47,9 @@ _REJECT: Final = 1
 _HAS_SNAPSHOT: Final = 2
 _KNOWN_FLAGS: Final = _REJECT | _HAS_SNAPSHOT
 
-_MESSAGE = Struct("<BBQQQQQHI")
-_SNAPSHOT = Struct("<QQI")
-_ENTRY = Struct("<BIQ")
+_MESSAGE: Final = Struct("<BBQQQQQHI")
+_SNAPSHOT: Final = Struct("<QQI")
+_ENTRY: Final = Struct("<BIQ")
 
 _MESSAGES_MARK: Final = bytes((_MESSAGES,))
 _MAX_CONTEXT: Final = 2**16 - 1

@@ -25,6 +25,8 @@ Previous module: ``reads``.  Next: ``node``.
 
 from __future__ import annotations
 
+from typing import Final
+
 from rusd.compiling import mypyc_attr
 from rusd.raft import quorum
 from rusd.raft.errors import ChangeRefused, InvariantViolation, NotLeader
@@ -33,10 +35,12 @@ from rusd.raft.quorum import VoteResult
 from rusd.raft.reads import Reads
 from rusd.raft.state import NOBODY, Role
 
-_VOTE_REQUESTS = frozenset({MessageType.REQUEST_VOTE, MessageType.REQUEST_PRE_VOTE})
-_FROM_LEADERS = frozenset({MessageType.APPEND_ENTRIES, MessageType.HEARTBEAT, MessageType.INSTALL_SNAPSHOT})
+_VOTE_REQUESTS: Final = frozenset({MessageType.REQUEST_VOTE, MessageType.REQUEST_PRE_VOTE})
+_FROM_LEADERS: Final = frozenset(
+    {MessageType.APPEND_ENTRIES, MessageType.HEARTBEAT, MessageType.INSTALL_SNAPSHOT}
+)
 
-HUNG_DISK_TIMEOUTS = 3
+HUNG_DISK_TIMEOUTS: Final = 3
 """A disk hangs if it needs more than this many election timeouts to write one batch."""
 
 

@@ -21,7 +21,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from rusd.replica.core import Core
     from rusd.replica.peers import Peers
 
-LATE_TICKS = 3
+LATE_TICKS: Final = 3
 """The process counts as paused after this many heartbeat intervals without a tick (as in etcd)."""
 
 

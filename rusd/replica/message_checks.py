@@ -6,9 +6,11 @@ Without the checks in this module, a faulty or malicious peer could stop the ser
 
 from __future__ import annotations
 
+from typing import Final
+
 from rusd.raft import EntryType, Message, MessageType, decode_configuration
 
-_MAX_TERM = 1 << 62
+_MAX_TERM: Final = 1 << 62
 """The highest accepted term.  No real cluster gets this far.
 
 Terms are stored in 64 bits, and every election needs a higher term.  If this member accepted a term close to

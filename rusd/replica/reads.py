@@ -21,15 +21,16 @@ import contextlib
 from collections import deque
 from collections.abc import Iterable
 from struct import Struct
+from typing import Final
 
 from rusd.raft import Node, NoLeader, ReadState, Role
 from rusd.replica.errors import LeaderChangedError, RequestTimeoutError
 from rusd.replica.future import Callback
 
-RETRY_TICKS = 5
+RETRY_TICKS: Final = 5
 """A follower repeats an unanswered request for a read index after this many ticks (500 ms, as in etcd)."""
 
-_CONTEXT = Struct(">IQ")  # boot, number
+_CONTEXT: Final = Struct(">IQ")  # boot, number
 
 
 class PendingReads:

@@ -13,7 +13,7 @@ loop and in the handlers of other streams.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -24,19 +24,19 @@ from rusd.scheduling.signal import Signal
 if TYPE_CHECKING:
     from rusd.services.context import Context
 
-PULL_BYTES = 64 * 1024
+PULL_BYTES: Final = 64 * 1024
 """How much a stream sends in one turn, about."""
 
-RESPONSE_OVERHEAD_BYTES = 512 * 1024
+RESPONSE_OVERHEAD_BYTES: Final = 512 * 1024
 """Responses are split into fragments from ``--max-request-bytes`` plus this on."""
 
-PUMP_MICROSECONDS = 4_000
+PUMP_MICROSECONDS: Final = 4_000
 """For how long streams get turns in one pass of the event loop, about."""
 
-HISTORY_MICROSECONDS = 2_000
+HISTORY_MICROSECONDS: Final = 2_000
 """How long a turn takes in which a stream reads history, about."""
 
-PROGRESS_JITTER = 0.1
+PROGRESS_JITTER: Final = 0.1
 """Intervals are up to this fraction longer at random, so that streams don't all report at once."""
 
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
+from typing import Final
 
 from rusd.watch.encoding import Event, Message, control_response, message_size
 from rusd.watch.history import History, Record
@@ -29,28 +30,28 @@ from rusd.watch.matching import Matcher
 from rusd.watch.responder import Responder
 from rusd.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 
-BATCH_REVISIONS = 1000
+BATCH_REVISIONS: Final = 1000
 """The most revisions in one response (``watchBatchMaxRevs`` in etcd)."""
 
-BATCH_BYTES = 512 << 10
+BATCH_BYTES: Final = 512 << 10
 """A response of this length gets no further revisions."""
 
-HELD_BYTES = 1 << 20
+HELD_BYTES: Final = 1 << 20
 """If the unfinished responses of a stream have more bytes than this, all of them are sent."""
 
-SLICE_STEPS = 1000
+SLICE_STEPS: Final = 1000
 """Changes read and events made in one slice, which takes one to three milliseconds."""
 
-STEP_BYTES = 4096
+STEP_BYTES: Final = 4096
 """Large events count as one more step for each so many bytes."""
 
-LEAVING_AT_ONCE = 250
+LEAVING_AT_ONCE: Final = 250
 """Watchers that become live in one slice, which takes a few milliseconds."""
 
-PIECE_BYTES = 256 << 10
+PIECE_BYTES: Final = 256 << 10
 """The size of the pieces into which the events of a large revision are joined."""
 
-_HEAD_BYTES = 64
+_HEAD_BYTES: Final = 64
 """More than the size of a header and a watch id."""
 
 

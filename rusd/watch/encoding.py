@@ -10,22 +10,23 @@ these bytes.  Only the first few bytes of a response differ between watchers: it
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from rusd.watch.history import History, Record
 from rusd.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
 
 # etcdserverpb.WatchResponse
-_WATCH_ID = tag(2, VARINT)
-_CREATED = tag(3, VARINT) + b"\x01"
-_CANCELED = tag(4, VARINT) + b"\x01"
-_COMPACT_REVISION = tag(5, VARINT)
-_CANCEL_REASON = tag(6, LENGTH_DELIMITED)
-_FRAGMENT = tag(7, VARINT) + b"\x01"
-_EVENTS = tag(11, LENGTH_DELIMITED)
+_WATCH_ID: Final = tag(2, VARINT)
+_CREATED: Final = tag(3, VARINT) + b"\x01"
+_CANCELED: Final = tag(4, VARINT) + b"\x01"
+_COMPACT_REVISION: Final = tag(5, VARINT)
+_CANCEL_REASON: Final = tag(6, LENGTH_DELIMITED)
+_FRAGMENT: Final = tag(7, VARINT) + b"\x01"
+_EVENTS: Final = tag(11, LENGTH_DELIMITED)
 
 # mvccpb.Event
-_TYPE_DELETE = tag(1, VARINT) + b"\x01"
-_PREV_KV = tag(3, LENGTH_DELIMITED)  # field 2 is ``kv``, which is Record.event_field
+_TYPE_DELETE: Final = tag(1, VARINT) + b"\x01"
+_PREV_KV: Final = tag(3, LENGTH_DELIMITED)  # field 2 is ``kv``, which is Record.event_field
 
 
 Message = bytes | list[bytes]

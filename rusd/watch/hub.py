@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from rusd.scheduling.steps import Steps, Turn
 from rusd.watch.encoding import Event
@@ -25,13 +26,13 @@ from rusd.watch.publication import MAX_BYTES, MAX_DELIVERIES, Delivery, Publicat
 from rusd.watch.stream import WatchStream
 from rusd.watch.watcher import DELETES, PUTS, Watcher, WatcherState
 
-DEFAULT_MAX_RESPONSE_BYTES = 1572864 + (512 << 10)
+DEFAULT_MAX_RESPONSE_BYTES: Final = 1572864 + (512 << 10)
 """From this size on, responses are split into fragments: etcd's default ``max-request-bytes`` plus 512 kB."""
 
-LONG_PUBLICATION = 50_000
+LONG_PUBLICATION: Final = 50_000
 """A revision is published in steps if its changes times the number of watchers exceed this."""
 
-MANY_EVENTS = 500
+MANY_EVENTS: Final = 500
 """If more changes of one revision than this concern a watcher, it reads them from the history."""
 
 

@@ -17,13 +17,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Collection
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from rusd.watch.intervals import IntervalTree
 
 T = TypeVar("T")
 
-FROM_KEY = b"\x00"
+FROM_KEY: Final = b"\x00"
 """The ``range_end`` that means "every key from ``key`` on"."""
 
 

@@ -12,7 +12,7 @@ instead.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import attrs
 
@@ -22,10 +22,10 @@ from rusd.watch.watcher import Watcher
 if TYPE_CHECKING:
     from rusd.watch.stream import WatchStream
 
-MAX_DELIVERIES = 1 << 17
+MAX_DELIVERIES: Final = 1 << 17
 """The limit for deliveries that are not sent.  Each takes about 150 bytes."""
 
-MAX_BYTES = 16 << 20
+MAX_BYTES: Final = 16 << 20
 """The limit for the changes in them."""
 
 Delivery = tuple[Watcher, Sequence[Event]]

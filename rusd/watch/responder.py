@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _DUE: Final = Notify.DUE
 
-LARGE_BYTES = 512 << 10
+LARGE_BYTES: Final = 512 << 10
 """Previous values with more bytes than this are not looked up and joined in one turn."""
 
 

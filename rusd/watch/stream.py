@@ -30,21 +30,21 @@ from rusd.watch.watcher import DELETES, PUTS, Notify, Watcher, WatcherState
 if TYPE_CHECKING:
     from rusd.watch.hub import WatchHub
 
-NO_WATCH_ID = -1
+NO_WATCH_ID: Final = -1
 """The ``watch_id`` of a refused watch, and of progress that is about all watchers of a stream."""
 
-COMPACTED_REASON = "etcdserver: mvcc: required revision has been compacted"
-EMPTY_RANGE_REASON = "mvcc: watcher range is empty"
-DUPLICATE_ID_REASON = "mvcc: duplicate watch ID provided on the WatchStream"
+COMPACTED_REASON: Final = "etcdserver: mvcc: required revision has been compacted"
+EMPTY_RANGE_REASON: Final = "mvcc: watcher range is empty"
+DUPLICATE_ID_REASON: Final = "mvcc: duplicate watch ID provided on the WatchStream"
 
-CONGESTED_ANSWERS = 1024
+CONGESTED_ANSWERS: Final = 1024
 """With more unsent answers, the owner should not read further requests (:attr:`WatchStream.congested`)."""
 
-MAX_PROGRESS_MARKS = 128
+MAX_PROGRESS_MARKS: Final = 128
 """The limit for progress responses that wait behind events.  More are dropped, as in etcd."""
 
 _LIVE: Final = WatcherState.LIVE  # saves two look-ups
-_FILTERS = {0: PUTS, 1: DELETES}  # WatchCreateRequest.FilterType: NOPUT, NODELETE
+_FILTERS: Final = {0: PUTS, 1: DELETES}  # WatchCreateRequest.FilterType: NOPUT, NODELETE
 
 
 class WatchStream:

@@ -17,15 +17,15 @@ A watcher is in one of these states:
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rusd.watch.encoding import watch_id_field
 
 if TYPE_CHECKING:
     from rusd.watch.stream import WatchStream
 
-PUTS = 1
-DELETES = 2
+PUTS: Final = 1
+DELETES: Final = 2
 
 
 class WatcherState(Enum):
