@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import json
 import math
-from collections import OrderedDict
+from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
+from weakref import WeakValueDictionary
 
+import attrs
 import jwt
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
@@ -132,7 +134,8 @@ class _WithLoadedKeys(Algorithm):
         raise NotImplementedError
 
 
-class _Claims(NamedTuple):
+@attrs.frozen
+class _Claims:
     identity: Identity
     not_before: float
     expiry: float
@@ -142,7 +145,8 @@ class SignedTokens:
     """Issues and verifies JSON Web Tokens.  A token is valid for ``ttl`` seconds.
 
     Signing takes milliseconds and verifying up to 3 ms, depending on the key, so both run in threads.  The
-    ``remembered`` tokens that were verified last are known without that.
+    ``remembered`` tokens that were verified last are known without that, and so are those that callers
+    :meth:`keep`.
     """
 
     def __init__(
@@ -162,10 +166,10 @@ class SignedTokens:
         self._time = clock.time
         self._threads = LimitedThreads(threads, _MOST_CALLS_AT_ONCE)
         self._log = log
-        self._remembered = remembered
         self._jws = jwt.PyJWS(algorithms=[])
         self._jws.register_algorithm(method, _WithLoadedKeys(get_default_algorithms()[method]))
-        self._verified: OrderedDict[bytes, _Claims] = OrderedDict()
+        self._verified: WeakValueDictionary[bytes, _Claims] = WeakValueDictionary()
+        self._latest: deque[_Claims] = deque(maxlen=remembered)  # keeps them in _verified
 
     def identify(self, token: bytes, revision: int) -> Identity | None:
         claims = self._verified.get(token)
@@ -185,10 +189,12 @@ class SignedTokens:
         if not self._is_current(claims):
             self._log.warn("failed to parse a JWT token", error="token has invalid claims: token is expired")
             return None
-        self._verified[token] = claims
-        if len(self._verified) > self._remembered:
-            self._verified.popitem(last=False)
+        # Another call may have verified the token meanwhile.  The claims that it keeps must not be replaced.
+        self._latest.append(self._verified.setdefault(token, claims))
         return claims.identity
+
+    def keep(self, token: bytes) -> object:
+        return self._verified.get(token)
 
     def _is_current(self, claims: _Claims) -> bool:
         return claims.not_before <= self._time() < claims.expiry

@@ -104,6 +104,12 @@ class Tokens(Protocol):
         a thread.  The client chooses the index for ``wait_applied``, so that function needs a time-out.
         """
 
+    def keep(self, token: bytes) -> object:
+        """Return an object.  While the caller keeps it, :meth:`identify` forgets no verified ``token``.
+
+        The token still expires.  Without this, the logins of other clients could end a long stream.
+        """
+
     def new_prefix(self) -> str:
         """Return the random part of the next token.  It travels in the proposal of the login."""
 
@@ -185,6 +191,9 @@ class SimpleTokens:
             await wait_applied(int(digits))
         return self.identify(token, revision)
 
+    def keep(self, token: bytes) -> object:
+        return None  # because all valid tokens are known
+
     def new_prefix(self) -> str:
         return "".join(self._random.choices(LETTERS, k=PREFIX_LENGTH))
 
@@ -222,6 +231,9 @@ class NoTokens:
         return None
 
     async def verify(self, token: bytes, revision: int, wait_applied: WaitApplied) -> Identity | None:
+        return None
+
+    def keep(self, token: bytes) -> object:
         return None
 
     def new_prefix(self) -> str:

@@ -29,11 +29,22 @@ class Call:
     ``identity``  the common name of the client's certificate, which the server has verified; ``None`` without
                   a certificate.  etcd takes it for a user name when access control is on.
     ``user``      the user who has logged in with the token of a unary call, if the service has looked it up
+    ``login``     an object that keeps the call's token known to the server until the call ends
     ``cancelled`` whether the answer is no longer wanted, because the client has gone, has reset the call, or
                   its deadline has passed
     """
 
-    __slots__ = ("_headers", "_metadata", "cancelled", "deadline", "identity", "path", "peer", "user")
+    __slots__ = (
+        "_headers",
+        "_metadata",
+        "cancelled",
+        "deadline",
+        "identity",
+        "login",
+        "path",
+        "peer",
+        "user",
+    )
 
     def __init__(
         self,
@@ -48,6 +59,7 @@ class Call:
         self.deadline = deadline
         self.identity: str | None = None
         self.user: Identity | None = None
+        self.login: object = None
         self.cancelled = False
         self._metadata = metadata
         self._headers = list(headers)

@@ -88,6 +88,7 @@ class ServerCall(Call):
         self.deadline = deadline
         self.identity = connection.identity
         self.user = None
+        self.login = None
         self.cancelled = False
         self.connection = connection
         self.stream_id = stream_id

@@ -92,8 +92,11 @@ class Access:
         applied the login yet.
         """
         token, revision = _token(call), self.machine.auth.revision
-        if token is not None and self.tokens.identify(token, revision) is None:
+        if token is None:
+            return
+        if self.tokens.identify(token, revision) is None:
             await self.tokens.verify(token, revision, self._catch_up)
+        call.login = self.tokens.keep(token)
 
     async def _catch_up(self, index: int) -> None:
         """Wait until the entry at ``index`` is applied.
@@ -136,6 +139,6 @@ def _token(call: Call) -> bytes | None:
     token = call.header(b"token")
     if token is None:
         token = call.header(b"authorization")
-    if token is not None and token[: len(_BEARER)] == _BEARER:
+    if token is not None and token.startswith(_BEARER):
         return token[len(_BEARER) :]
     return token

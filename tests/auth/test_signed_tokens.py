@@ -177,7 +177,7 @@ async def test_what_was_not_signed_for_this_cluster_is_refused(token: str) -> No
     assert server.warnings == ["failed to parse a JWT token"]
 
 
-async def test_only_the_last_verified_tokens_are_remembered() -> None:
+async def test_only_kept_tokens_and_the_last_verified_ones_are_remembered() -> None:
     clock = ManualClock()
     tokens = SignedTokens(
         "HS256",
@@ -196,6 +196,13 @@ async def test_only_the_last_verified_tokens_are_remembered() -> None:
     assert tokens.identify(first, 1) is None
     assert tokens.identify(second, 1) == Identity("b", 1)
     assert tokens.identify(third, 1) == Identity("c", 1)
+
+    kept = tokens.keep(second)
+    for token in (second, first, third):
+        await tokens.verify(token, 1, no_waiting)
+    assert tokens.identify(second, 1) == Identity("b", 1)
+    del kept
+    assert tokens.identify(second, 1) is None
 
 
 # -- options ------------------------------------------------------------------------------

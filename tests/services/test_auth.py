@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
+import jwt
 import pytest
 import trio
 import trio.testing
@@ -350,6 +352,26 @@ async def test_a_lease_belongs_to_those_who_may_write_its_keys() -> None:
             await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
             with pytest.raises(StatusError, match="permission denied"):
                 await renewals.receive()
+
+
+async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_path: Path) -> None:
+    secret = tmp_path / "secret"
+    secret.write_text("s" * 32)
+    async with running(bcrypt_cost=4, auth_token=f"jwt,priv-key={secret},sign-method=HS256") as etcd:
+        lease = (await etcd.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=1000))).ID
+        await enable(etcd)
+        root = await log_in(etcd, "root", "r")
+        revision = (await etcd.call("Auth/AuthStatus", rpc_pb2.AuthStatusRequest(), **root)).authRevision
+        async with etcd.open("Lease/LeaseKeepAlive", **root) as renewals:
+            await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            assert (await renewals.receive()).TTL == 1000
+            for number in range(1025):  # more than the server remembers
+                token = jwt.encode({"username": "root", "revision": revision, "jti": str(number)}, "s" * 32)
+                await etcd.call(
+                    "KV/Range", rpc_pb2.RangeRequest(key=b"k"), metadata=[("token", token.encode())]
+                )
+            await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=lease))
+            assert (await renewals.receive()).TTL == 1000
 
 
 class Checks(trio.abc.Instrument):
