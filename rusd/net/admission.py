@@ -21,7 +21,7 @@ from rusd.environment import Channel
 from rusd.grpc.deadlines import Deadlines
 from rusd.net.limits import ConnectionLimits
 
-_EXPIRED_AT_ONCE: Final = 16
+_EXPIRED_AT_ONCE: Final = 64
 """Connections of a host that time out together.  Closing thousands at once would block the event loop."""
 
 

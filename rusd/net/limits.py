@@ -29,8 +29,11 @@ class ConnectionLimits:
     """A host with fewer unfinished TLS handshakes is never delayed; see :mod:`rusd.net.admission`."""
     flood_seconds: float = 0.1
     """A host with a full window is delayed if its last ``handshake_window`` connections came in this time."""
-    handshake_delay: float = 0.05
-    """The longest time between two delayed handshakes of a host."""
+    handshake_delay: float = 0.25
+    """The longest time between two delayed handshakes of a host.
+
+    A handshake with the curve P-384 takes 4 ms.  With 0.05, these alone delayed half a percent of all calls.
+    """
     max_delayed_handshakes: int = 2000
     """Connections of all hosts that may wait for their handshake to begin."""
     turn_frames: int = 256
