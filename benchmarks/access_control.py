@@ -1,17 +1,16 @@
-"""The cost of access control: the same calls with a token, while it is disabled and while it is enabled."""
+"""The cost of access control: the same calls with a token, to a server with it and to one without."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
-from functools import partial
+from contextlib import AbstractAsyncContextManager
 
 import trio
 from google.protobuf.message import Message
 
 from benchmarks.bench import Bench, Part, rate
 from benchmarks.calls import GET_KEYS, VALUE_BYTES
-from benchmarks.feature_cost import compare_rates
+from benchmarks.feature_cost import Side, compare_rates
 from benchmarks.generator import Flag
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Server, Subject
@@ -29,25 +28,17 @@ PREFIXES = ("get/", "probe/", "put/")
 
 def measure_access(bench: Bench, subject: Subject) -> Iterator[Reading]:
     """PUTs and GETs of a user whose role has permissions for three prefixes."""
-    with bench.server(subject) as server:
-        bench.generator.start(server)
-        bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
-        trio.run(_add_users, server)
-        for row, with_checks, without in compare_rates(bench, server, partial(_switch, server)):
-            yield rate(TABLE, row, "enabled", with_checks)
-            yield rate(TABLE, row, "disabled", without)
-            yield Reading(TABLE, row, "enabled / disabled", "", Better.HIGHER, with_checks / without)
-
-
-@contextmanager
-def _switch(server: Server, enabled: bool) -> Iterator[dict[str, Flag]]:
-    """Provide a token for one run.  Access control is disabled before and afterwards."""
-    token = trio.run(_enable, server)
-    if not enabled:  # only now, so that a login comes before each run
-        trio.run(_disable, server)
-    yield {"header": f"token:{token}"}  # the server ignores it while access control is disabled
-    if enabled:
-        trio.run(_disable, server)
+    with bench.server(subject) as guarded, bench.server(subject) as unguarded:
+        for server in (guarded, unguarded):
+            bench.generator.start(server)
+            bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
+        trio.run(_add_users, guarded)
+        # The other server gets the same token, and ignores it.
+        flags: dict[str, Flag] = {"header": f"token:{trio.run(_enable, guarded)}"}
+        for found in compare_rates(bench, Side(guarded, flags), Side(unguarded, flags)):
+            yield rate(TABLE, found.row, "enabled", found.rate_with)
+            yield rate(TABLE, found.row, "disabled", found.rate_without)
+            yield Reading(TABLE, found.row, "enabled / disabled", "", Better.HIGHER, found.ratio)
 
 
 async def _add_users(server: Server) -> None:
@@ -77,18 +68,8 @@ async def _enable(server: Server) -> str:
     """Enable access control, and return a token of the user with few rights."""
     async with _connect(server) as client:
         await _call(client, "AuthEnable", rpc_pb2.AuthEnableRequest())
-        return await _authenticate(client, USER)
-
-
-async def _disable(server: Server) -> None:
-    async with _connect(server) as client:
-        token = await _authenticate(client, "root")
-        await _call(client, "AuthDisable", rpc_pb2.AuthDisableRequest(), token)
-
-
-async def _authenticate(client: Client, user: str) -> str:
-    answer = await _call(client, "Authenticate", rpc_pb2.AuthenticateRequest(name=user, password=PASSWORD))
-    return rpc_pb2.AuthenticateResponse.FromString(answer).token
+        login = rpc_pb2.AuthenticateRequest(name=USER, password=PASSWORD)
+        return rpc_pb2.AuthenticateResponse.FromString(await _call(client, "Authenticate", login)).token
 
 
 def _connect(server: Server) -> AbstractAsyncContextManager[Client]:
@@ -96,10 +77,9 @@ def _connect(server: Server) -> AbstractAsyncContextManager[Client]:
     return connect(environment, "127.0.0.1", server.port, make_logger(Silence(), environment.clock))
 
 
-async def _call(client: Client, method: str, request: Message, token: str = "") -> bytes:
-    metadata = [("token", token.encode())] if token else []
+async def _call(client: Client, method: str, request: Message) -> bytes:
     path = f"/etcdserverpb.Auth/{method}"
-    return await client.unary(path, request.SerializeToString(), metadata, CALL_SECONDS)
+    return await client.unary(path, request.SerializeToString(), timeout=CALL_SECONDS)
 
 
 PARTS = (Part("access", "PUT and GET, with and without access control", measure_access),)

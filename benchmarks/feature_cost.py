@@ -1,41 +1,62 @@
-"""The cost of a feature: the same PUTs and GETs to one server, with the feature and without it.
+"""The cost of a feature: the same PUTs and GETs, with the feature and without it.
 
 A server becomes slower while its data grows, and a virtual machine may change its speed by half within a
-second.  So each row is measured in short runs, in the order of :data:`RUNS`.
+second.  So each row is measured in many pairs of short runs, and only the runs of one pair are compared.
 """
 
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import Iterator, Mapping
+
+import attrs
 
 from benchmarks.bench import Bench, Shape
 from benchmarks.calls import GET_KEYS, READS, WARMUP_SHARE, WRITES, run_calls
 from benchmarks.generator import Flag
 from benchmarks.servers import Server
 
-RUNS = (True, False, False, True) * 2
-"""Whether each of the runs that are compared uses the feature."""
+PAIRS = 16
+"""With four pairs, a snapshot in one or two runs has changed the result by a tenth, in both directions."""
 
-Switch = Callable[[bool], AbstractContextManager[dict[str, Flag]]]
-"""Switches the feature on or off for one run, and provides the load generator's flags for that run."""
+RUN_SHARE = 0.1
+"""The calls of one run, as a share of those in the parts "put" and "get"."""
 
 
-def compare_rates(bench: Bench, server: Server, switch: Switch) -> Iterator[tuple[str, float, float]]:
-    """Yield the name of each row, and its calls per second with the feature and without it.
+@attrs.frozen
+class Side:
+    """A server, and the load generator's flags for it.  It has ``GET_KEYS`` keys with the prefix ``get/``."""
 
-    The server must have ``GET_KEYS`` keys with the prefix ``get/``.
-    """
+    server: Server
+    flags: Mapping[str, Flag]
+
+
+@attrs.frozen
+class Comparison:
+    """The medians of a row: calls per second with the feature and without, and the ratio within a pair."""
+
+    row: str
+    rate_with: float
+    rate_without: float
+    ratio: float
+
+
+def compare_rates(bench: Bench, with_feature: Side, without: Side) -> Iterator[Comparison]:
+    """Measure PUTs and GETs on both sides, in turns."""
     for op, full in (("put", WRITES), ("get", READS)):
         for shape in bench.shapes:
-            calls = bench.calls(full.get(shape, full[Shape(64, 1)]) * 2 // len(RUNS))
+            calls = bench.calls(round(full.get(shape, full[Shape(64, 1)]) * RUN_SHARE))
             rates: dict[bool, list[float]] = {True: [], False: []}
-            for number, is_on in enumerate(RUNS):
+            for number, is_on in enumerate((True, False, False, True) * (PAIRS // 2)):
                 work = _work(op, shape, calls, number)
-                with switch(is_on) as flags:
-                    rates[is_on].append(run_calls(bench, server, op, shape, **work, **flags).rate)
-            yield f"{op.upper()} {shape}", statistics.median(rates[True]), statistics.median(rates[False])
+                side = with_feature if is_on else without
+                rates[is_on].append(run_calls(bench, side.server, op, shape, **work, **side.flags).rate)
+            yield Comparison(
+                f"{op.upper()} {shape}",
+                statistics.median(rates[True]),
+                statistics.median(rates[False]),
+                statistics.median(on / off for on, off in zip(rates[True], rates[False], strict=True)),
+            )
 
 
 def _work(op: str, shape: Shape, calls: int, run: int) -> dict[str, Flag]:
@@ -43,5 +64,5 @@ def _work(op: str, shape: Shape, calls: int, run: int) -> dict[str, Flag]:
     warmup = round(calls * WARMUP_SHARE)
     keys, prefix = GET_KEYS, "get/"
     if op == "put":
-        keys, prefix = max(512, (calls + warmup) // 2), f"put/{shape}/{run}/"
+        keys, prefix = max(512, (calls + warmup) // 2), f"put/{shape}/{run:02}/"
     return {"calls": calls, "warmup": warmup, "keys": keys, "prefix": prefix}

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import nullcontext
 from functools import partial
 
 import attrs
 
 from benchmarks.bench import Bench, Part, rate
 from benchmarks.calls import GET_KEYS, VALUE_BYTES
-from benchmarks.feature_cost import compare_rates
+from benchmarks.feature_cost import Side, compare_rates
 from benchmarks.generator import Flag
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Subject, TlsPort
@@ -28,12 +27,11 @@ def measure_tls(bench: Bench, subject: Subject, *, grpc_only: bool = False) -> I
     with attrs.evolve(bench.server(subject), tls=port) as server:
         bench.generator.start(server)
         bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
-        rows = compare_rates(bench, server, lambda encrypted: nullcontext(flags if encrypted else {}))
-        for name, with_tls, without in rows:
-            row = f"{name}, ports only for gRPC" if grpc_only else name
-            yield rate(TABLE, row, "with TLS", with_tls)
-            yield rate(TABLE, row, "without", without)
-            yield Reading(TABLE, row, "with / without", "", Better.HIGHER, with_tls / without)
+        for found in compare_rates(bench, Side(server, flags), Side(server, {})):
+            row = f"{found.row}, ports only for gRPC" if grpc_only else found.row
+            yield rate(TABLE, row, "with TLS", found.rate_with)
+            yield rate(TABLE, row, "without", found.rate_without)
+            yield Reading(TABLE, row, "with / without", "", Better.HIGHER, found.ratio)
 
 
 PARTS = (
