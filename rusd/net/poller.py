@@ -72,10 +72,16 @@ _FEW_TURNS: Final = 2
 """
 
 _POLLING_SECONDS: Final = 0.001
-"""After so long with polled batches, the other tasks run before the next one."""
+"""The longest time to poll for one batch.  After so long with polled batches, other tasks run, too."""
 
-_MOST_POLLED_BATCHES: Final = 32
-"""The same limit as a number of batches, for clocks of tests that stand still."""
+_MOST_POLLED_BATCHES: Final = 8
+"""Other tasks also run after so many polled batches, because much of their work needs several passes."""
+
+_LONG_YIELD_SECONDS: Final = 0.0005
+"""If another process keeps the processor for longer, it is not a client that waits for its next answer."""
+
+_YIELD_PENALTY: Final = 100
+"""After a long yield, the task does not yield for 100 times as long.  So long yields take 1 % of its time."""
 
 _POLLS: Final = 100
 """How often the epoll is asked before the task sleeps.  On an idle processor, that takes 0.2 ms."""
@@ -106,6 +112,7 @@ class Poller:
         self._written: list[Flushable] = []  # connections whose turns have left something to send
         self._failures = 0  # fruitless tries in a row
         self._batches_to_skip = 0  # before the next try
+        self._next_yield = float("-inf")  # the earliest time to yield the processor
         self._epoll: select.epoll | None = select.epoll() if hasattr(select, "epoll") else None
 
     async def run(self) -> None:
@@ -137,20 +144,31 @@ class Poller:
 
     def _poll(self, epoll: select.epoll) -> bool:
         """Ask the epoll for a little while; return whether something can be read."""
-        end = self._now() + _POLLING_SECONDS  # because other processes may keep the processor for long
+        end = self._now() + _POLLING_SECONDS
         for _ in range(_POLLS):
             if events := epoll.poll(0, _MOST_TURNS):
                 self._ready.extend(events)
                 self._failures = 0
                 return True
-            if self._now() > end:
+            now = self._now()
+            if now > end:
                 break
-            # Linux may wake the client on this processor, where it would wait until the polling has failed.
-            # Yielding gives a lone client 8 % more writes (benchmark "put").
-            os.sched_yield()
+            if now >= self._next_yield:
+                self._yield_processor(now)
         self._failures = min(self._failures + 1, _MOST_FAILURES)
         self._batches_to_skip = (1 << self._failures) - 1
         return False
+
+    def _yield_processor(self, now: float) -> None:
+        """Let another process run, because Linux may have woken the client on this processor.
+
+        This gives a lone client 8 % more writes (benchmark "put").  But a process that only computes keeps
+        the processor for milliseconds, and no request can interrupt it, because this task does not sleep.
+        """
+        os.sched_yield()
+        seconds = self._now() - now
+        if seconds > _LONG_YIELD_SECONDS:
+            self._next_yield = now + _YIELD_PENALTY * seconds
 
     def _call_turns(self, epoll: select.epoll) -> bool:
         """Call the turns of all channels that can be read; return whether there were few."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import socket
 from collections import Counter
@@ -61,7 +62,7 @@ async def test_a_turn_is_called_for_all_that_comes_until_it_declines(
         while not attended:
             await trio.lowlevel.checkpoint()
     peer.send(b"more")
-    await wait_all_tasks_blocked(0.01)
+    await wait_all_tasks_blocked()
     assert (seen, attended) == ([b"first", b"last"], [True])
 
 
@@ -153,7 +154,7 @@ async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pa
     assert 100 < looks.count < 40 * 100 / 4
 
 
-@pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 33), (0.0006, 2)])
+@pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 9), (0.0006, 2)])
 async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
     nursery: trio.Nursery, pairs: Pairs, turn_seconds: float, most_turns: int
 ) -> None:
@@ -183,6 +184,28 @@ async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
         passes += 1
     # Trio runs the tasks of a pass in random order, so two passes of the poller can have the same number.
     assert 1 < max(Counter(turns).values()) <= 2 * most_turns
+
+
+@pytest.mark.parametrize(("yield_seconds", "expected"), [(0.0001, 50), (0.003, 1)])
+async def test_the_processor_is_not_yielded_again_to_a_process_that_keeps_it(
+    nursery: trio.Nursery, pairs: Pairs, monkeypatch: pytest.MonkeyPatch, yield_seconds: float, expected: int
+) -> None:
+    channel, peer = pairs[0]
+    yields = 0
+
+    def let_another_process_run() -> None:
+        nonlocal yields
+        yields += 1
+        if yields < 50:
+            peer.send(b"x")  # the next request comes meanwhile, so the polling succeeds
+
+    monkeypatch.setattr(os, "sched_yield", let_another_process_run)
+    poller = Poller(now=lambda: yields * yield_seconds)
+    nursery.start_soon(poller.run)
+    nursery.start_soon(poller.attend, channel, lambda: channel.try_receive(1) != b"!")
+    peer.send(b"x")
+    await wait_all_tasks_blocked(0.01)
+    assert min(yields, 50) == expected
 
 
 async def test_other_tasks_run_between_long_turns_and_every_channel_gets_its_turn(
