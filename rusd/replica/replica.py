@@ -336,7 +336,7 @@ class Replica:
     def disk_shared(self) -> Iterator[None]:
         """Write the log in a thread during the ``with`` block.
 
-        Used while a snapshot is written, because the snapshot slows down the syncs of the log.
+        Used while a snapshot goes to the disk, because the snapshot slows down the syncs of the log.
         """
         self._disk_users += 1
         self._writer.disk_is_shared = True

@@ -183,7 +183,7 @@ class Snapshotter:
         cut = self._cut(marker)
         turn = Turn(0)
         began = self._clock.monotonic()
-        with self._replica.disk_shared(), contextlib.closing(cut):
+        with contextlib.closing(cut):
             header = await self._work.run(cut.header_steps(turn), turn)
             writer = self._data_dir.write_snapshot(SnapshotName(index, term), header)
             try:
@@ -239,8 +239,14 @@ class Snapshotter:
         self.encoding_seconds.observe(encoding_seconds)
 
     async def _sync(self, sync: Callable[[], None]) -> None:
+        """Sync the snapshot file in a thread.
+
+        The log needs a thread only during this time, because the chunks go to the page cache.  With a thread
+        for the whole snapshot, clients got half as many writes per second meanwhile (benchmark "put").
+        """
         began = self._clock.monotonic()
-        await self._threads.run(sync)
+        with self._replica.disk_shared():
+            await self._threads.run(sync)
         self.sync_seconds.observe(self._clock.monotonic() - began)
 
     def _verify(self, name: SnapshotName) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 
 import pytest
@@ -10,9 +11,10 @@ import trio.testing
 
 from etcdpb.rpc_pb2 import AlarmRequest, CompactionRequest, DefragmentRequest, HashKVRequest
 from rusd.mvcc import Dump
-from rusd.replica import snapshotter
+from rusd.replica import SyncPolicy, snapshotter
 from rusd.replica.snapshotter import RETRY_SECONDS
 from rusd.storage import WalFailedError
+from rusd.storage.snapshot import SnapshotWriter
 from rusd.testing import FaultDisk, ManualClock, MemoryDisk
 from tests.support.inprocess import Etcd, running
 
@@ -118,6 +120,38 @@ async def test_a_snapshot_that_is_being_written_rests_between_its_chunks(
             assert chunks.count == expected
             await etcd.pass_time(0.0002)
         await etcd.until(lambda: bool(snapshots(disk)))
+
+
+async def test_the_log_needs_a_thread_only_while_a_snapshot_is_synced(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shared: list[bool] = []
+    inline, finish = SyncPolicy.inline, SnapshotWriter.finish
+    syncing, may_finish = threading.Event(), threading.Event()
+
+    def note(policy: SyncPolicy, now: float, *, disk_is_shared: bool) -> bool:
+        shared.append(disk_is_shared)
+        return inline(policy, now, disk_is_shared=disk_is_shared)
+
+    def slow_finish(writer: SnapshotWriter) -> None:
+        syncing.set()
+        may_finish.wait(120)
+        finish(writer)
+
+    monkeypatch.setattr(SyncPolicy, "inline", note)
+    monkeypatch.setattr(SnapshotWriter, "finish", slow_finish)
+    clock = ManualClock()
+    chunks = SlowChunks(clock, 0.004, monkeypatch)
+    async with running(clock=clock, disk=MemoryDisk(), snapshot_count=50) as etcd:
+        while not chunks.count:
+            await etcd.put(b"k", bytes(100))
+        await etcd.put(b"between two chunks")
+        assert not any(shared)
+        while not syncing.is_set():
+            await etcd.pass_time(0.01)
+        await etcd.put(b"during the sync")
+        may_finish.set()
+        assert shared[-1]
 
 
 async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pytest.MonkeyPatch) -> None:
