@@ -91,8 +91,10 @@ class PeerRoutes:
         number = int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
         if not 0 <= number <= _MOST_ID:
             return self._of_cluster(text_response(404, f"member {text} not found in cluster"))
+        call = Call(headers=request.headers)  # the token is in "authorization"
         try:
-            self._access.require_admin(Call(headers=request.headers))  # the token is in "authorization"
+            await self._access.verify(call)
+            self._access.require_admin(call)
             await self._services.cluster.promote(number)
         except StatusError as error:
             self._log.warn("failed to promote a member", member_id=f"{number:x}", error=error.message)

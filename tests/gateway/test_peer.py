@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
 from etcdpb import rpc_pb2, rusd_pb2
+from tests.support.access import enable, log_in
 from tests.support.cluster import Cluster, Machine, running_cluster
 from tests.support.http import Answer, ask
 
@@ -167,6 +169,21 @@ async def test_a_promotion_that_fails_otherwise_is_an_error_of_the_server(autoju
             await cluster.stop(name)
         answer = await peer(alone, "/members/promote/7", "POST")
         assert (answer.status, answer.body) == (500, '{"message":"Internal Server Error"}')
+
+
+async def test_a_json_web_token_that_the_member_has_not_seen_permits_a_promotion(
+    tmp_path: Path, autojump_clock: Any
+) -> None:
+    secret = tmp_path / "secret"
+    secret.write_text("s" * 32)
+    option = f"jwt,priv-key={secret},sign-method=HS256"
+    async with running_cluster("a", bcrypt_cost=4, auth_token=option) as cluster:
+        machine = cluster["a"]
+        await enable(machine)
+        ((_, token),) = (await log_in(machine, "root", "r"))["metadata"]
+        forged = await peer(machine, "/members/promote/1", "POST", authorization=token.decode()[:-4])
+        allowed = await peer(machine, "/members/promote/1", "POST", authorization=token.decode())
+        assert (forged.status, allowed.status) == (500, 404)  # there is no such member
 
 
 # -- history, and versions ----------------------------------------------------------------------------
