@@ -190,7 +190,8 @@ class SignedTokens:
             self._log.warn("failed to parse a JWT token", error="token has invalid claims: token is expired")
             return None
         # Another call may have verified the token meanwhile.  The claims that it keeps must not be replaced.
-        self._latest.append(self._verified.setdefault(token, claims))
+        if self._verified.setdefault(token, claims) is claims:
+            self._latest.append(claims)
         return claims.identity
 
     def keep(self, token: bytes) -> object:

@@ -105,7 +105,7 @@ class Tokens(Protocol):
         """
 
     def keep(self, token: bytes) -> object:
-        """Return an object.  While the caller keeps it, :meth:`identify` forgets no verified ``token``.
+        """Return a handle.  While the caller holds it, :meth:`identify` knows the verified ``token``.
 
         The token still expires.  Without this, the logins of other clients could end a long stream.
         """
