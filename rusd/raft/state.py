@@ -142,7 +142,7 @@ class State:
         self.role = Role.FOLLOWER
         self.leader_id = NOBODY
         self.expects_entries = False
-        """While the caller sets this, a leader sends a new commit index only together with other things.
+        """While the caller sets this, a leader sends a new commit index only with entries or heartbeats.
 
         This saves messages if the next entries come soon.  It is safe, because followers only apply later.
         """

@@ -51,7 +51,7 @@ async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_c
 
 
 @pytest.mark.parametrize("through_leader", [True, False])
-async def test_only_the_leaders_own_client_is_answered_before_followers_learn_of_the_commit(
+async def test_a_leader_defers_the_commit_index_only_while_it_has_a_client_of_its_own(
     autojump_clock: MockClock, through_leader: bool
 ) -> None:
     async with running_cluster("a", "b", "c") as cluster:
