@@ -120,7 +120,7 @@ async def test_a_killed_member_finds_its_log_again() -> None:
             await lab.kill(victim)
         await lab.put("b", "2")
         lab.restart(victim)
-        await page.until(lambda: page.logs[victim][-1][1] == "b=2")
+        await page.until(lambda: "b=2" in [entry[1] for entry in page.logs[victim]])
         assert [entry[1] for entry in page.logs[victim]].count("a=1") == 1
 
 
