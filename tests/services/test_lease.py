@@ -7,6 +7,9 @@ from typing import Any
 import pytest
 import trio
 import trio.testing
+from google.protobuf.message import DecodeError
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from etcdpb import kv_pb2, rpc_pb2
 from etcdpb.rpc_pb2 import (
@@ -19,6 +22,7 @@ from etcdpb.rpc_pb2 import (
     WatchRequest,
 )
 from rusd.background.leases import MAX_REVOKES_IN_FLIGHT
+from rusd.services.lease import decode_renewal
 from rusd.testing import ApplyGate, MemoryDisk
 from tests.support.inprocess import Etcd, running
 
@@ -270,3 +274,23 @@ async def test_a_grant_costs_quota() -> None:
         assert await etcd.refused("Lease/LeaseGrant", LeaseGrantRequest(TTL=60)) == full
         alarms = await etcd.call("Maintenance/Alarm", rpc_pb2.AlarmRequest())
         assert [entry.alarm for entry in alarms.alarms] == [rpc_pb2.NOSPACE]
+
+
+@given(st.integers(-(2**63), 2**63 - 1))
+def test_any_id_of_a_renewal_is_decoded(lease_id: int) -> None:
+    assert decode_renewal(LeaseKeepAliveRequest(ID=lease_id).SerializeToString()).lease_id == lease_id
+
+
+@given(st.binary(max_size=11))
+@example(b"\x01\x08\x02")  # the field is there twice
+@example(b"\x81\x00")  # an overlong number
+@example(b"\x81")
+def test_an_unusual_renewal_is_decoded_or_refused_as_protobuf_does(rest: bytes) -> None:
+    data = b"\x08" + rest
+    try:
+        expected = LeaseKeepAliveRequest.FromString(data).ID
+    except DecodeError:
+        with pytest.raises(DecodeError):
+            decode_renewal(data)
+    else:
+        assert decode_renewal(data).lease_id == expected
