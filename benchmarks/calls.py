@@ -199,13 +199,13 @@ def measure_lease(bench: Bench, subject: Subject) -> Iterator[Reading]:
     """Create leases, and renew them.  Each LeaseKeepAlive stream renews one lease."""
     with bench.server(subject) as server:
         bench.generator.start(server)
-        for title, op, full, variants in (
-            ("lease grant", "lease-grant", WRITES, call_variants()),
-            # A stream's deadline has to last for all of its renewals.
-            ("lease keep-alive", "lease-keepalive", READS, call_variants(deadline="90s")),
+        for title, op, full, share, variants in (
+            ("lease grant", "lease-grant", WRITES, 0.5, call_variants()),
+            # Renewals are faster than reads, and a stream's deadline has to last for all of them.
+            ("lease keep-alive", "lease-keepalive", READS, 3.0, call_variants(deadline="90s")),
         ):
             for shape, options in product(bench.shapes, variants):
-                calls = bench.calls(full.get(shape, full[Shape(64, 1)]) // 2)
+                calls = bench.calls(round(full.get(shape, full[Shape(64, 1)]) * share))
                 outcome = bench.generator.run(
                     server,
                     op,
