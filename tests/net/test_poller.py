@@ -62,7 +62,7 @@ async def test_a_turn_is_called_for_all_that_comes_until_it_declines(
         while not attended:
             await trio.lowlevel.checkpoint()
     peer.send(b"more")
-    await wait_all_tasks_blocked()
+    await wait_all_tasks_blocked(0.01)
     assert (seen, attended) == ([b"first", b"last"], [True])
 
 
@@ -204,7 +204,7 @@ async def test_the_processor_is_not_yielded_again_to_a_process_that_keeps_it(
     nursery.start_soon(poller.run)
     nursery.start_soon(poller.attend, channel, lambda: channel.try_receive(1) != b"!")
     peer.send(b"x")
-    await wait_all_tasks_blocked(0.01)
+    await wait_all_tasks_blocked()
     assert min(yields, 50) == expected
 
 
