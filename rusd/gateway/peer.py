@@ -93,7 +93,8 @@ class PeerRoutes:
             return self._of_cluster(text_response(404, f"member {text} not found in cluster"))
         call = Call(headers=request.headers)  # the token is in "authorization"
         try:
-            await self._access.verify(call)
+            if self._machine.auth.enabled:
+                await self._access.verify(call)
             self._access.require_admin(call)
             await self._services.cluster.promote(number)
         except StatusError as error:
