@@ -209,14 +209,14 @@ def test_rights_change_at_once(secured: TWO) -> None:
 
 
 def test_watches(secured: TWO) -> None:
-    for user, keys in (
-        (ALICE, ("a/", "--prefix")),
-        (ALICE, ("", "--prefix")),
-        (ALICE, ("secret",)),
-        ("--user=bob:bp", ("shared",)),
+    for user, keys, lines in (  # an event has three lines, and a refusal two
+        (ALICE, ("a/", "--prefix"), 3),
+        (ALICE, ("", "--prefix"), 2),
+        (ALICE, ("secret",), 2),
+        ("--user=bob:bp", ("shared",), 2),
     ):
         watchers = [one.background(user, "watch", *keys, "--rev=2") for one in secured]
         for watcher in watchers:
-            watcher.wait_for_lines(2)
+            watcher.wait_for_lines(lines)
         printed = [watcher.stop() for watcher in watchers]
         assert printed[0] == printed[1]
