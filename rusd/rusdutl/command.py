@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NoReturn
 
 from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
-from rusd.rusdutl.output import Value, format_result, printable, readable_size
+from rusd.base.printable import printable
+from rusd.rusdutl.output import Value, format_result, readable_size
 from rusd.version import ETCD_VERSION, RUSD_VERSION, platform_problem
 
 FILE_HELP = "a file from 'etcdctl snapshot save', or member/snap/db of a stopped etcd"

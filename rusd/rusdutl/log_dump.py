@@ -14,13 +14,13 @@ from google.protobuf import text_format
 from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2, rusd_pb2
+from rusd.base.printable import printable
 from rusd.environment.read_only import ReadOnlyDisk
 from rusd.member.storage.record import decode_contents, decode_entries, read_prefix
 from rusd.member.storage.recovery import is_own_log, scan
 from rusd.member.storage.segment import read_batches
 from rusd.raft import Entry, EntryType, HardState, decode_configuration
 from rusd.rusdutl.errors import CommandError
-from rusd.rusdutl.output import printable
 from rusd.store.mvcc.requests import as_message
 from rusd.store.state import proposal
 

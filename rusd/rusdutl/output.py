@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from rusd.base.printable import printable
 from rusd.rusdutl.errors import CommandError
 
 FORMATS = ("simple", "table", "json", "fields")
@@ -29,17 +30,6 @@ class Value:
     def shown(self) -> str:
         """The text for people."""
         return printable(self.text or str(self.value))
-
-
-def printable(text: str) -> str:
-    """Return ``text`` with escapes for the characters that a terminal would obey, or would not show.
-
-    Clients choose names, and files can come from anywhere.  For example, a newline could forge a line, U+009B
-    begins a command, and U+202E reverses the text.
-    """
-    if text.isprintable():
-        return text
-    return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
 
 
 def format_result(values: Sequence[Value], format_name: str) -> str:
