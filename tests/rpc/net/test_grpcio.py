@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent import futures
 from typing import Any
 
+import attrs
 import grpc
 import grpc.aio
 import pytest
@@ -17,6 +18,7 @@ from google.protobuf.wrappers_pb2 import StringValue
 
 from rusd.rpc.grpc import Code, StatusError
 from rusd.rpc.net import ConnectionLimits, connect
+from rusd.testing import ManualClock
 
 BIG = 8 * 1024 * 1024
 OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
@@ -199,7 +201,7 @@ class Handlers(grpc.GenericRpcHandler):
     """The same test service for grpcio's server."""
 
     def __init__(self) -> None:
-        self.gone = threading.Event()
+        self.hanging, self.gone = threading.Event(), threading.Event()
 
     def service(self, details: Any) -> Any:
         self.metadata = dict(details.invocation_metadata)
@@ -220,8 +222,9 @@ class Handlers(grpc.GenericRpcHandler):
         raise AssertionError
 
     def hang(self, _: bytes, context: Any) -> bytes:
-        if not context.add_callback(self.gone.set):  # the call is over already
-            self.gone.set()
+        self.seconds_left = context.time_remaining()
+        context.add_callback(self.gone.set)
+        self.hanging.set()
         self.gone.wait(60)
         return b""
 
@@ -293,14 +296,26 @@ async def test_our_client_sends_metadata_and_understands_errors(client: Any, han
     assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_our_clients_deadline_reaches_the_server(client: Any, handlers: Handlers) -> None:
-    for seconds in (0.2, 2, 20):  # on a busy machine, the deadline can pass before the handler is called
+async def test_our_clients_deadline_reaches_the_server(
+    running: Any, grpcio_port: int, handlers: Handlers
+) -> None:
+    clock = ManualClock()
+    environment = attrs.evolve(running.environment, clock=clock)
+    async with (
+        connect(environment, "127.0.0.1", grpcio_port, running.log) as client,
+        trio.open_nursery() as nursery,
+    ):
+
+        @nursery.start_soon
+        async def let_the_deadline_pass() -> None:
+            assert await in_thread(handlers.hanging.wait, 60)
+            clock.advance(1000)
+
         with pytest.raises(StatusError) as caught:
-            await client.unary("/x.X/Hang", b"", timeout=seconds)
+            await client.unary("/x.X/Hang", b"", timeout=1000)
         assert caught.value.code is Code.DEADLINE_EXCEEDED
-        if await in_thread(handlers.gone.wait, seconds):
-            break
-    assert handlers.gone.is_set()
+        assert await in_thread(handlers.gone.wait, 60)
+    assert 900 < handlers.seconds_left < 1010  # grpcio rounds up
 
 
 async def test_our_client_talks_to_nothing_but_grpc(running: Any, serve: Any) -> None:
