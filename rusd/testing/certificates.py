@@ -1,64 +1,94 @@
-"""A certificate authority for one test, with a certificate for its servers and one for their clients."""
+"""A certificate authority (CA) for tests and examples, which issues good certificates and bad ones.
+
+The private keys have no password.  Only their owner can read the files.
+"""
 
 from __future__ import annotations
 
 import datetime
-import ipaddress
+from collections.abc import Sequence
 from pathlib import Path
 
+import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-_AUTHORITY = "rusd test CA"
-_SIGNS_CERTIFICATES = x509.KeyUsage(
-    key_cert_sign=True,
-    crl_sign=True,
-    digital_signature=False,
-    content_commitment=False,
-    key_encipherment=False,
-    data_encipherment=False,
-    key_agreement=False,
-    encipher_only=False,
-    decipher_only=False,
-)
-_LOOPBACK = x509.SubjectAlternativeName(
-    [
-        x509.DNSName("localhost"),
-        *(x509.IPAddress(ipaddress.ip_address(host)) for host in ("127.0.0.1", "::1")),
-    ]
-)
+from rusd.rpc.net.issuing import Identity, host_names, key_usage, write_certificate, write_key
+
+SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+_VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
+
+
+@attrs.frozen
+class Issued:
+    """A certificate and its private key, in PEM files."""
+
+    cert: Path
+    key: Path
+    certificate: x509.Certificate
+
+
+class Authority:
+    """A CA, whose certificate is in the file :attr:`cert`.
+
+    Its files in ``folder`` are named after ``file``, or else after its common name ``name``.
+    """
+
+    def __init__(self, folder: Path, name: str = "ca", *, file: str = "") -> None:
+        self._folder = folder
+        self._identity = Identity.generate(NameOID.COMMON_NAME, name)
+        usage = key_usage("key_cert_sign", "crl_sign")  # Python 3.13 and later refuse a CA without one
+        self.cert = self._certify(self._identity, _VALID_DAYS, [usage], file or name).cert
+
+    def issue(
+        self,
+        name: str,
+        *,
+        hosts: Sequence[str] = ("localhost", "127.0.0.1"),
+        usages: Sequence[x509.ObjectIdentifier] = (SERVER, CLIENT),
+        days: tuple[float, float] = _VALID_DAYS,
+        file: str = "",
+    ) -> Issued:
+        """Issue a certificate with the common name ``name``, valid from and to ``days`` from now.
+
+        An empty name is left out.  The files are ``NAME.crt`` and ``NAME.key``, or named after ``file``.
+        A member of a cluster needs both usages, because it is also a client of the other members.
+        """
+        extensions = [x509.ExtendedKeyUsage(usages), *([host_names(hosts)] if hosts else [])]
+        return self._certify(Identity.generate(NameOID.COMMON_NAME, name), days, extensions, file or name)
+
+    def revoke(self, *revoked: Issued, pem: bool = False, days: tuple[float, float] = (-1, 1)) -> Path:
+        """Write a list of revoked certificates, and return its file."""
+        builder = x509.CertificateRevocationListBuilder(self._identity.name, _in(days[0]), _in(days[1]))
+        for issued in revoked:
+            entry = x509.RevokedCertificateBuilder(issued.certificate.serial_number, _in(0))
+            builder = builder.add_revoked_certificate(entry.build())
+        encoding = serialization.Encoding.PEM if pem else serialization.Encoding.DER
+        path = self._folder / ("revoked.pem" if pem else "revoked.der")
+        path.write_bytes(builder.sign(self._identity.key, hashes.SHA256()).public_bytes(encoding))
+        return path
+
+    def _certify(
+        self,
+        subject: Identity,
+        days: tuple[float, float],
+        extensions: Sequence[x509.ExtensionType],
+        file: str,
+    ) -> Issued:
+        certificate = self._identity.sign(subject, _in(days[0]), _in(days[1]), extensions)
+        issued = Issued(self._folder / f"{file}.crt", self._folder / f"{file}.key", certificate)
+        write_key(issued.key, subject.key)
+        write_certificate(issued.cert, certificate)
+        return issued
 
 
 def write_certificates(folder: Path, client: str) -> None:
     """Write ``ca``, ``server`` and ``client`` as ``.crt`` and ``.key``.  ``client`` is the latter's name."""
-    authority = ec.generate_private_key(ec.SECP256R1())
-    now, pem = datetime.datetime.now(datetime.UTC), serialization.Encoding.PEM
-    purposes: dict[str, tuple[str, list[x509.ExtensionType]]] = {
-        "ca": (_AUTHORITY, [_SIGNS_CERTIFICATES]),
-        "server": ("localhost", [x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), _LOOPBACK]),
-        "client": (client, [x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])]),
-    }
-    for file, (name, extensions) in purposes.items():
-        key = authority if file == "ca" else ec.generate_private_key(ec.SECP256R1())
-        builder = x509.CertificateBuilder(
-            issuer_name=_common_name(_AUTHORITY),
-            subject_name=_common_name(name),
-            public_key=key.public_key(),
-            serial_number=x509.random_serial_number(),
-            not_valid_before=now - datetime.timedelta(days=1),
-            not_valid_after=now + datetime.timedelta(days=365),
-        ).add_extension(x509.BasicConstraints(ca=key is authority, path_length=None), critical=True)
-        # Python 3.13 and later refuse certificates without key identifiers.
-        own_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        issuer_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.public_key())
-        for extension in (*extensions, own_id, issuer_id):
-            builder = builder.add_extension(extension, critical=extension is _SIGNS_CERTIFICATES)
-        (folder / f"{file}.crt").write_bytes(builder.sign(authority, hashes.SHA256()).public_bytes(pem))
-        secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-        (folder / f"{file}.key").write_bytes(secret)
+    authority = Authority(folder, "rusd test CA", file="ca")
+    authority.issue("localhost", hosts=["localhost", "127.0.0.1", "::1"], usages=[SERVER], file="server")
+    authority.issue(client, hosts=[], usages=[CLIENT], file="client")
 
 
-def _common_name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+def _in(days: float) -> datetime.datetime:
+    return datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=days)

@@ -18,6 +18,7 @@ openssl          one TLS connection in OpenSSL
 tls_files        makes OpenSSL's context from certificates, keys and CAs
 admission        slows down hosts whose handshakes stall
 certificates     a server's certificates, and what those of clients must say
+issuing          makes certificates and keys
 self_signed      certificates for --auto-tls
 sniff            which protocol a connection speaks
 limits           what clients can make a server do or keep
