@@ -5,10 +5,14 @@ from __future__ import annotations
 import gc
 import os
 import signal
+from pathlib import Path
 
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.support.hangs"]
+pytest_plugins = ["tests.support.hangs", "tests.support.tools"]
+
+FULL_FOLDERS = [Path(__file__).parent / name for name in ("crash", "differential", "floods", "interop")]
+"""All tests in these folders have the mark ``full``."""
 
 # A shell starts background jobs with SIGINT ignored, and so would be all programs that the tests start and
 # interrupt.
@@ -25,6 +29,11 @@ settings.register_profile(
     "any speed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("any speed")
+
+
+def pytest_itemcollected(item):
+    if any(map(item.path.is_relative_to, FULL_FOLDERS)):
+        item.add_marker("full")
 
 
 def pytest_collection_finish():

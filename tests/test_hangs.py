@@ -9,6 +9,7 @@ import signal
 import pytest
 import trio
 import trio.testing
+from tests.support import hangs
 from tests.support.processes import started
 
 async def wait_for_an_answer():
@@ -21,7 +22,9 @@ async def main():
         signal.setitimer(signal.ITIMER_REAL, 0.001)  # the time is up
 
 def test_stuck():
-    assert signal.getitimer(signal.ITIMER_REAL)[0] > 0
+    with hangs.paused():
+        assert signal.getitimer(signal.ITIMER_REAL)[0] == 0
+    assert 0 < signal.getitimer(signal.ITIMER_REAL)[0] <= 120
     with started(["sleep", "1000"]):  # it keeps the output open, so run_pytest returns only if it is killed
         trio.run(main)
 

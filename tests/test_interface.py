@@ -50,6 +50,7 @@ def modules(package):
             yield from modules(module)
 
 
+@pytest.mark.full
 def test_each_module_and_its_exported_names_are_at_their_old_paths(released) -> None:
     gone = []
     for old in modules(released["rusd"]):
@@ -79,6 +80,7 @@ def breakages(old, new, names) -> list[str]:
     return [re.sub(r"\x1b\[\d+m", "", text) for text in found]  # without colours
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("path", reference.PUBLIC)
 def test_the_public_interface_has_no_breaking_change(path: str, released, current) -> None:
     try:
@@ -88,6 +90,7 @@ def test_the_public_interface_has_no_breaking_change(path: str, released, curren
     assert breakages(old, current[path], reference.public_names(old, reference.PUBLIC[path])) == []
 
 
+@pytest.mark.full
 def test_no_exported_name_of_any_package_has_a_breaking_change(released, current) -> None:
     exporting = [old for old in modules(released["rusd"]) if old.exports]
     assert len(exporting) > 15
@@ -100,6 +103,7 @@ def test_no_exported_name_of_any_package_has_a_breaking_change(released, current
     assert [name for name in EXCEPTIONS if not any(name in each for each in found)] == []
 
 
+@pytest.mark.full
 def test_the_messages_have_no_breaking_change(released, current) -> None:
     found = griffe.find_breaking_changes(released["etcdpb"], current["etcdpb"])
     assert [each.explain() for each in found if "_pb2" not in each.obj.path] == []
@@ -117,6 +121,7 @@ def test_a_breaking_change_is_found(change: str) -> None:
         assert breakages(old, new, ["f"])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["Config", "Environment"])
 def test_fields_keep_their_names_and_positions(name: str, released) -> None:
     """griffe does not see the constructors that attrs makes."""
@@ -130,6 +135,7 @@ def test_fields_keep_their_names_and_positions(name: str, released) -> None:
     assert bool(positional) == (name == "Environment")
 
 
+@pytest.mark.full
 def test_the_examples_of_the_release_run(source: Path) -> None:
     examples = sorted((source / "examples").glob("*.py"))
     assert examples

@@ -1,35 +1,22 @@
-"""Fixtures of the interoperability tests: a server, and environments for client libraries."""
+"""Fixtures of the interoperability tests: a server, and clients in other languages."""
 
 from __future__ import annotations
 
-import fcntl
-import hashlib
 import os
 import shlex
-import shutil
 import subprocess
 import sys
-import venv
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from tests.interop.etcdctl import Etcdctl
+from tests.support import prepare
 from tests.support.processes import Server, kind_under_test
-from tests.support.tools import program
 
 ROOT = Path(__file__).resolve().parents[2]
 RUN_SECONDS = 300.0
-INSTALL_SECONDS = 900.0
-BUILD_SECONDS = 900.0
-
-GO_MODULE = Path(__file__).parent / "go"
-NODE_PACKAGES = ROOT / "examples" / "testing" / "node"
-"""An example whose packages the tests of Node's client use, too."""
-
-PythonWith = Callable[[Sequence[str]], Path]
 
 
 @pytest.fixture
@@ -70,67 +57,16 @@ def installed(tmp_path: Path) -> dict[str, str]:
     return {"PATH": f"{command.parent}{os.pathsep}{os.environ['PATH']}", "PYTHONPATH": str(ROOT)}
 
 
-@pytest.fixture(scope="session")
-def cache() -> Path:
-    """A folder that is kept between runs, for installed packages and built programs."""
-    folder = Path(os.environ.get("TOX_WORK_DIR", ROOT / ".tox")) / "interop"
-    folder.mkdir(parents=True, exist_ok=True)
-    return folder
-
-
-@contextmanager
-def installing(cache: Path) -> Iterator[None]:
-    """Let one process at a time install into the cache, because pytest can run tests in several processes."""
-    with (cache / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
-@pytest.fixture(scope="session")
-def python_with(cache: Path) -> PythonWith:
-    """Create virtual environments that have the given packages and not rusd; return their interpreters."""
-
-    def make(requirements: Sequence[str]) -> Path:
-        text = f"{sys.version} {' '.join(requirements)}"
-        folder = cache / f"python-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
-        python = folder / "bin" / "python"
-        done = folder / "installed"
-        with installing(cache):
-            if not done.exists():
-                shutil.rmtree(folder, ignore_errors=True)
-                venv.create(folder, with_pip=True)
-                run([str(python), "-m", "pip", "install", "--quiet", *requirements], seconds=INSTALL_SECONDS)
-                done.touch()
-        return python
-
-    return make
-
-
-@pytest.fixture(scope="session")
-def go_client(cache: Path) -> str:
+@pytest.fixture
+def go_client() -> str:
     """The program of the module in the folder ``go``, built."""
-    path = str(cache / "go-interop")
-    with installing(cache):
-        run([program("go"), "build", "-o", path, "."], folder=GO_MODULE, seconds=BUILD_SECONDS)
-    return path
+    return prepare.go_program(prepare.GO_CLIENT)
 
 
-@pytest.fixture(scope="session")
-def node_folder(cache: Path) -> Path:
+@pytest.fixture
+def node_folder() -> Path:
     """A folder with the packages for Node, from which scripts can be run."""
-    folder, lock_file = cache / "node", "package-lock.json"
-    with installing(cache):
-        installed = folder / "node_modules" / "etcd3"
-        wanted = (NODE_PACKAGES / lock_file).read_text()
-        if not installed.exists() or (folder / lock_file).read_text() != wanted:
-            folder.mkdir(exist_ok=True)
-            for name in ("package.json", lock_file):
-                shutil.copy(NODE_PACKAGES / name, folder / name)
-            install = ["ci", "--no-audit", "--no-fund", "--ignore-scripts"]
-            run([program("npm"), *install], folder=folder, seconds=INSTALL_SECONDS)
-        for script in (*(Path(__file__).parent / "node").glob("*.cjs"), *NODE_PACKAGES.glob("*.test.js")):
-            shutil.copy(script, folder / script.name)
-    return folder
+    return prepare.node_folder()
 
 
 def run(

@@ -7,15 +7,15 @@ import re
 import shutil
 import subprocess
 import sys
-from configparser import ConfigParser
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import BUILD_SECONDS, ROOT, installing, run
+from tests.interop.conftest import ROOT
 from tests.support.installed_pytest import run_pytest
-from tests.support.tools import etcd_binary, program
+from tests.support.prepare import GO_WORKER, RUSD_AND_ETCD3GW, go_program, python_with
+from tests.support.tools import etcd_binary
 
 pytestmark = pytest.mark.interop
 
@@ -41,10 +41,8 @@ BUDGETS = [8, pytest.param(300, marks=pytest.mark.long)]
 
 
 @pytest.fixture
-def python(python_with):
-    setup = ConfigParser()
-    setup.read(ROOT / "setup.cfg")
-    return python_with(["pytest", "etcd3gw", *setup["options"]["install_requires"].split()])
+def python():
+    return python_with(RUSD_AND_ETCD3GW)
 
 
 @pytest.fixture
@@ -75,23 +73,15 @@ def test_a_bug_in_python_is_found_and_its_repair_passes(name, project, python):
     assert "1 failed, 1 passed" in result.output
 
 
-@pytest.fixture(scope="session")
-def worker(cache):
-    path = str(cache / "explore-worker")
-    with installing(cache):
-        run([program("go"), "build", "-o", path, "."], folder=EXAMPLES / "go", seconds=BUILD_SECONDS)
-    return path
-
-
 @pytest.fixture
-def explore(tmp_path, worker, node_folder):
+def explore(tmp_path, node_folder):
     folder = shutil.copytree(EXAMPLES, tmp_path / "explore", ignore=shutil.ignore_patterns("node_modules"))
     (folder / "node" / "node_modules").symlink_to(node_folder / "node_modules")
     path = [Path(sys.executable).parent, etcd_binary("etcdctl").parent, os.environ["PATH"]]
     variables = os.environ | {"PATH": os.pathsep.join(map(str, path))}
 
     (folder / "go" / "worker").unlink(missing_ok=True)
-    (folder / "go" / "worker").symlink_to(worker)
+    (folder / "go" / "worker").symlink_to(go_program(GO_WORKER))
 
     def start(command):
         return subprocess.run(

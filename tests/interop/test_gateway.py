@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
-from tests.interop.conftest import RUN_SECONDS, PythonWith
+from tests.interop.conftest import RUN_SECONDS
+from tests.support.prepare import ETCD3GW, python_with
 from tests.support.processes import Server
 from tests.support.tools import program
 
 pytestmark = pytest.mark.interop
 
-ETCD3GW = ["etcd3gw==2.7.0", "oslotest", "testtools", "pytest"]
 
 PAGE = """
 window.lines = [];
@@ -31,7 +31,7 @@ socket.onmessage = (message) => window.lines.push(JSON.parse(message.data).resul
 """
 
 
-def test_the_suite_of_etcd3gw_passes(server: Server, python_with: PythonWith) -> None:
+def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
     port = str(server.host_and_port[1])
     done = subprocess.run(
         [python_with(ETCD3GW), "-m", "pytest", "-q", "-p", "no:cacheprovider", "--pyargs", "etcd3gw.tests"],

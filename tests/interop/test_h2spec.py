@@ -35,14 +35,12 @@ from rusd.rpc.net import ConnectionLimits
 from rusd.rpc.net.link import Link
 from rusd.rpc.net.timer import Timer
 from rusd.testing import ListSink
-from tests.interop.conftest import installing, run
+from tests.support.prepare import go_program
 from tests.support.processes import Server, kind_under_test
-from tests.support.tools import program
 
 pytestmark = [pytest.mark.interop, pytest.mark.long]
 
 MODULE = Path(__file__).parent / "h2spec"
-BUILD_SECONDS = 900.0
 RUN_SECONDS = 300.0
 CASES = 146
 NEED_CONTENT = 5  # cases it leaves out where answers have no content, or no limit of streams is announced
@@ -59,12 +57,8 @@ OTHER_PREFACE = {("http2/3.5", "Sends invalid connection preface")}
 
 
 @pytest.fixture
-def h2spec(cache: Path) -> Path:
-    binary = cache / "h2spec-2.2.1"
-    command = [program("go"), "build", "-o", str(binary), "github.com/summerwind/h2spec/cmd/h2spec"]
-    with installing(cache):
-        run(command, folder=MODULE, seconds=BUILD_SECONDS)
-    return binary
+def h2spec() -> Path:
+    return Path(go_program(MODULE, "github.com/summerwind/h2spec/cmd/h2spec"))
 
 
 def failures(binary: Path, port: int, report: Path) -> tuple[int, int, set[tuple[str, str]]]:

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.conftest import ROOT, run
+from tests.support.prepare import CACHE
 from tests.support.processes import kind_under_test
 from tests.support.tools import etcd_binary, program
 
@@ -27,10 +28,11 @@ RUN_SECONDS = 900.0
 
 
 @pytest.fixture(scope="session")
-def apiserver(cache: Path) -> Path:
+def apiserver() -> Path:
     """The copy of the module."""
-    download = subprocess.check_output([program("go"), "mod", "download", "-json", MODULE], cwd=cache)
-    copy = cache / "apiserver"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    download = subprocess.check_output([program("go"), "mod", "download", "-json", MODULE], cwd=CACHE)
+    copy = CACHE / "apiserver"
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(json.loads(download)["Dir"], copy, copy_function=shutil.copyfile)
     shutil.copy(FILES / "server.go", copy / "pkg/storage/etcd3/testserver/test_server.go")

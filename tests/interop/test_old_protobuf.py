@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import ROOT, PythonWith
-from tests.interop.test_python import ETCD3
+from tests.interop.conftest import ROOT
 from tests.support.installed_pytest import run_pytest
+from tests.support.prepare import RUSD_AND_ETCD3, python_with
 
 pytestmark = pytest.mark.interop
 
@@ -60,12 +59,9 @@ def test_a_transaction_as_deep_as_in_etcd(etcd):
 
 
 @pytest.fixture
-def python(python_with: PythonWith) -> str:
+def python() -> str:
     """A Python with the requirements of rusd and of python-etcd3.  pip refuses if they contradict."""
-    setup = ConfigParser()
-    setup.read(ROOT / "setup.cfg")
-    requirements = setup["options"]["install_requires"].split()
-    return str(python_with([*ETCD3, *requirements, "hypothesis", "pytest>=8.4", "pytest-trio"]))
+    return str(python_with(RUSD_AND_ETCD3))
 
 
 def test_an_application_with_python_etcd3_is_tested_in_the_same_process(python: str, tmp_path: Path) -> None:

@@ -8,27 +8,24 @@ from pathlib import Path
 import pytest
 
 from chaos.certificates import Authority
-from tests.interop.conftest import ROOT, PythonWith, log_in, run
+from tests.interop.conftest import ROOT, log_in, run
+from tests.support.prepare import AETCD, ETCD3, python_with
 from tests.support.processes import Server, kind_under_test
 
 pytestmark = pytest.mark.interop
 
 DRIVERS = Path(__file__).parent / "python"
-# etcd3's generated modules are older than protobuf 4 and need the pure Python runtime of 3.20.  Its lock
-# needs a tenacity of the same age.
-ETCD3 = ["etcd3==0.12.0", "protobuf==3.20.3", "tenacity==6.3.1", "grpcio>=1.60"]
-AETCD = ["aetcd==1.0.0", "protobuf>=6.30,<8", "grpcio>=1.60"]
 CHECKS = ["put and get", "replace and delete", "txn", "watch", "lease", "lock", "compaction and maintenance"]
 
 
-def test_etcd3_works(server: Server, python_with: PythonWith) -> None:
+def test_etcd3_works(server: Server) -> None:
     host, port = server.host_and_port
     pure = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
     command = [str(python_with(ETCD3)), str(DRIVERS / "drive_etcd3.py"), host, str(port)]
     assert run(command, extra=pure) == CHECKS
 
 
-def test_etcd3_works_as_a_user_over_tls(tmp_path: Path, python_with: PythonWith) -> None:
+def test_etcd3_works_as_a_user_over_tls(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     issued = authority.issue("server")
     flags = (f"--cert-file={issued.cert}", f"--key-file={issued.key}")
@@ -46,14 +43,14 @@ def test_etcd3_works_as_a_user_over_tls(tmp_path: Path, python_with: PythonWith)
         assert run(command, extra=extra) == CHECKS
 
 
-def test_aetcd_works(server: Server, python_with: PythonWith, login: dict[str, str]) -> None:
+def test_aetcd_works(server: Server, login: dict[str, str]) -> None:
     host, port = server.host_and_port
     command = [str(python_with(AETCD)), str(DRIVERS / "drive_aetcd.py"), host, str(port)]
     assert run(command, extra=login) == CHECKS
 
 
 @pytest.mark.parametrize("order", ["etcdpb.rpc_pb2, aetcd", "aetcd, etcdpb.rpc_pb2"])
-def test_etcdpb_and_a_client_package_live_in_one_process(python_with: PythonWith, order: str) -> None:
+def test_etcdpb_and_a_client_package_live_in_one_process(order: str) -> None:
     script = (
         f"import {order}\n"
         "ours, theirs = etcdpb.rpc_pb2.PutRequest(key=b'k'), aetcd.rpc.PutRequest(key=b'k')\n"

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import BUILD_SECONDS, ROOT, run
+from tests.interop.conftest import ROOT, run
+from tests.support.prepare import BUILD_SECONDS, GO_PACKAGE, LIKE_ETCD, go_test
 from tests.support.tools import missing, program
 
 pytestmark = pytest.mark.interop
@@ -22,8 +23,7 @@ QUICK_BUILD = ("-vet=off", "-gcflags=all=-N -l -dwarf=false")
 
 
 def test_the_package_passes_its_tests(installed: dict[str, str]) -> None:
-    command = [program("go"), "test", "-count=1", "-vet=all"]
-    run(command, folder=ROOT / "rusdtest", extra=installed, seconds=BUILD_SECONDS)
+    run(go_test(GO_PACKAGE, "-vet=all"), folder=GO_PACKAGE, extra=installed | LIKE_ETCD)
 
 
 def test_the_package_needs_only_the_standard_library() -> None:

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import BUILD_SECONDS, ROOT, PythonWith, run
+from tests.interop.conftest import ROOT, run
+from tests.support.prepare import BUILD_SECONDS, CACHE, GO_EXAMPLE, LIKE_ETCD, go_test, python_with
 from tests.support.tools import program
 
 pytestmark = pytest.mark.interop
@@ -15,12 +16,7 @@ EXAMPLES = ROOT / "examples" / "testing"
 
 
 def test_go(installed: dict[str, str]) -> None:
-    run(
-        [program("go"), "test", "-count=1", "./..."],
-        folder=EXAMPLES / "go",
-        extra=installed,
-        seconds=BUILD_SECONDS,
-    )
+    run(go_test(GO_EXAMPLE), folder=GO_EXAMPLE, extra=installed | LIKE_ETCD)
 
 
 def test_node(installed: dict[str, str], node_folder: Path) -> None:
@@ -34,9 +30,9 @@ def test_java(installed: dict[str, str], tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_rust(installed: dict[str, str], cache: Path, python_with: PythonWith, tmp_path: Path) -> None:
+def test_rust(installed: dict[str, str], tmp_path: Path) -> None:
     protoc = tmp_path / "protoc"  # which the build of etcd-client runs
     protoc.write_text(f'#!/bin/sh\nexec {python_with(["grpcio-tools==1.72.2"])} -m grpc_tools.protoc "$@"\n')
     protoc.chmod(0o755)
-    extra = installed | {"CARGO_TARGET_DIR": str(cache / "rust"), "PROTOC": str(protoc)}
+    extra = installed | {"CARGO_TARGET_DIR": str(CACHE / "rust"), "PROTOC": str(protoc)}
     run([program("cargo"), "test", "--locked"], folder=EXAMPLES / "rust", extra=extra, seconds=BUILD_SECONDS)

@@ -9,13 +9,13 @@ import os
 import re
 import subprocess
 import textwrap
-from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
 
-from tests.interop.conftest import ROOT, PythonWith
+from tests.interop.conftest import ROOT
 from tests.support.installed_pytest import run_pytest
+from tests.support.prepare import RUSD_AND_CLIENTS, python_with
 from tests.support.tools import etcd_binary, program
 from tests.test_cli import Running, running
 
@@ -24,7 +24,6 @@ pytestmark = pytest.mark.interop
 PAGE = (ROOT / "docs" / "testing.md").read_text()
 OTHER_LANGUAGES = (ROOT / "docs" / "testing" / "other-languages.md").read_text()
 CRASH_POINTS = (ROOT / "docs" / "testing" / "crash-points.md").read_text()
-CLIENTS = ["aetcd==1.0.0", "etcd3==0.12.0", "grpcio>=1.60", "pytest>=8", "pytest-asyncio"]
 
 
 IN_WORDS = """
@@ -94,10 +93,8 @@ def project(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def python(python_with: PythonWith) -> str:
-    setup = ConfigParser()
-    setup.read(ROOT / "setup.cfg")
-    return str(python_with([*CLIENTS, *setup["options"]["install_requires"].split()]))
+def python() -> str:
+    return str(python_with(RUSD_AND_CLIENTS))
 
 
 def test_the_examples_pass_on_rusd_and_on_etcd(project: Path, python: str) -> None:

@@ -19,8 +19,8 @@ from chaos.ports import free_ports
 from etcdpb import rpc_pb2
 from rusd.testing import Etcd
 from rusd.testing.real_etcd import RealEtcd
-from tests.interop.conftest import PythonWith
-from tests.interop.test_python import DRIVERS, ETCD3
+from tests.interop.test_python import DRIVERS
+from tests.support.prepare import ETCD3, python_with
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
 from tests.testing.clients import Client
@@ -37,7 +37,7 @@ Commands = Mapping[str, Sequence[str]]
 
 
 @pytest.fixture
-def commands(go_client: str, node_folder: Path, python_with: PythonWith) -> Commands:
+def commands(go_client: str, node_folder: Path) -> Commands:
     """For each language, a command that writes the key in its last argument.  ``URL`` is the server."""
     return {
         "go": [go_client, "URL", "timed-out", "go"],

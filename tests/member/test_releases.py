@@ -73,6 +73,7 @@ def grant(server: Server) -> Answer:
     return call(server, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=3600))
 
 
+@pytest.mark.full
 def test_this_release_and_the_last_replicate_to_each_other(tmp_path: Path, old: str) -> None:
     kinds = {"a": old, "b": "rusd", "c": old}
     with member_processes(tmp_path, "abc", *FEW_ENTRIES) as members:
@@ -99,6 +100,7 @@ def test_this_release_and_the_last_replicate_to_each_other(tmp_path: Path, old: 
             assert len(call(server, "Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).message.leases) == 6
 
 
+@pytest.mark.full
 def test_a_deeply_nested_txn_is_refused_until_all_members_are_upgraded(tmp_path: Path, old: str) -> None:
     def txn(depth: int) -> Answer:
         with Client(members["a"].target) as client:
@@ -119,6 +121,7 @@ def test_a_deeply_nested_txn_is_refused_until_all_members_are_upgraded(tmp_path:
             members.start(b=old)
 
 
+@pytest.mark.full
 def test_new_content_waits_for_the_last_old_member_and_then_shuts_old_ones_out(
     tmp_path: Path, old: str
 ) -> None:

@@ -12,22 +12,38 @@ import gc
 import os
 import signal
 import traceback
+from contextlib import contextmanager
 
 import pytest
 import trio
 
 _STDERR = pytest.StashKey[int]()
+_configs: list[pytest.Config] = []
 
 
 def pytest_addoption(parser):
-    # The first test that needs etcd downloads and builds it, which can take many minutes.
     text = "seconds after which a test without the mark `long` is ended; 0 for never"
-    parser.addini("hang_seconds", text, default="1800")
+    parser.addini("hang_seconds", text, default="120")
 
 
 def pytest_configure(config):
     config.stash[_STDERR] = stderr = os.dup(2)  # during a test, pytest captures the original
     config.add_cleanup(lambda: os.close(stderr))
+    _configs.append(config)
+    config.add_cleanup(_configs.pop)
+
+
+@contextmanager
+def paused():
+    """Stop the clock of the running test, for a download or a build that has a limit of its own."""
+    seconds = signal.getitimer(signal.ITIMER_REAL)[0]
+    _disarm()
+    try:
+        yield
+    finally:
+        if seconds:
+            signal.setitimer(signal.ITIMER_REAL, seconds)
+            _arm_fallback(_configs[-1])
 
 
 @pytest.hookimpl(wrapper=True)
@@ -38,7 +54,8 @@ def pytest_runtest_protocol(item):
 
     def report(*_):
         try:
-            os.write(stderr, f"\n{item.nodeid} hangs.\n".encode())
+            advice = f"If it is only slow, give it more than {seconds:g} s with -o hang_seconds=600."
+            os.write(stderr, f"\n{item.nodeid} hangs.  {advice}\n".encode())
             faulthandler.dump_traceback(stderr)
             os.write(stderr, _describe_tasks().encode())
         finally:

@@ -2,6 +2,9 @@
 
 A missing program skips the test on a developer's machine and fails it where ``RUSD_REQUIRE_INTEROP=1`` is
 set (``.ci/run`` does), so that a check can't silently stop being one.
+
+The quick tests need only Python.  So this module is also a plugin of pytest, which fails a test that asks
+for a program and has neither the mark ``full`` nor ``long``.
 """
 
 from __future__ import annotations
@@ -15,6 +18,24 @@ from typing import NoReturn
 import pytest
 
 from chaos.etcd import NoEtcdError, find_etcd
+from tests.support import hangs
+
+_running: list[pytest.Item] = []
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item):
+    _running.append(item)
+    try:
+        return (yield)
+    finally:
+        _running.pop()
+
+
+def only_in_full_tests(what: str) -> None:
+    """Fail the running test, which needs ``what``, if it is one of the quick tests."""
+    if _running and not any(map(_running[-1].get_closest_marker, ("full", "long"))):
+        pytest.fail(f"this test needs {what}, but the quick tests need only Python: add @pytest.mark.full")
 
 
 def missing(what: str) -> NoReturn:
@@ -26,14 +47,16 @@ def missing(what: str) -> NoReturn:
 
 def program(name: str) -> str:
     """The path of a program on PATH; see :func:`missing` for what happens without it."""
+    only_in_full_tests(name)
     return shutil.which(name) or missing(f"{name} is missing")
 
 
 def etcd_binary(name: str = "etcd") -> Path:
     """A program of the reference etcd: ``etcd``, ``etcdctl`` or ``etcdutl``, see :mod:`chaos.etcd`.
 
-    The first test that asks may wait minutes for them to be built.
+    Unless :mod:`tests.support.prepare` has run, the first test that asks may wait minutes for their build.
     """
+    only_in_full_tests(f"a real {name}")
     found = _find_etcd_once(name)
     return found if isinstance(found, Path) else missing(str(found))
 
@@ -42,6 +65,7 @@ def etcd_binary(name: str = "etcd") -> Path:
 def _find_etcd_once(name: str) -> Path | NoEtcdError:
     """Failures are remembered too, because a build that can't work may take long to say so."""
     try:
-        return find_etcd(name)
+        with hangs.paused():
+            return find_etcd(name)
     except NoEtcdError as error:
         return error

@@ -23,6 +23,7 @@ def version(url: str, context: ssl.SSLContext) -> str:
         return str(json.load(answer)["etcdserver"])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", [Etcd, Cluster])
 def test_etcdctl_needs_nothing_but_the_variables(kind: Any) -> None:
     etcdctl = etcd_binary("etcdctl")

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from chaos.etcd import NoEtcdError, find_etcd
 from tests.support.installed_pytest import ROOT, Run, run_pytest
+from tests.support.tools import etcd_binary
 
 SETTINGS = """
 import pytest
@@ -230,11 +230,9 @@ def test_setting(etcd):
     assert "event_loop.py" not in result.output
 
 
+@pytest.mark.full
 def test_the_same_tests_run_on_a_real_etcd(project: Path) -> None:
-    try:
-        binary = find_etcd()
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    binary = etcd_binary()
     test = """
 import json, pytest, urllib.request
 from tests.testing.clients import Client

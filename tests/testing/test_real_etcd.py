@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.etcd import NoEtcdError, find_etcd
 from rusd.testing.real_etcd import RealEtcd
+from tests.support.tools import etcd_binary
 
 
+@pytest.mark.full
 def test_an_error_that_no_call_met_is_reported_at_the_end_of_the_block() -> None:
-    try:
-        path = find_etcd()
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    path = etcd_binary()
     with pytest.raises(AssertionError, match="but no call came"), RealEtcd(str(path)) as etcd:
         etcd.fail("KV/Put", "no leader")

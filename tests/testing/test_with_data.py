@@ -10,26 +10,24 @@ from typing import Any
 import grpc
 import pytest
 
-from chaos.etcd import NoEtcdError, find_etcd
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster, Etcd
 from rusd.testing.real_etcd import RealEtcd
 from tests.support.client import eventually
+from tests.support.tools import etcd_binary
 from tests.testing.clients import Client
 
 FAST = {"heartbeat_interval": 50, "election_timeout": 500}
+KINDS = ["server", "cluster", pytest.param("real etcd", marks=pytest.mark.full)]
 
 
 def make(kind: str, **settings: Any) -> Any:
     if kind != "real etcd":
         return Etcd(**settings) if kind == "server" else Cluster(3, **FAST, **settings)
-    try:
-        return RealEtcd(str(find_etcd()), **FAST, **settings)
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    return RealEtcd(str(etcd_binary()), **FAST, **settings)
 
 
-@pytest.fixture(scope="module", params=["server", "cluster", "real etcd"])
+@pytest.fixture(scope="module", params=KINDS)
 def shared(request: pytest.FixtureRequest) -> Iterator[Any]:
     with make(request.param) as etcd:
         yield etcd
@@ -177,7 +175,7 @@ def test_a_restore_can_be_larger_than_a_request(etcd: Any, client: Client) -> No
     assert etcd.items() == dict.fromkeys((b"a", b"b", b"c"), bytes(1_000_000))
 
 
-@pytest.mark.parametrize("kind", ["server", "cluster", "real etcd"])
+@pytest.mark.parametrize("kind", KINDS)
 def test_access_control_and_keys_survive_a_restart(kind: str) -> None:
     with make(kind, auth=True) as etcd:
         before = etcd.env

@@ -1,0 +1,166 @@
+"""The downloads and builds that the tests with the mark ``full`` need.  They are kept between runs.
+
+``scripts/test --all`` makes them before the tests, with ``python -m tests.support.prepare``.  In other runs,
+the first test that asks for one waits for it, and that time does not count as hanging.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import hashlib
+import os
+import shutil
+import subprocess
+import sys
+import time
+import venv
+from collections.abc import Callable, Iterator, Sequence
+from configparser import ConfigParser
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.support import hangs
+from tests.support.tools import etcd_binary, only_in_full_tests, program
+
+ROOT = Path(__file__).resolve().parents[2]
+CACHE = Path(os.environ.get("TOX_WORK_DIR", ROOT / ".tox")) / "interop"
+BUILD_SECONDS = 900.0
+
+GO_CLIENT = ROOT / "tests" / "interop" / "go"
+GO_WORKER = ROOT / "examples" / "explore" / "go"
+GO_EXAMPLE = ROOT / "examples" / "testing" / "go"
+GO_PACKAGE = ROOT / "rusdtest"
+LIKE_ETCD = {"CGO_ENABLED": "0", "GOFLAGS": f"{os.environ.get('GOFLAGS', '')} -trimpath -buildvcs=false"}
+"""With these variables, Go reuses the libraries that it has compiled for the reference etcd."""
+
+NODE_PACKAGES = ROOT / "examples" / "testing" / "node"
+"""An example whose packages the tests of Node's client use, too."""
+
+
+def _requirements_of_rusd() -> list[str]:
+    setup = ConfigParser()
+    setup.read(ROOT / "setup.cfg")
+    return setup["options"]["install_requires"].split()
+
+
+RUSD = _requirements_of_rusd()
+# etcd3's generated modules are older than protobuf 4 and need the pure Python runtime of 3.20.  Its lock
+# needs a tenacity of the same age.
+ETCD3 = ["etcd3==0.12.0", "protobuf==3.20.3", "tenacity==6.3.1", "grpcio>=1.60"]
+AETCD = ["aetcd==1.0.0", "protobuf>=6.30,<8", "grpcio>=1.60"]
+ETCD3GW = ["etcd3gw==2.7.0", "oslotest", "testtools", "pytest"]
+RUSD_AND_ETCD3 = [*ETCD3, *RUSD, "hypothesis", "pytest>=8.4", "pytest-trio"]
+RUSD_AND_ETCD3GW = ["etcd3gw", *RUSD, "pytest"]
+RUSD_AND_CLIENTS = ["aetcd==1.0.0", "etcd3==0.12.0", "grpcio>=1.60", *RUSD, "pytest>=8", "pytest-asyncio"]
+
+
+@contextmanager
+def installing() -> Iterator[None]:
+    """Let one process at a time install into the cache, because pytest can run tests in several processes."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with hangs.paused(), (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def python_with(requirements: Sequence[str]) -> Path:
+    """Return the interpreter of a virtual environment that has these packages, and not rusd."""
+    only_in_full_tests("packages from PyPI")
+    text = f"{sys.version} {' '.join(requirements)}"
+    folder = CACHE / f"python-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
+    python, done = folder / "bin" / "python", folder / "installed"
+    with installing():
+        if not done.exists():
+            venv.create(folder, clear=True, symlinks=True)
+            _run([sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *requirements], ROOT)
+            done.touch()
+    return python
+
+
+@functools.cache
+def go_program(module: Path, package: str = ".") -> str:
+    """Build a program of the Go module in the folder ``module``, and return its path."""
+    path = CACHE / "-".join(module.relative_to(ROOT).parts)
+    with installing():
+        _run([program("go"), "build", "-o", path, package], module)
+    return str(path)
+
+
+def go_test(module: Path, *flags: str) -> list[str]:
+    """Build the tests of a Go module.  Return the command that runs them, which needs :data:`LIKE_ETCD`."""
+    command = [program("go"), "test", "-count=1", *flags, "./..."]
+    with installing():
+        _run([*command, "-exec=true"], module)
+    return command
+
+
+@functools.cache
+def node_folder() -> Path:
+    """Return a folder with the packages for Node, from which scripts can be run."""
+    folder, lock_file = CACHE / "node", "package-lock.json"
+    npm = program("npm")
+    with installing():
+        installed = folder / "node_modules" / "etcd3"
+        wanted = (NODE_PACKAGES / lock_file).read_text()
+        if not installed.exists() or (folder / lock_file).read_text() != wanted:
+            folder.mkdir(exist_ok=True)
+            for name in ("package.json", lock_file):
+                shutil.copy(NODE_PACKAGES / name, folder / name)
+            _run([npm, "ci", "--no-audit", "--no-fund", "--ignore-scripts"], folder)
+        for script in (*ROOT.glob("tests/interop/node/*.cjs"), *NODE_PACKAGES.glob("*.test.js")):
+            # Renamed into place, because a test in another process may be reading the script.
+            Path(shutil.copy(script, folder / "new")).replace(folder / script.name)
+    return folder
+
+
+def _run(command: Sequence[str | Path], folder: Path) -> None:
+    done = subprocess.run(
+        command,
+        cwd=folder,
+        env=os.environ | LIKE_ETCD,
+        capture_output=True,
+        text=True,
+        timeout=BUILD_SECONDS,
+        check=False,
+    )
+    if done.returncode:
+        pytest.fail(f"{' '.join(map(str, command))} failed in {folder}:\n{done.stdout}{done.stderr}")
+
+
+STEPS: dict[str, Callable[[], object]] = {
+    "etcd, etcdctl and etcdutl": etcd_binary,
+    "the client in Go": partial(go_program, GO_CLIENT),
+    "the explorer's examples in Go": partial(go_program, GO_WORKER),
+    "the example of a test in Go": partial(go_test, GO_EXAMPLE),
+    "the tests of rusdtest": partial(go_test, GO_PACKAGE, "-vet=all"),
+    "the client for Node": node_folder,
+    "python-etcd3": partial(python_with, ETCD3),
+    "aetcd": partial(python_with, AETCD),
+    "etcd3gw": partial(python_with, ETCD3GW),
+    "python-etcd3 beside rusd": partial(python_with, RUSD_AND_ETCD3),
+    "etcd3gw beside rusd": partial(python_with, RUSD_AND_ETCD3GW),
+    "the clients of docs/testing.md beside rusd": partial(python_with, RUSD_AND_CLIENTS),
+}
+
+
+def main() -> None:
+    """Take all steps, each with a line of progress."""
+    for number, (name, step) in enumerate(STEPS.items(), 1):
+        print(f"[{number}/{len(STEPS)}] preparing {name}: ", end="", flush=True)
+        start = time.monotonic()
+        try:
+            step()
+        except pytest.skip.Exception as reason:
+            print(f"{reason}, so its tests will be skipped")
+        except pytest.fail.Exception as failure:
+            sys.exit(str(failure))
+        else:
+            print(f"{time.monotonic() - start:.0f} s")
+
+
+if __name__ == "__main__":
+    main()
