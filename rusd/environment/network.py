@@ -13,6 +13,8 @@ from typing import Any, Protocol
 
 import trio
 
+from rusd.environment.dns_client import names_of
+
 _KEEPALIVE_SECONDS = 30  # as in etcd
 
 _ALL_IPV4 = "0.0.0.0"  # noqa: S104 - only where the user asks for it
@@ -126,10 +128,7 @@ class SystemResolver:
         return [str(info[4][0]) for info in infos]
 
     async def names(self, address: str) -> Sequence[str]:
-        name, aliases, _ = await trio.to_thread.run_sync(
-            socket.gethostbyaddr, address, abandon_on_cancel=True
-        )
-        return [name, *aliases]
+        return await trio.to_thread.run_sync(names_of, address, abandon_on_cancel=True)
 
 
 class SocketChannel:

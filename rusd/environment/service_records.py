@@ -5,6 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+import trio
+
+from rusd.environment.dns_client import DnsSettings, read_settings, servers_of
+
 
 class ServiceRecords(Protocol):
     """Finds the servers of a service."""
@@ -16,7 +20,7 @@ class ServiceRecords(Protocol):
 class DnsServiceRecords:
     """Asks the DNS server at ``address``, or by default those of ``/etc/resolv.conf``.
 
-    ``timeout`` is in seconds, for one look-up with all its attempts.
+    ``timeout`` is in seconds, for all attempts to ask one server for one name.
     """
 
     def __init__(self, address: tuple[str, int] | None = None, timeout: float = 10.0) -> None:
@@ -24,19 +28,12 @@ class DnsServiceRecords:
         self._timeout = timeout
 
     async def servers(self, name: str) -> Sequence[tuple[str, int]]:
-        import dns.asyncresolver  # only discovery needs it, and it is slow to import
-        import dns.exception
-        import dns.resolver
-
         try:
-            resolver = dns.asyncresolver.Resolver(configure=self._address is None)
-            if self._address is not None:
-                resolver.port = self._address[1]
-                resolver.nameservers = [self._address[0]]
-            answer = await resolver.resolve(name, "SRV", search=True, lifetime=self._timeout)
-        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-            raise OSError(f"lookup {name}: no such host") from None
-        except dns.exception.DNSException as error:
+            return await trio.to_thread.run_sync(self._servers, name, abandon_on_cancel=True)
+        except OSError as error:
             raise OSError(f"lookup {name}: {error}") from None
-        servers = [(record.target.to_text().removesuffix("."), record.port) for record in answer]
-        return [(host, port) for host, port in servers if host]  # the target "." stands for no server
+
+    def _servers(self, name: str) -> Sequence[tuple[str, int]]:
+        settings = DnsSettings([self._address], timeout=self._timeout) if self._address else read_settings()
+        timeout = min(settings.timeout, self._timeout / settings.attempts)
+        return servers_of(name, settings._replace(timeout=timeout))

@@ -5,12 +5,14 @@ cluster knows.  If the texts differ, the host names are resolved.  This is repea
 names may appear later than the members, for example in a Kubernetes cluster that has just been created.
 
 ``localhost`` is not resolved, so it equals only itself.  The rules, times and texts are etcd's
-(``pkg/netutil/netutil.go``).
+(``pkg/netutil/netutil.go``).  But etcd compares only the first address of each host, which depends on the
+order of a DNS answer.  Here, the other addresses count too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import contextlib
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import attrs
@@ -28,6 +30,14 @@ RETRY_SECONDS = 1.0
 
 class _UnknownError(Exception):
     """A URL can't be resolved.  The text names it and the reason."""
+
+
+def is_same_host(one: Collection[str], other: Collection[str]) -> bool:
+    """Return whether one host has all addresses of the other.
+
+    A common address is not enough, because different machines can have one, for example Docker's 172.17.0.1.
+    """
+    return set(one) <= set(other) or set(other) <= set(one)
 
 
 class Addresses:
@@ -51,13 +61,26 @@ class Addresses:
         if first == second:
             return ""
         try:
-            first, second = await self._resolved(first), await self._resolved(second)
+            resolved = zip(await self._resolved(first), await self._resolved(second), strict=True)
         except _UnknownError as error:
             return str(error)
-        for mine, yours in zip(first, second, strict=True):
-            if mine != yours:
-                return f'resolved urls: "{mine}" != "{yours}"'
-        return ""
+        differences = [f'resolved urls: "{mine}" != "{yours}"' for mine, yours in resolved if mine != yours]
+        return differences[0] if differences and not await self._have_same_hosts(first, second) else ""
+
+    async def _have_same_hosts(self, first: Sequence[str], second: Sequence[str]) -> bool:
+        """Return whether each URL has its like in the other list, by all addresses of their hosts."""
+        ours = [await self._places(parse_url(text)) for text in first]
+        theirs = [await self._places(parse_url(text)) for text in second]
+        matches = [[is_same_host(mine, yours) for yours in theirs] for mine in ours]
+        return all(map(any, matches)) and all(map(any, zip(*matches, strict=True)))
+
+    async def _places(self, url: Url) -> Sequence[str]:
+        """Return ``url`` once for each address of its host."""
+        if url.host in self._known and not url.is_unix:
+            with contextlib.suppress(OSError):
+                addresses = await self._resolver.addresses(url.host)
+                return [str(attrs.evolve(url, host=address)) for address in addresses]
+        return [str(url)]
 
     async def _resolved(self, urls: Sequence[str]) -> list[str]:
         return sorted([await self._resolve(url) for url in urls])

@@ -1,18 +1,19 @@
 """Finding the first members of a cluster in SRV records: ``--discovery-srv``.
 
 ``_etcd-server-ssl._tcp.DOMAIN`` lists the members with https, and ``_etcd-server._tcp.DOMAIN`` those with
-http.  A member recognises its own record by the address that the host resolves to.  The records have no names
-of members, so the others get numbers.  Rules and texts are etcd's (``client/pkg/srv/srv.go``).
+http.  A member recognises its own record by the addresses that the host resolves to.  The records have no
+names of members, so the others get numbers.  Rules and texts are etcd's (``client/pkg/srv/srv.go``).
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from rusd.config import Url, format_initial_cluster
 from rusd.config.errors import UsageError, failed_start
+from rusd.server.bootstrap.addresses import is_same_host
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -69,18 +70,25 @@ async def _look_up(
     scheme: str, service: str, config: Config, environment: Environment, log: Logger
 ) -> _Found:
     """Return the members that offer ``service``.  Raises :class:`OSError` if no record can be used."""
-    advertised = {await _address(url, environment): url for url in config.initial_advertise_peer_urls}
-    found: list[tuple[Url, bool]] = []
+    advertised = {url: await _addresses(url, environment) for url in config.initial_advertise_peer_urls}
+    listed: dict[Url, Sequence[str]] = {}
     problem: OSError | None = None
     records = await environment.service_records.servers(f"_{service}._tcp.{config.discovery_srv}")
     for host, port in sorted(records):
         url = Url(scheme, host, port)
         try:
-            own = advertised.get(await _address(url, environment))
+            listed[url] = await _addresses(url, environment)
         except OSError as error:
             log.warn("skipped an SRV record whose host can't be resolved", url=str(url), error=error)
             problem = error
-            continue
+    owners = {
+        url: own
+        for own in sorted(advertised, key=lambda own: own.scheme == scheme)  # the right scheme wins
+        for url in _records_of(own, advertised[own], listed)
+    }
+    found: list[tuple[Url, bool]] = []
+    for url in listed:
+        own = owners.get(url)
         if own is None or own.scheme == scheme:
             found.append((url, own is not None))
         else:
@@ -92,13 +100,24 @@ async def _look_up(
     return found
 
 
-async def _address(url: Url, environment: Environment) -> tuple[str, int]:
-    """Return the IP address and the port of ``url``.  IPv4 is preferred, as in Go."""
+async def _addresses(url: Url, environment: Environment) -> Sequence[str]:
+    """Return the IP addresses of the host of ``url``.  Those of IPv4 come first, as in Go."""
     try:
         addresses = await environment.resolver.addresses(url.host)
     except OSError as error:
         raise OSError(f"lookup {url.host}: {(error.strerror or str(error)).lower()}") from None
-    return min(addresses, key=lambda address: (":" in address, address)), url.port
+    return sorted(addresses, key=lambda address: ":" in address)
+
+
+def _records_of(own: Url, addresses: Sequence[str], listed: Mapping[Url, Sequence[str]]) -> Sequence[Url]:
+    """Return the records that stand for the advertised URL ``own``, whose host has ``addresses``.
+
+    etcd compares only the first addresses, and so misses its record if DNS changes their order.
+    """
+    with_port = {url: theirs for url, theirs in listed.items() if url.port == own.port}
+    same_host = [url for url, theirs in with_port.items() if is_same_host(addresses, theirs)]
+    same_first = [url for url, theirs in with_port.items() if theirs[0] == addresses[0]]
+    return [url for url in same_host if url in same_first] or same_host or same_first
 
 
 def _named(services: Sequence[_Found], own_name: str) -> list[tuple[str, Url]]:

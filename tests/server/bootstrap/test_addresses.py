@@ -65,6 +65,29 @@ async def test_lists_are_equal_if_they_name_the_same_addresses(
     assert bool(found) == bool(difference)
 
 
+class SeveralAddresses(Names):
+    async def addresses(self, host: str) -> list[str]:
+        return [await self.address(host), *(["10.0.0.9"] if host in ("a", "b") else [])]
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "is_equal"),
+    [
+        (["http://a:1"], ["http://10.0.0.9:1"], True),
+        (["http://10.0.0.9:1", "http://c:2"], ["http://a:1", "http://c:2"], True),
+        (["http://a:1"], ["http://10.0.0.9:2"], False),
+        (["http://a:1"], ["https://10.0.0.9:1"], False),
+        (["http://a:1"], ["http://b:1"], False),
+        (["http://10.0.0.1:1", "http://10.0.0.9:1"], ["http://a:1", "http://c:1"], False),
+    ],
+)
+async def test_each_address_of_a_host_counts(
+    one: Sequence[str], other: Sequence[str], is_equal: bool
+) -> None:
+    addresses, _ = made(SeveralAddresses(a="10.0.0.1", b="10.0.0.2"))
+    assert (not await addresses.difference(one, other)) == is_equal
+
+
 async def test_equal_texts_need_no_names_and_each_host_is_looked_up_once(autojump_clock: Any) -> None:
     names = Names(a="10.0.0.1")
     addresses, sink = made(names)

@@ -19,9 +19,11 @@ import trio
 import rusd
 from chaos.certificates import Authority
 from chaos.ports import free_ports
+from rusd.base.logs import make_logger
 from rusd.base.tasks.together import gather
 from rusd.config import Config
 from rusd.environment import DnsServiceRecords, Environment
+from rusd.server.bootstrap.dns_discovery import discover
 from rusd.server.server import StartError
 from rusd.store.state import member_id
 from rusd.testing import (
@@ -196,6 +198,41 @@ async def test_a_member_that_is_not_in_the_dns_is_refused(records: Mapping[str, 
 
     assert refusal.startswith("error setting up initial cluster: ")
     assert message in refusal
+
+
+@attrs.frozen
+class Zone:
+    """Hosts with several addresses, each of which has an SRV record.  Each answer has another order."""
+
+    hosts: Mapping[str, list[str]]
+
+    async def servers(self, name: str) -> Sequence[tuple[str, int]]:
+        return [] if "-ssl" in name else [(host, 2380) for host in self.hosts]
+
+    async def addresses(self, host: str) -> Sequence[str]:
+        found = self.hosts.get(host, [host])
+        found.append(found.pop(0))
+        return list(found)
+
+
+@pytest.mark.parametrize("advertised", ["10.0.0.9", "10.0.0.10", "[fd00::9]", "north"])
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_member_finds_its_record_by_any_of_its_addresses(advertised: str, turns: int) -> None:
+    shared = "172.17.0.1"
+    zone = Zone({"north": ["10.0.0.9", "10.0.0.10", "fd00::9", shared], "south": ["10.0.0.2", shared]})
+    for _ in range(turns):
+        await zone.addresses("north")
+    config = local_config(
+        name="a",
+        initial_advertise_peer_urls=f"http://{advertised}:2380",
+        initial_cluster="",
+        discovery_srv=DOMAIN,
+    )
+    environment = attrs.evolve(make_environment(), resolver=zone, service_records=zone)
+
+    members = await discover(config, environment, make_logger(ListSink(), environment.clock))
+
+    assert sorted(members.split(",")) == ["0=http://south:2380", "a=http://north:2380"]
 
 
 async def test_a_restart_needs_no_dns(autojump_clock: Any, world: dict[str, Any]) -> None:
