@@ -38,6 +38,8 @@ MOVED = {
     "rusd.net": "rusd.rpc.net",
     "rusd.peers": "rusd.member.peers",
     "rusd.replica": "rusd.member.replica",
+    "rusd.rpc.x509.der": "rusd.base.der",
+    "rusd.rpc.x509.pem": "rusd.base.pem",
     "rusd.rusdutl.database": "rusd.etcd_files.database",
     "rusd.rusdutl.etcd_log": "rusd.etcd_files.log",
     "rusd.rusdutl.members": "rusd.server.bootstrap.creating",

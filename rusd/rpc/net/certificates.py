@@ -331,7 +331,7 @@ class RevocationList:
         # Only here, because importing these takes a while.
         from cryptography import x509
 
-        from rusd.rpc.x509 import pem
+        from rusd.base import pem
 
         data = read_file(self._path)
         lists = (block.data for block in pem.blocks(data.lstrip()) if block.label == "X509 CRL")

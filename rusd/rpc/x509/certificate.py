@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from rusd.rpc.x509 import der
+from rusd.base import der
 from rusd.rpc.x509.names import URI, Constraints, Names, read_alternative_names
 from rusd.rpc.x509.signatures import PublicKey, load_key, read_algorithm
 

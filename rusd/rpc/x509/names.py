@@ -9,7 +9,7 @@ from typing import Final
 
 import attrs
 
-from rusd.rpc.x509 import der
+from rusd.base import der
 
 EMAIL: Final = der.FIELD + 1
 DNS: Final = der.FIELD + 2

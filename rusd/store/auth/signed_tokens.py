@@ -7,19 +7,22 @@ refused as soon as the auth revision has changed.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
+import re
 from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakValueDictionary
 
 import attrs
 import jwt
-from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from jwt.algorithms import Algorithm, get_default_algorithms
 
+from rusd.base import der, pem
 from rusd.environment import LimitedThreads
 from rusd.store.auth.tokens import Identity, Login, VerifyOnlyError, WaitApplied
 
@@ -28,6 +31,8 @@ if TYPE_CHECKING:
     from rusd.environment import Clock, Threads
 
 _MOST_CALLS_AT_ONCE = 4
+_SMALLEST_RSA_BITS = 1024  # as in Go
+_TOKEN = re.compile(rb"[\w-]+\.[\w-]+\.[\w-]+")  # Go takes no padding, and no other characters
 
 _HMAC = ("HS256", "HS384", "HS512")
 _KEY_TYPES: dict[str, tuple[str, Any, Any]] = {
@@ -86,25 +91,43 @@ def load_keys(method: str, private: bytes, public: bytes) -> Keys:
     curve = _CURVES.get(method)
     if curve is not None and verifying.curve.name != curve:
         raise KeyFileError(f"key has the curve {verifying.curve.name}, but {method} needs {curve}")
+    if kind == "RSA" and verifying.key_size < _SMALLEST_RSA_BITS:
+        raise KeyFileError(
+            f"key has {verifying.key_size} bits, but {method} needs {_SMALLEST_RSA_BITS} or more"
+        )
     return Keys(signing, verifying)
 
 
-def _load_private(pem: bytes) -> Any:
-    try:
-        return serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError) as error:
-        raise KeyFileError(
-            f"invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key, without a password: {error}"
-        ) from None
+def _load_private(text: bytes) -> Any:
+    """Return the first private key in a PEM file.  As in etcd, the labels of the blocks don't matter."""
+    for block in pem.blocks(text):
+        with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm):
+            return serialization.load_der_private_key(block.data, None)
+    raise KeyFileError(
+        "invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key, without a password; "
+        "an RSA key must have two primes"
+    )
 
 
-def _load_public(pem: bytes) -> Any:
-    try:
-        if b"-----BEGIN CERTIFICATE-----" in pem:
-            return x509.load_pem_x509_certificate(pem).public_key()
-        return serialization.load_pem_public_key(pem)
-    except ValueError as error:
-        raise KeyFileError(f"invalid key: pub-key must be a PEM encoded public key: {error}") from None
+def _load_public(text: bytes) -> Any:
+    """Return the first public key in a PEM file.  It may be inside a certificate."""
+    for block in pem.blocks(text):
+        with contextlib.suppress(ValueError, UnsupportedAlgorithm):
+            return serialization.load_der_public_key(block.data)
+        with contextlib.suppress(ValueError, UnsupportedAlgorithm):
+            return serialization.load_der_public_key(_key_in_certificate(block.data))
+    raise KeyFileError("invalid key: pub-key must be a PEM encoded public key or certificate")
+
+
+def _key_in_certificate(data: bytes) -> bytes:
+    """Return the key, also of a certificate that ``cryptography`` refuses.  Raises :class:`ValueError`."""
+    fields = der.Reader(data).enter().enter()
+    if fields.has(der.NESTED_FIELD):
+        fields.any()  # the version
+    fields.integer()
+    for _ in ("algorithm", "issuer", "validity", "subject"):
+        fields.enter()
+    return fields.whole()
 
 
 class _WithLoadedKeys(Algorithm):
@@ -123,6 +146,8 @@ class _WithLoadedKeys(Algorithm):
         return self._algorithm.sign(msg, key)
 
     def verify(self, msg: bytes, key: Any, sig: bytes) -> bool:
+        if isinstance(key, rsa.RSAPublicKey) and len(sig) != (key.key_size + 7) // 8:
+            return False  # OpenSSL would add missing leading zeros for PSS
         return self._algorithm.verify(msg, key, sig)
 
     @staticmethod
@@ -202,6 +227,8 @@ class SignedTokens:
 
     def _read(self, token: bytes) -> _Claims:
         """Return the claims of ``token``.  Raises :class:`jwt.InvalidTokenError`."""
+        if not _TOKEN.fullmatch(token):
+            raise jwt.InvalidTokenError("token is malformed")
         claims = json.loads(self._jws.decode(token, self._keys.verifying, [self._method]))
         match claims:
             case {"username": str(user), "revision": int() | float() as revision}:

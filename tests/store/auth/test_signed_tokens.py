@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
+from rusd.base import pem
 from rusd.base.logs import make_logger
 from rusd.environment import WorkerThreads
 from rusd.store.auth.signed_tokens import SignedTokens, load_keys
@@ -58,6 +59,9 @@ FILES = {
     "p521": private_pem(P521),
     "ed25519": private_pem(ED25519),
     "ed25519.pub": public_pem(ED25519),
+    "rsa-512.pub": rsa.RSAPublicNumbers(65537, 2**511 + 1)
+    .public_key()
+    .public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.PKCS1),
     "secret": b"few bytes",
     "text": b"no key",
 }
@@ -168,6 +172,7 @@ async def test_a_token_of_another_program_may_lack_an_expiry() -> None:
         sign({"username": "alice", "revision": "7"}),
         sign({"username": "alice", "revision": 7, "exp": 1}),
         sign({"username": "alice", "revision": 7, "nbf": 9e9}),
+        sign({"username": "alice", "revision": 7}) + "==",
     ],
     ids=itertools.count(),  # the keys are random, and all processes of pytest need the same names
 )
@@ -207,6 +212,54 @@ async def test_only_kept_tokens_and_the_last_verified_ones_are_remembered() -> N
     assert tokens.identify(second, 1) is None
 
 
+async def test_a_signature_without_its_leading_zero_is_refused() -> None:
+    server = Server("jwt,sign-method=PS256,priv-key=rsa")
+    while True:
+        token = sign({"username": "alice", "revision": 7}, method="PS256")
+        signed, _, text = token.rpartition(".")
+        if (signature := base64.urlsafe_b64decode(text + "=="))[0] == 0:
+            break
+
+    assert await server.verify(token) == Identity("alice", 7)
+    assert not await server.verify(f"{signed}.{base64.urlsafe_b64encode(signature[1:]).decode().rstrip('=')}")
+
+
+# -- files of keys --------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda text: text.replace(b"\n", b"\n\n"),
+        lambda text: text.replace(b"\n", b" \r\n"),
+        lambda text: text.replace(b"-----\n", b"-----\nComment: a\n\n", 1),
+        lambda text: text.replace(b"BEGIN ", b"BEGIN MY ").replace(b"END ", b"END MY "),
+        lambda text: b"-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n" + text,
+        lambda text: text + FILES["other-rsa"] + certificate(OTHER_RSA),
+    ],
+    ids=["empty lines", "spaces", "header", "label", "block before", "blocks behind"],
+)
+def test_the_layout_of_a_file_does_not_matter(change) -> None:
+    traditional = P256.private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.TraditionalOpenSSL,
+        serialization.NoEncryption(),
+    )
+    pkcs1 = RSA.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.PKCS1)
+
+    for private in (FILES["p256"], traditional):
+        assert load_keys("ES256", change(private), b"").verifying == P256.public_key()
+    for public in (FILES["rsa.pub"], FILES["rsa.crt"], pkcs1):
+        assert load_keys("RS256", b"", change(public)).verifying == RSA.public_key()
+
+
+def test_a_certificate_may_have_the_serial_number_0() -> None:
+    data = next(pem.blocks(FILES["rsa.crt"])).data.replace(b"\2\1\2\2\1\1", b"\2\1\2\2\1\0")
+    text = b"-----BEGIN CERTIFICATE-----\n%b-----END CERTIFICATE-----\n" % base64.encodebytes(data)
+
+    assert load_keys("RS256", b"", text).verifying == RSA.public_key()
+
+
 # -- options ------------------------------------------------------------------------------
 
 
@@ -228,6 +281,7 @@ async def test_only_kept_tokens_and_the_last_verified_ones_are_remembered() -> N
         ),
         ("jwt,sign-method=RS256,priv-key=text", "invalid key: Key must be a PEM encoded PKCS1 or PKCS8 key"),
         ("jwt,sign-method=RS256,pub-key=text", "invalid key: pub-key must be a PEM encoded public key"),
+        ("jwt,sign-method=RS256,pub-key=rsa-512.pub", "key has 512 bits, but RS256 needs 1024 or more"),
         ("jwt,sign-method=RS256,priv-key=p256", "key is not a valid RSA private key"),
         ("jwt,sign-method=ES256,pub-key=ed25519.pub", "key is not a valid ECDSA public key"),
         ("jwt,sign-method=EdDSA,priv-key=rsa", "key is not a valid Ed25519 private key"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rusd.rpc.x509 import pem
+from rusd.base import pem
 
 HI = "-----BEGIN X-----\naGk=\n-----END X-----\n"
 
