@@ -153,7 +153,11 @@ class Environment:
     memory of its process to the system there.
 
     ``processor_wait`` returns for how many seconds the calling thread has been ready to run so far, but has
-    had no processor.  It returns None if that is unknown.
+    had no processor.  It returns None if that is unknown.  The server itself does not call it.
+
+    ``log_write_wait`` is for how many seconds the event loop waits for the thread that writes and syncs the
+    log, before it goes on with other work.  With None, the event loop writes small batches itself, which
+    suits only a ``disk`` that can't hang, such as one in memory.
 
     ``command_line`` is shown at ``/debug/vars`` to every client, so it must not have secrets.  It is empty
     for a server inside another program.
@@ -181,6 +185,7 @@ class Environment:
     service_records: ServiceRecords = attrs.field(factory=DnsServiceRecords)
     crash_point: Callable[[str], None] | None = None
     release_memory: Callable[[], None] | None = None
+    log_write_wait: float | None = None
 
     def reach(self, point: str) -> None:
         """Call ``crash_point``, if there is one.  Code that runs for each request checks that itself."""
@@ -200,4 +205,5 @@ def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> 
         random=random.SystemRandom(),
         log_sink=log_sink or LogOutputs(),
         processor_wait=processor_wait,
+        log_write_wait=0.001,
     )

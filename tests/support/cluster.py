@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from typing import Any
 
 import attrs
@@ -18,7 +18,6 @@ import rusd
 from rusd.control import LeaseClock
 from rusd.environment import Environment, Hooks
 from rusd.member.replica import Replica
-from rusd.member.replica.writer import STALL_PENALTY
 from rusd.member.storage import WalFailedError
 from rusd.server.components import Components
 from rusd.server.listeners import StartError
@@ -60,15 +59,14 @@ class _MachineClock(TrioClock):
         self._paused += seconds
 
 
-class _SlowFirstSync(Hooks):
-    """Makes a server sync in a thread, because a sync that is so slow must not happen in the event loop."""
+class _BusyDisk(Hooks):
+    """Makes a server leave each sync to a thread, as it does while other work uses the disk."""
 
-    def __init__(self, clock: _MachineClock) -> None:
-        self._clock = clock
+    def __init__(self) -> None:
+        self._busy = ExitStack()
 
-    def before_sync(self, batch_number: int) -> None:
-        if batch_number == 1:
-            self._clock.pause(2 * NEVER / STALL_PENALTY)
+    def observe(self, replica: Any) -> None:
+        self._busy.enter_context(replica.disk_shared())
 
 
 class Machine(BareMachine, Calls):
@@ -177,7 +175,7 @@ class Machine(BareMachine, Calls):
         lease_clock = LeaseClock(clock, frozen=True)
         environment = make_environment(
             clock=clock,
-            hooks=_SlowFirstSync(clock) if self.syncs_in_thread else None,
+            hooks=_BusyDisk() if self.syncs_in_thread else None,
             disk=self.disk,
             transport=self._network.machine(self.name),
             seed=self._random.getrandbits(30),

@@ -17,8 +17,8 @@ A leader sends new entries to the followers before it writes the entries to its 
 work at the same time.
 
 Usually, the task that receives a request or a message also does the resulting work, because a switch to
-another task takes time.  There are two exceptions.  If the disk is slow, a thread writes the log.  If there
-are many entries to apply, a separate task applies them in several turns of the event loop.
+another task takes time.  There are two exceptions.  If the disk is slow, another task waits for the log.  If
+there are many entries to apply, a separate task applies them in several turns of the event loop.
 """
 
 from __future__ import annotations
@@ -338,7 +338,7 @@ class Replica:
 
     @contextmanager
     def disk_shared(self) -> Iterator[None]:
-        """Write the log in a thread during the ``with`` block.
+        """Don't let the event loop wait for the log during the ``with`` block.
 
         Used while a snapshot goes to the disk, because the snapshot slows down the syncs of the log.
         """
@@ -544,7 +544,7 @@ class Replica:
             self._carry_out()
 
     def _carry_out(self) -> None:
-        """Do everything that the core has decided.  If the disk is slow, a thread writes the log."""
+        """Do everything that the core has decided.  If the disk is slow, the rest follows later."""
         core = self.core
         if core.node.configuration_index != self._peers_as_of:
             self.members_changed()
@@ -561,7 +561,7 @@ class Replica:
                     self._send(ready.messages_after_persist)
                 break  # nothing was written, so ready() has nothing more to return
             if not self._writer.write(ready):
-                break  # a thread writes the batch, and _written_in_thread() is called afterwards
+                break  # _written_in_thread() is called when the batch is durable
             self._persisted(ready)
         if core.forwards:
             core.return_forwards(self._peers.forward(core.take_forwards()))
@@ -678,7 +678,6 @@ class Replica:
         self._state_moved()
         if more and not self.core.between_entries:
             self._after_slice()  # collects garbage, because a large entry creates many objects
-        self._writer.prepare_space()
         return more
 
     def _apply_with_crash_points(self, reach: Callable[[str], None]) -> bool:

@@ -1,21 +1,19 @@
-"""Writing and syncing the log, either in the event loop or in a thread.
+"""Writing and syncing the log in a thread, so that a disk that hangs does not stop the event loop.
 
 Only one batch is written at a time.  Proposals that arrive in the meantime become the next batch, so they
 share one sync.
 
-While a sync runs in the event loop, no other task can run.  A sync in a thread does not have this problem,
-but needs two switches between threads.  On a fast disk, these switches take as long as the sync itself.
-So a :class:`SyncPolicy` uses the event loop while the disk is fast, and a thread when the disk is slow.
-A large batch always goes to a thread, so that the event loop reads the next requests in the meantime.
-
-On a disk with syncs of 0.15 ms, the event loop is faster than a thread: one client can do a third more writes
-per second, and sixteen clients can do a quarter more (``python -m benchmarks.compare``, 256-byte values).
+On a fast disk, waking a task through Trio takes as long as the sync itself.  So the event loop blocks until
+the thread has finished, but for at most a millisecond (``log_write_wait`` of :class:`rusd.Environment`).
+A :class:`SyncPolicy` skips this wait when the disk is slow.  The event loop never waits for a large batch,
+so that it reads the next requests in the meantime.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
+from contextlib import aclosing
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -23,6 +21,7 @@ import trio
 
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.tasks.signal import Signal
+from rusd.environment.threads import StandbyThread
 from rusd.member.storage import SnapshotMarker, StorageError, WalFailedError
 
 if TYPE_CHECKING:
@@ -31,86 +30,52 @@ if TYPE_CHECKING:
     from rusd.member.storage import Wal
     from rusd.raft import HardState, Ready, Snapshot
 
-SAMPLES: Final = 100
-"""The number of syncs that a :class:`SyncPolicy` remembers."""
-FAST_SYNC_SECONDS: Final = 0.01
+FAST_SYNC_SECONDS: Final = 0.003
 """A sync that takes longer than this is slow.
 
-If more than one of the last :data:`SAMPLES` syncs was slow, the next sync runs in a thread.
-
-A sync on a fast disk takes much less time than this limit.  Busy processors can also delay a sync, but a
-thread would only make this delay longer.  So :class:`LogWriter` subtracts the time in which the thread has
-waited for a processor.
+The limit is above the wait of the event loop, because a sync that is not waited for takes longer: its thread
+competes with the event loop for the interpreter.
 """
 
-SUSPICIOUS_SECONDS: Final = 60.0
-"""For how long the waiting for a processor is measured after a slow sync.
-
-It is not measured all the time, because that takes 10 microseconds for each sync.
-"""
-
-LONGEST_PROCESSOR_WAIT_SECONDS: Final = 0.2
-"""A sync that takes longer than this is slow, even if the waiting for a processor was not measured."""
-
-STALL_SECONDS: Final = 0.02
-"""After a sync that takes longer than this, the next syncs run in a thread for some time.
-
-:data:`STALL_PENALTY` determines for how long.
-"""
-
-STALL_PENALTY: Final = 100
-"""How long the next syncs run in a thread, as a multiple of the time that the slow sync took.
-
-For example, after a sync of 0.1 seconds, all syncs of the next 10 seconds run in a thread.  So slow syncs
-block the event loop for at most 1% of the time.
-"""
+SLOW_SYNCS: Final = 3
+"""After so many slow syncs in a row, the disk counts as slow.  Fewer can be caused by busy processors."""
 
 LARGE_BATCH_BYTES: Final = 512 * 1024
 """A batch with so much data takes a millisecond or more even on a fast disk."""
 
 
 class SyncPolicy:
-    """Decides whether the next sync runs in the event loop or in a thread.
+    """Decides whether the next sync is inline, which means that the event loop waits for it.
 
     The decision depends on how long the last syncs took.  At first, the policy assumes a fast disk.  With
-    ``allow_inline=False``, all syncs run in a thread.
+    ``allow_inline=False``, the event loop never waits.
     """
 
     def __init__(self, *, allow_inline: bool = True) -> None:
         self._allow_inline = allow_inline
-        self._slow: deque[bool] = deque(maxlen=SAMPLES)
-        self._slow_count = 0
-        self._threaded_until = float("-inf")
+        self._slow_in_a_row = 0
 
     def inline(self, now: float, *, disk_is_shared: bool) -> bool:
-        """Return whether the next sync may run in the event loop.
+        """Return whether the event loop should wait for the next sync.
 
         ``disk_is_shared`` tells whether other work, such as writing a snapshot, uses the disk too.
         """
-        if not self._allow_inline or disk_is_shared or now < self._threaded_until:
-            return False
-        return self._slow_count <= SAMPLES // 100
+        return self._allow_inline and not disk_is_shared and self._slow_in_a_row < SLOW_SYNCS
 
     def observe(self, now: float, seconds: float, *, disk_is_shared: bool) -> None:
         """Record that a sync has just ended, and that it took ``seconds``.
 
         Syncs with ``disk_is_shared`` are ignored, because they say nothing about the disk's usual speed.
         """
-        if disk_is_shared:
-            return
-        if len(self._slow) == SAMPLES:
-            self._slow_count -= self._slow[0]
-        slow = seconds >= FAST_SYNC_SECONDS
-        self._slow.append(slow)
-        self._slow_count += slow
-        if seconds > STALL_SECONDS:
-            self._threaded_until = now + STALL_PENALTY * seconds
+        if not disk_is_shared:
+            self._slow_in_a_row = self._slow_in_a_row + 1 if seconds >= FAST_SYNC_SECONDS else 0
 
 
 class LogWriter:
     """Writes the batches of one replica to the log file.
 
-    ``persisted(ready)`` is called in the event loop after a thread has written and synced a batch.
+    ``persisted(ready)`` is called in the event loop when a batch is durable for which :meth:`write` has
+    returned False.
     """
 
     def __init__(
@@ -127,23 +92,26 @@ class LogWriter:
         self._hooks = environment.hooks
         self._crash_point = environment.crash_point
         self._threads = environment.threads
-        self._processor_wait = environment.processor_wait
-        self._suspicious_until = float("-inf")
+        self._wait_seconds = environment.log_write_wait
+        self._standby: StandbyThread | None = None  # exists during run(), if the disk can hang
         self._log = log.of_module(__name__)
         self._persisted = persisted
         self._policy = policy
         self._work = Signal()  # wakes run()
         self._unwritten: Ready | None = None
+        self._late: Ready | None = None  # the standby thread is still writing this batch
         self._jobs: list[_Job] = []
         self._thread_has_log = False  # if True, the event loop must not use the log file
         self._batch_number = 0
+        self._batch_seconds = 0.0  # how long the last batch took
+        self._space_error: OSError | None = None  # left by the thread, for the event loop to log
         self.sync_seconds = Histogram(doubling(0.001, 14))
         self.write_seconds = Histogram(doubling(0.001, 14))
         """How long the syncs of the log took, and the writes before them."""
         self.disk_is_shared = False
         """Whether other work, such as writing a snapshot, uses the disk.
 
-        If so, a thread writes the batches.
+        If so, the event loop does not wait for the batches.
         """
         self.failed = False
         """Whether a write has failed.  If so, it is unknown which of the last entries are durable."""
@@ -154,24 +122,34 @@ class LogWriter:
         return self._wal.bytes_written
 
     def write(self, ready: Ready) -> bool:
-        """Write and sync the batch in ``ready``, or leave this work to a thread.
+        """Write and sync the batch in ``ready``, or begin to.
 
-        Returns True if the batch is durable.  Returns False if a thread will write the batch.  In this case,
+        Returns True if the batch is durable.  Returns False if a thread needs more time.  In this case,
         wait for the call of ``persisted`` before you call this method again.
 
         Raises :class:`WalFailedError` if the log can't be written.
         """
         now = self._clock.monotonic()
         if self._thread_has_log or not self._policy.inline(now, disk_is_shared=self._is_disk_busy(ready)):
-            self._unwritten = ready
-            self._work.set()
-            return False
+            return self._leave_to_run(ready)
         try:
-            seconds = self._time_batch(ready)
+            if self._wait_seconds is None:
+                self._write_batch(ready)
+            elif self._standby is None:
+                return self._leave_to_run(ready)
+            elif not self._standby.call(partial(self._write_batch, ready), self._wait_seconds):
+                self._late, self._thread_has_log = ready, True
+                self._work.set()
+                return False
         except (OSError, WalFailedError) as error:
             raise self._fail(error) from error
-        self._policy.observe(self._clock.monotonic(), seconds, disk_is_shared=False)
+        self._note_batch(now + self._batch_seconds, disk_was_shared=False)
         return True
+
+    def _leave_to_run(self, ready: Ready) -> bool:
+        self._unwritten = ready
+        self._work.set()
+        return False
 
     def _is_disk_busy(self, ready: Ready) -> bool:
         """Return whether this batch will take long, however fast the disk is."""
@@ -181,14 +159,15 @@ class LogWriter:
         return self.disk_is_shared or size >= LARGE_BATCH_BYTES
 
     def prepare_space(self) -> None:
-        """Fill the file with zeros after the end of the log, because this makes later syncs faster."""
-        if self._thread_has_log:
-            return
+        """Fill the file with zeros after the end of the log, because this makes later syncs faster.
+
+        The thread that has written a batch calls this.
+        """
         try:
             self._wal.prepare_space()
         except OSError as error:
             # This does no harm: batches can be written without prepared space.  The next call tries again.
-            self._log.warn("failed to prepare space for the write-ahead log", error=error)
+            self._space_error = error
 
     async def with_log(self, work: Callable[[Wal], None]) -> None:
         """Call ``work`` with the log file in a thread, while no batch is being written.
@@ -209,58 +188,61 @@ class LogWriter:
 
         Runs until cancelled, or raises :class:`WalFailedError`.
         """
+        if self._wait_seconds is None:
+            await self._serve()
+            return
+        async with aclosing(StandbyThread("rusd log writer")) as standby:
+            self._standby = standby
+            try:
+                await self._serve()
+            finally:
+                self._standby = None
+
+    async def _serve(self) -> None:
         while True:
             await self._work.wait()
-            while self._unwritten is not None or self._jobs:
-                ready: Ready | None = None
-                self._thread_has_log = True
-                try:
-                    if self._jobs:  # first, because busy clients always have another batch
-                        await self._do(self._jobs.pop(0))
-                    else:
-                        ready, self._unwritten = self._unwritten, None
-                        assert ready is not None
-                        await self._write_in_thread(ready)
-                finally:
-                    self._thread_has_log = False
-                if ready is not None:
-                    self._persisted(ready)
+            while self._late is not None or self._unwritten is not None or self._jobs:
+                await self._do_next()
 
-    async def _write_in_thread(self, ready: Ready) -> None:
-        disk_was_shared = self._is_disk_busy(ready)
+    async def _do_next(self) -> None:
+        """Finish one batch or job.  Even if cancelled, this waits until the thread has left the log file."""
+        ready: Ready | None = None
+        disk_was_shared = False
+        self._thread_has_log = True
         try:
-            # Even if this task is cancelled, it waits until the thread has written the whole batch.
-            seconds = await self._threads.run(self._time_batch, ready)
+            if self._late is not None:
+                ready, self._late = self._late, None
+                assert self._standby is not None
+                await self._standby.finish()
+            elif self._jobs:  # first, because busy clients always have another batch
+                await self._do(self._jobs.pop(0))
+            else:
+                ready, self._unwritten = self._unwritten, None
+                assert ready is not None
+                disk_was_shared = self._is_disk_busy(ready)
+                await self._threads.run(self._write_batch, ready)
         except (OSError, WalFailedError) as error:
             raise self._fail(error) from error
-        self._policy.observe(self._clock.monotonic(), seconds, disk_is_shared=disk_was_shared)
+        finally:
+            self._thread_has_log = False
+        if ready is not None:
+            self._note_batch(self._clock.monotonic(), disk_was_shared=disk_was_shared)
+            self._persisted(ready)
 
     async def _do(self, job: _Job) -> None:
         try:
             await self._threads.run(job.work, self._wal)
-        except WalFailedError as failure:
-            raise self._fail(failure) from failure
+        except WalFailedError:
+            raise
         except (OSError, StorageError) as error:
             job.error = error
         job.done.set()
 
-    def _time_batch(self, ready: Ready) -> float:
-        """Write a batch, and return how long the disk took, in seconds."""
-        start = self._clock.monotonic()
-        is_suspicious = start < self._suspicious_until
-        waited_before = self._processor_wait() if is_suspicious else None
-        self._write_batch(ready)
-        end = self._clock.monotonic()
-        seconds = end - start
-        if seconds < FAST_SYNC_SECONDS:
-            return seconds
-        if is_suspicious:
-            waited = self._processor_wait()
-            return seconds if waited is None or waited_before is None else seconds - (waited - waited_before)
-        self._suspicious_until = end + SUSPICIOUS_SECONDS
-        # It is unknown whether this one waited for the disk or for a processor.  No processor is busy for
-        # very long, so only a shorter one does not count.
-        return seconds if seconds > LONGEST_PROCESSOR_WAIT_SECONDS else 0.0
+    def _note_batch(self, now: float, *, disk_was_shared: bool) -> None:
+        self._policy.observe(now, self._batch_seconds, disk_is_shared=disk_was_shared)
+        if self._space_error is not None:
+            self._log.warn("failed to prepare space for the write-ahead log", error=self._space_error)
+            self._space_error = None
 
     def _write_batch(self, ready: Ready) -> None:
         self._batch_number += 1
@@ -282,8 +264,11 @@ class LogWriter:
         if reach is not None:
             reach("walAfterSync")
             reach("raftAfterSave")
+        synced = self._clock.monotonic()
         self.write_seconds.observe(written - start)
-        self.sync_seconds.observe(self._clock.monotonic() - written)
+        self.sync_seconds.observe(synced - written)
+        self._batch_seconds = synced - start
+        self.prepare_space()
 
     def _fail(self, error: Exception) -> WalFailedError:
         self.failed = True

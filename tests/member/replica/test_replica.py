@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -14,7 +15,7 @@ import trio.testing
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.config import validate
-from rusd.environment import Hooks
+from rusd.environment import Hooks, RealDisk, RealFile, real_environment
 from rusd.member.replica import Core, Replica, RequestTimeoutError, StoppedError, SyncPolicy, WalFailedError
 from rusd.server.bootstrap.opening import open_member
 from rusd.store.lease import LeaseNotFoundError
@@ -32,7 +33,14 @@ from rusd.testing import (
 NEVER = 120.0
 REQUEST_TIMEOUT = 7.0
 
-both_paths = pytest.mark.parametrize("inline", [True, False], ids=["inline", "thread"])
+all_paths = pytest.mark.parametrize(
+    "path",
+    [{}, {"wait": NEVER}, {"wait": 0.0}, {"inline": False}],
+    ids=["event loop", "thread in time", "late thread", "slow disk"],
+)
+unwaited_paths = pytest.mark.parametrize(
+    "path", [{"wait": 0.001}, {"inline": False}], ids=["fast disk that hangs", "slow disk"]
+)
 
 
 class Syncs(Hooks):
@@ -88,13 +96,20 @@ class Running:
 
 @asynccontextmanager
 async def running(
-    disk: Any, *, inline: bool = True, hooks: Hooks | None = None, seed: int = 0
+    disk: Any,
+    *,
+    inline: bool = True,
+    wait: float | None = None,
+    hooks: Hooks | None = None,
+    seed: int = 0,
+    data_dir: str = "/data",
 ) -> AsyncIterator[Running]:
     clock, sink = ManualClock(), ListSink()
     environment = make_environment(clock=clock, disk=disk, hooks=hooks, log_sink=sink, seed=seed)
+    environment = attrs.evolve(environment, log_write_wait=wait)
     log = make_logger(sink, clock)
     machine = StateMachine()
-    member = open_member(validate(local_config(data_dir="/data"), []), environment, machine, log)
+    member = open_member(validate(local_config(data_dir=data_dir), []), environment, machine, log)
     core = Core(member.node, machine, member=member.member_id, boot=seed)
     run: Running
 
@@ -126,10 +141,10 @@ async def running(
         member.close()
 
 
-@both_paths
-async def test_what_is_proposed_in_one_turn_is_one_batch(*, inline: bool) -> None:
+@all_paths
+async def test_what_is_proposed_in_one_turn_is_one_batch(path) -> None:
     hooks = Syncs()
-    async with running(MemoryDisk(), inline=inline, hooks=hooks) as run:
+    async with running(MemoryDisk(), **path, hooks=hooks) as run:
         before = hooks.count
         for number in range(100):
             run.put(number)
@@ -138,9 +153,10 @@ async def test_what_is_proposed_in_one_turn_is_one_batch(*, inline: bool) -> Non
         assert run.answered == list(range(100))
 
 
-async def test_what_is_proposed_during_a_sync_is_the_next_batch() -> None:
+@unwaited_paths
+async def test_what_is_proposed_during_a_sync_is_the_next_batch(path) -> None:
     hooks = Syncs()
-    async with running(MemoryDisk(), inline=False, hooks=hooks) as run:
+    async with running(MemoryDisk(), **path, hooks=hooks) as run:
         hooks.close()
         run.put(0)
         await trio.to_thread.run_sync(hooks.begun.wait, NEVER)
@@ -157,10 +173,10 @@ async def test_what_is_proposed_during_a_sync_is_the_next_batch() -> None:
         assert run.answered == list(range(200))
 
 
-@both_paths
-async def test_nothing_is_answered_before_it_is_on_disk(*, inline: bool) -> None:
+@all_paths
+async def test_nothing_is_answered_before_it_is_on_disk(path) -> None:
     disk = MemoryDisk()
-    async with running(disk, inline=inline) as run:
+    async with running(disk, **path) as run:
         for number in range(30):
             run.put(number)
             await run.until(number + 1)
@@ -173,13 +189,13 @@ async def test_nothing_is_answered_before_it_is_on_disk(*, inline: bool) -> None
             assert member.wal.last_index >= run.replica.core.applied_index
 
 
-@both_paths
+@all_paths
 @pytest.mark.parametrize("operation", ["sync", "write"])
-async def test_a_failed_write_or_sync_ends_it_and_answers_nobody(*, inline: bool, operation: Any) -> None:
+async def test_a_failed_write_or_sync_ends_it_and_answers_nobody(path, operation: Any) -> None:
     disk = FaultDisk(memory := MemoryDisk())
     run = None
     with pytest.RaisesGroup(WalFailedError, flatten_subgroups=True, allow_unwrapped=True):
-        async with running(disk, inline=inline) as run:
+        async with running(disk, **path) as run:
             for number in range(10):
                 run.put(number)
             await run.until(10)
@@ -196,11 +212,11 @@ async def test_a_failed_write_or_sync_ends_it_and_answers_nobody(*, inline: bool
         assert set(keys) >= {b"%d" % number for number in range(10)}
 
 
-@both_paths
-async def test_after_a_restart_all_that_was_answered_is_there_once(*, inline: bool) -> None:
+@all_paths
+async def test_after_a_restart_all_that_was_answered_is_there_once(path) -> None:
     disk = MemoryDisk()
     for life in range(4):
-        async with running(disk, inline=inline, seed=life) as run:
+        async with running(disk, **path, seed=life) as run:
             assert run.machine.store.current_revision == 1 + 25 * life
             for number in range(25):
                 run.put(number)
@@ -209,10 +225,34 @@ async def test_after_a_restart_all_that_was_answered_is_there_once(*, inline: bo
         disk = disk.crash()
 
 
-async def test_a_cancelled_replica_lets_a_started_write_end() -> None:
+async def test_the_event_loop_never_touches_the_log_of_a_disk_that_can_hang(monkeypatch, tmp_path) -> None:
+    calls = set()
+
+    def noting(name):
+        method = getattr(RealFile, name)
+
+        def call(*arguments):
+            calls.add((name, threading.current_thread() is threading.main_thread()))
+            return method(*arguments)
+
+        return call
+
+    monkeypatch.chdir(tmp_path)
+    async with running(RealDisk(), wait=real_environment().log_write_wait, data_dir="data") as run:
+        for name in ("write_at", "sync"):
+            monkeypatch.setattr(RealFile, name, noting(name))
+        for number in range(5):  # the first ones also prepare space
+            run.put(number)
+            await run.until(number + 1)
+    assert calls == {("write_at", False), ("sync", False)}
+    assert "rusd log writer" not in [thread.name for thread in threading.enumerate()]
+
+
+@unwaited_paths
+async def test_a_cancelled_replica_lets_a_started_write_end(path) -> None:
     hooks, disk = Syncs(), MemoryDisk()
     async with trio.open_nursery() as nursery:
-        async with running(disk, inline=False, hooks=hooks) as run:
+        async with running(disk, **path, hooks=hooks) as run:
             hooks.close()
             run.put(1)
             await trio.to_thread.run_sync(hooks.begun.wait, NEVER)

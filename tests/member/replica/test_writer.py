@@ -8,7 +8,6 @@ import attrs
 import pytest
 
 from rusd.base.logs import make_logger
-from rusd.environment import Hooks
 from rusd.member.replica.writer import LARGE_BATCH_BYTES, LogWriter, SyncPolicy, write_ready
 from rusd.member.storage import SnapshotMarker, wal
 from rusd.member.storage.wal import Recovered
@@ -92,59 +91,6 @@ def test_a_crash_on_the_way_leaves_the_old_log_or_the_new_or_the_new_without_its
         assert not seen or (old, alone, whole).index(state) >= (old, alone, whole).index(seen[-1])
         seen.append(state)
     assert {alone[2], whole[2]} <= {state[2] for state in seen}
-
-
-class BusyMachine:
-    """Each sync takes long, of which the thread waits for a processor for ``waited`` seconds."""
-
-    def __init__(self, seconds: float, waited: float) -> None:
-        self.clock = ManualClock()
-        self.seconds = seconds
-        self.waited = waited
-        self.total_wait = 0.0
-
-    def before_sync(self, _: int) -> None:
-        self.clock.advance(self.seconds)
-        self.total_wait += self.waited
-
-
-@pytest.mark.parametrize(
-    ("seconds", "waited", "written"),
-    [
-        (0.025, 0.0249, [True, True, True]),
-        (0.025, 0.0, [True, True, False]),  # the first one may have waited for a processor
-        (0.025, None, [True, True, False]),
-        (2.0, 0.0, [True, False]),  # no processor is busy for so long
-    ],
-)
-def test_waiting_for_a_processor_does_not_make_a_disk_slow(
-    seconds: float, waited: float | None, written: list[bool]
-) -> None:
-    machine = BusyMachine(seconds, waited or 0.0)
-    hooks = Hooks()
-    hooks.before_sync = machine.before_sync  # type: ignore[method-assign]
-    environment = attrs.evolve(
-        make_environment(clock=machine.clock, hooks=hooks),
-        processor_wait=lambda: None if waited is None else machine.total_wait,
-    )
-    log = wal.create(MemoryDisk(), "/wal", b"id", hard_state=OLD, entries=entries(1, 5, 1))
-    logger = make_logger(ListSink(), machine.clock)
-    writer = LogWriter(log, environment, logger, lambda _: None, policy=SyncPolicy())
-    assert written == [
-        writer.write(
-            Ready(
-                hard_state=OLD,
-                entries=entries(index, index, 1),
-                messages=[],
-                messages_after_persist=[],
-                committed=[],
-                reads=[],
-                snapshot=None,
-                mark=(1, index),
-            )
-        )
-        for index in range(6, 6 + len(written))
-    ]
 
 
 @pytest.mark.parametrize(("size", "is_inline"), [(LARGE_BATCH_BYTES - 1, True), (LARGE_BATCH_BYTES, False)])
