@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from types import FrameType, ModuleType
 from typing import Any, NoReturn, TypeVar
 
+from rusd.base.printable import printable
 from rusd.teaching.course.wording import without_addresses
 
 T = TypeVar("T")
@@ -41,8 +42,8 @@ class CodeError(Exception):
     """
 
     def __init__(self, text: str, trace: Sequence[str] = ()) -> None:
-        super().__init__(text)
-        self.trace = list(trace)
+        super().__init__(printable(text))
+        self.trace = [printable(line) for line in trace]
 
 
 class _Endless(BaseException):
@@ -127,7 +128,7 @@ class Program:
 
     def _place(self, line: int, function: str) -> str:
         code = self._lines[line - 1].strip() if 0 < line <= len(self._lines) else ""
-        return f"{self.path}:{line}, in {function}: {code}"
+        return printable(f"{self.path}:{line}, in {function}: {code}")
 
     def _raised(self, error: BaseException) -> CodeError:
         trace = self.trace(traceback.walk_tb(error.__traceback__))

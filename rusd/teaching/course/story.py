@@ -10,6 +10,7 @@ from typing import Any
 
 import attrs
 
+from rusd.base.printable import printable
 from rusd.teaching.course import console, wording
 from rusd.teaching.course.grader import Case, replay
 from rusd.teaching.course.inspection import look, look_at
@@ -222,10 +223,8 @@ class _Narrator(Witness):
             *lines, self._line = (self._line[:1000] + text).split("\n")
             for line in lines[: _MOST_PRINTS + 1 - self._prints]:
                 self._prints += 1
-                shown = (
-                    wording.without_addresses(line[:1000]) if self._prints <= _MOST_PRINTS else "… and more"
-                )
-                self.happened(self._server, "prints", shown)
+                shown = printable(wording.without_addresses(line[:1000].expandtabs()))
+                self.happened(self._server, "prints", shown if self._prints <= _MOST_PRINTS else "… and more")
 
     def moved(self, what: str, letter: Letter) -> None:
         letter = letter._replace(message=copied(letter.message))  # its receiver may change it
@@ -330,7 +329,7 @@ def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
             return [f"answers read {value}" for value in values]
         case "saves":
             changed = {key: text for value in values for key, text in value.items()}
-            return ["saves " + " ".join(f"{key}={text}" for key, text in changed.items())]
+            return ["saves " + " ".join(f"{printable(key)}={text}" for key, text in changed.items())]
         case "saves nothing":
             return ["saves nothing new"]
         case "fails to save":

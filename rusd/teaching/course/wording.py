@@ -8,6 +8,7 @@ import reprlib
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from rusd.base.printable import printable
 from rusd.teaching.course.interface import AppendEntries, Entry, RequestVote, Snapshot
 from rusd.teaching.events.wording import BLANK, MOST_ENTRIES, listed
 
@@ -26,12 +27,12 @@ def content(entry: Entry) -> str:
     """Return the command of an entry, or ``·`` for a no-op."""
     if entry.command is None:
         return BLANK
-    return entry.command if isinstance(entry.command, str) else text_of(entry.command)
+    return printable(entry.command) if isinstance(entry.command, str) else text_of(entry.command)
 
 
 def label(entry: Entry) -> str:
     """Return an entry's term and command, such as ``2:x``."""
-    return f"{entry.term}:{content(entry)}"
+    return f"{text_of(entry.term)}:{content(entry)}"
 
 
 def labels(entries: Sequence[Entry]) -> str:
@@ -44,7 +45,9 @@ def labels(entries: Sequence[Entry]) -> str:
 def fields(message: object) -> dict[str, str]:
     """Return the fields of a message as texts, without the optional ones that are not used."""
     if not dataclasses.is_dataclass(message):
-        return {key: text_of(value) for key, value in getattr(message, "__dict__", {}).items()}
+        return {
+            printable(str(key)): text_of(value) for key, value in getattr(message, "__dict__", {}).items()
+        }
     found = {field: getattr(message, field.name, None) for field in dataclasses.fields(message)}
     return {field.name: text_of(value) for field, value in found.items() if value != field.default}
 
@@ -61,18 +64,18 @@ def describe(message: object) -> str:
             words.append(f"{prefix}=({text},{shown[f'{prefix}Term']})")
         elif key not in {"leaderId", "candidateId"} and not (prefix and key == f"{prefix}Term"):
             words.append(f"{key}={text}")
-    return " ".join(words)
+    return printable(" ".join(words))
 
 
 def text_of(value: Any) -> str:
-    """Return any value as a short text that is the same in each run."""
+    """Return any value as a short text that is the same in each run, and safe to print."""
     if isinstance(value, Snapshot):
-        return f"({value.lastIncludedIndex},{value.lastIncludedTerm})"
+        return f"({text_of(value.lastIncludedIndex)},{text_of(value.lastIncludedTerm)})"
     if isinstance(value, list | tuple) and all(isinstance(each, Entry) for each in value):
         return f"[{labels(value)}]"
     short = reprlib.Repr()
     short.maxother = short.maxstring = 100
-    return without_addresses(short.repr(value))
+    return printable(without_addresses(short.repr(value)))
 
 
 def without_addresses(text: str) -> str:

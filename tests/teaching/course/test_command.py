@@ -184,6 +184,27 @@ def test_other_ways_to_print_appear_once_too(setup: str, code: str) -> None:
     assert re.findall("prints: (.*)", in_a_process("check raft.py")) == ["é", "é"]
 
 
+@pytest.mark.parametrize(
+    "code",
+    [
+        "print(STEER)",
+        "raise ValueError(STEER)",
+        "1 / 0  # \x1b[2J\x9b\u202e",
+        "self.host.send(1, type('Odd', (), {'__repr__': lambda _: STEER})())",
+        "self.host.apply(Entry(5, 1, STEER))",
+        "self.host.save(**{STEER: 1})",
+    ],
+)
+def test_the_learners_text_cannot_steer_the_terminal(course: Course, code: str) -> None:
+    write(21, f"STEER = '\\x1b[2J\\x9b\\u202e'; {code}")
+    output = course("check raft.py --seed forgotten-vote --page story.html")[1]
+    page = Path("story.html").read_text(encoding="utf-8")
+    events = json.JSONDecoder().raw_decode(page, page.index('{"format":1'))[0]["events"]
+    for text in (output, " ".join(event.get("text", "") for event in events)):
+        assert text.replace("\n", "").isprintable()
+    assert r"\x1b[2J\x9b\u202e" in output
+
+
 def test_the_story_shows_a_message_as_it_was_sent(course: Course) -> None:
     write(20)
     told = course("check raft.py --stage 2")
