@@ -158,7 +158,12 @@ def test_the_version_does_not_import_the_server() -> None:
         "except SystemExit: print(*sys.modules)"
     )
     done = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, env=environment(), check=True
+        [sys.executable, "-c", code],
+        capture_output=True,
+        text=True,
+        env=environment(),
+        check=True,
+        timeout=100,
     )
     loaded = done.stdout.splitlines()[-1].split()
     assert "rusd.version" in loaded
@@ -217,7 +222,7 @@ def test_a_flag_and_its_variable_exclude_each_other(tmp_path: Path) -> None:
 def test_the_help_can_be_cut_off() -> None:
     command = f"{shlex.quote(sys.executable)} -m rusd --help 2>&1 | head -1"
     done = subprocess.run(
-        ["bash", "-c", command], capture_output=True, text=True, env=environment(), check=True
+        ["bash", "-c", command], capture_output=True, text=True, env=environment(), check=True, timeout=100
     )
     assert done.stdout == "Usage:\n"
     assert done.stderr == ""

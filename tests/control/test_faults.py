@@ -120,8 +120,7 @@ def test_a_dropped_answer_leaves_the_client_waiting_for_a_call_that_was_applied(
 ) -> None:
     etcd.drop_answer("KV/Put")
     call = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"k", value=b"1"), rpc_pb2.PutResponse)
-    while client.get(b"k") is None:
-        pass
+    eventually(lambda: client.get(b"k") is not None, "the write is applied")
     client.put(b"k", b"2")  # the next one is answered again
     assert not call.done()
     call.cancel()
@@ -375,5 +374,7 @@ async def main():
 trio.run(main)
 print([name for name in sys.modules if name.startswith("rusd.control")])
 """
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False, timeout=100
+    )
     assert done.stdout == "SocketListener\n[]\n", done.stderr

@@ -13,6 +13,7 @@ from rusd.control import SeenCall
 from rusd.control.calls import KeyRange
 from rusd.control.selection import select
 from tests.control.targets import refusal
+from tests.support.client import eventually
 from tests.testing.clients import Client
 
 GET = {"request_range": {"key": b"read"}}
@@ -112,6 +113,5 @@ def test_delays_and_dropped_answers_are_aimed_too(target: Any, other: Client) ->
     assert other.get(b"k") == b"1"
     assert "eadline" in refusal(other.get, b"slow", 0.05)
     call = other.begin("KV/Put", rpc_pb2.PutRequest(key=b"silent", value=b"1"), rpc_pb2.PutResponse)
-    while other.get(b"silent") is None:
-        pass
+    eventually(lambda: other.get(b"silent") is not None, "the write is applied")
     assert call.cancel()

@@ -321,5 +321,5 @@ def test_access_control_answers_alike(servers: tuple[Server, Server]) -> None:
 
 def raw(server: Server, path: str, body: str) -> Any:
     """Return the answer as it is."""
-    with urllib.request.urlopen(f"{server.url}{path}", body.encode()) as response:
+    with urllib.request.urlopen(f"{server.url}{path}", body.encode(), timeout=60) as response:
         return json.load(response)

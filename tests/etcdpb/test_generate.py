@@ -25,7 +25,9 @@ def tools_version() -> str:
 
 @pytest.mark.skipif(not tools_version().startswith(PINNED), reason=f"needs grpcio-tools {PINNED}x")
 def test_the_modules_are_up_to_date(tmp_path: Path) -> None:
-    subprocess.run([sys.executable, PACKAGE / "generate.py", tmp_path], check=True, capture_output=True)
+    subprocess.run(
+        [sys.executable, PACKAGE / "generate.py", tmp_path], check=True, capture_output=True, timeout=100
+    )
 
     made = {path.name: path.read_text() for path in (tmp_path / "etcdpb").iterdir()}
     kept = {

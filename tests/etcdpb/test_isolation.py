@@ -53,6 +53,7 @@ def run(program: str, implementation: str = IMPLEMENTATIONS[0]) -> str:
         capture_output=True,
         text=True,
         check=False,
+        timeout=100,
     )
     assert finished.returncode == 0, finished.stderr
     return finished.stdout

@@ -172,8 +172,12 @@ class Arena:
 
     async def gone(self) -> None:
         """Wait until only the victim's connection is left."""
+        await self.until(lambda: self.connections <= 1)
+
+    async def until(self, condition: Callable[[], bool]) -> None:
+        """Let the other tasks run until ``condition`` holds."""
         with trio.fail_after(GIVE_UP_SECONDS):
-            while self.connections > 1:
+            while not condition():
                 await trio.lowlevel.checkpoint()
 
 

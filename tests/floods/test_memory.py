@@ -181,8 +181,7 @@ async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
         await field.under(attack)
         assert field.budget.total <= BUDGET
         field.clock.advance(2.0)
-        while field.connections > 31 - 14:
-            await trio.sleep(0)
+        await field.until(lambda: field.connections <= 31 - 14)
 
 
 async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:

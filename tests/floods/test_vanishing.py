@@ -54,8 +54,7 @@ async def test_a_client_may_go_after_any_pass_of_the_event_loop(
         for passes in range(40):
             with socket.create_connection(("127.0.0.1", port)) as client:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", reset, 0))
-                while field.connections == 1:
-                    await trio.lowlevel.checkpoint()
+                await field.until(lambda: field.connections > 1)
                 client.sendall(EXCHANGES[name])
                 for _ in range(passes):
                     await trio.lowlevel.checkpoint()

@@ -89,7 +89,12 @@ class Etcdctl:
     def remember(self, name: str, pattern: str, *arguments: str) -> Result:
         """Run a command and store the first group of ``pattern`` in its output under ``name``."""
         done = subprocess.run(
-            self._command(arguments), capture_output=True, text=True, env=_environment(), check=False
+            self._command(arguments),
+            capture_output=True,
+            text=True,
+            env=_environment(),
+            check=False,
+            timeout=100,
         )
         found = re.search(pattern, done.stdout)
         assert found is not None, f"{arguments} printed {done.stdout!r} and {done.stderr!r}"

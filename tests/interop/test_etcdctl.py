@@ -260,7 +260,7 @@ def wait_for_cluster_version(server: Server, version: str) -> None:
     """Wait until the server has changed the version, which it does every few seconds."""
     deadline = time.monotonic() + COMMAND_SECONDS
     while True:
-        with urllib.request.urlopen(f"{server.url}/version") as answer:
+        with urllib.request.urlopen(f"{server.url}/version", timeout=60) as answer:
             if (found := json.load(answer)["etcdcluster"]) == version:
                 return
         assert time.monotonic() < deadline, found

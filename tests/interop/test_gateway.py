@@ -88,7 +88,7 @@ def browser(tmp_path: Path) -> Iterator[Browser]:
 
 def is_ready(port: int) -> bool:
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/status") as response:
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/status", timeout=60) as response:
             return bool(json.load(response)["value"]["ready"])
     except OSError:
         return False
@@ -109,7 +109,7 @@ def test_a_web_page_sees_each_event_when_it_happens(server: Server, browser: Bro
     assert browser.run("return window.lines[0].created") is True
     for number, text in enumerate((b"hello", b"good bye"), 2):
         put = {"key": b64encode(b"greeting").decode(), "value": b64encode(text).decode()}
-        urllib.request.urlopen(f"{server.url}/v3/kv/put", json.dumps(put).encode()).close()
+        urllib.request.urlopen(f"{server.url}/v3/kv/put", json.dumps(put).encode(), timeout=60).close()
         wait_for(lambda expected=number: browser.run("return window.lines.length") == expected)
         value = browser.run("return atob(window.lines.at(-1).events[0].kv.value)")
         assert value == text.decode()

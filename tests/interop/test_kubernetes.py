@@ -31,7 +31,9 @@ RUN_SECONDS = 900.0
 def apiserver() -> Path:
     """The copy of the module."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    download = subprocess.check_output([program("go"), "mod", "download", "-json", MODULE], cwd=CACHE)
+    download = subprocess.check_output(
+        [program("go"), "mod", "download", "-json", MODULE], cwd=CACHE, timeout=900
+    )
     copy = CACHE / "apiserver"
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(json.loads(download)["Dir"], copy, copy_function=shutil.copyfile)

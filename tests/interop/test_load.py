@@ -106,7 +106,7 @@ def wait_for_calls(server: Server, path: str, count: int, metric: str = "started
     pattern = rf'grpc_server_{metric}_total{{[^}}]*grpc_method="{path.rpartition("/")[2]}".*}} (\d+)'
     deadline = time.monotonic() + NEVER
     while time.monotonic() < deadline and "ending a connection" not in server.log_path.read_text():
-        with urllib.request.urlopen(f"{server.url}/metrics") as response:
+        with urllib.request.urlopen(f"{server.url}/metrics", timeout=60) as response:
             if sum(map(int, re.findall(pattern, response.read().decode()))) >= count:
                 return
         time.sleep(0.05)
@@ -203,7 +203,7 @@ def test_many_writes_may_have_many_watch_streams(server: Server, load: Load) -> 
     load.call(PUT, SMALL_PUT, MANY)
     load.start("listen", WATCH, WATCH_KEY, MANY)
     wait_for_calls(server, WATCH, MANY, "msg_sent")
-    with urllib.request.urlopen(f"{server.url}/v3/kv/put", b'{"key": "aw=="}'):
+    with urllib.request.urlopen(f"{server.url}/v3/kv/put", b'{"key": "aw=="}', timeout=60):
         wait_for_calls(server, WATCH, 2 * MANY, "msg_sent")
     assert load.cancel() == {Code.CANCELLED: MANY}
 

@@ -135,7 +135,9 @@ def pasted(block: str) -> str:
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_work_when_they_are_pasted(page: str, tmp_path: Path) -> None:
     unshare = [program("unshare"), "--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"]
-    if subprocess.run([*unshare, program("ip"), "link"], capture_output=True, check=False).returncode:
+    if subprocess.run(
+        [*unshare, program("ip"), "link"], capture_output=True, check=False, timeout=100
+    ).returncode:
         missing("this system doesn't let a test have a network of its own")
     for path, command in PROGRAMS.items():
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)

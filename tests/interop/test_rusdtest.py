@@ -27,7 +27,9 @@ def test_the_package_passes_its_tests(installed: dict[str, str]) -> None:
 
 
 def test_the_package_needs_only_the_standard_library() -> None:
-    modules = subprocess.check_output([program("go"), "list", "-m", "all"], cwd=ROOT / "rusdtest", text=True)
+    modules = subprocess.check_output(
+        [program("go"), "list", "-m", "all"], cwd=ROOT / "rusdtest", text=True, timeout=100
+    )
     assert modules.split() == ["rusd/rusdtest"]
 
 

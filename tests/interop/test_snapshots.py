@@ -152,6 +152,7 @@ def check_users(server: Server) -> None:
         capture_output=True,
         text=True,
         check=False,
+        timeout=100,
     )
     assert "permission denied" in done.stderr
 

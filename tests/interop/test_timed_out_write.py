@@ -20,6 +20,7 @@ from etcdpb import rpc_pb2
 from rusd.testing import Etcd
 from rusd.testing.real_etcd import RealEtcd
 from tests.interop.test_python import DRIVERS
+from tests.support.client import eventually
 from tests.support.prepare import ETCD3, python_with
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
@@ -124,11 +125,15 @@ def test_a_slow_cluster_of_etcd_gives_these_errors(commands: Commands, tmp_path:
 
 def wait_for_leader(server: Server) -> None:
     """Return when a new leader has committed the log of the old one."""
+
+    def answers() -> bool:
+        with suppress(grpc.RpcError):
+            client.get(b"k")
+            return True
+        return False
+
     with Client(server.target) as client:
-        while True:
-            with suppress(grpc.RpcError):
-                client.get(b"k")
-                return
+        eventually(answers, "a leader is elected")
 
 
 def start_pair(folder: Path, stack: ExitStack) -> tuple[Server, Server]:

@@ -24,7 +24,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The unpacked archive, in a folder with a space in its name."""
     folder = tmp_path_factory.mktemp("a release")
     packed = archive.archive(archive.pure_wheel(folder), folder)
-    subprocess.run(["tar", "-xf", packed], cwd=folder, check=True)
+    subprocess.run(["tar", "-xf", packed], cwd=folder, check=True, timeout=900)
     return folder / packed.name.removesuffix(".tar.gz")
 
 
@@ -82,12 +82,14 @@ def test_the_explorer_runs_commands(root: Path, tmp_path: Path) -> None:
 def test_the_grader_tells_the_same_story_each_time(root: Path, tmp_path: Path) -> None:
     (tmp_path / "raft.py").write_text('raise SystemError(hash("a text"))')
     command = [root / "bin" / "rusd", "course", "check", tmp_path / "raft.py"]
-    first, second = (subprocess.run(command, capture_output=True, check=False) for _ in range(2))
+    first, second = (subprocess.run(command, capture_output=True, check=False, timeout=100) for _ in range(2))
     assert b"SystemError" in first.stdout + first.stderr
     assert (first.stdout, first.stderr) == (second.stdout, second.stderr)
 
 
 def test_a_copied_command_says_what_it_needs(root: Path, tmp_path: Path) -> None:
-    done = subprocess.run([shutil.copy(root / "bin" / "etcd", tmp_path)], capture_output=True, check=False)
+    done = subprocess.run(
+        [shutil.copy(root / "bin" / "etcd", tmp_path)], capture_output=True, check=False, timeout=100
+    )
     assert done.returncode == 127
     assert b"Make a symbolic link" in done.stderr

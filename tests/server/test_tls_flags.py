@@ -88,7 +88,7 @@ async def main():
 trio.run(main)
 """
     modules = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, check=True
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=100
     ).stdout.split()
 
     assert "rusd.rpc.net.tls" in modules

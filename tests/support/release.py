@@ -30,12 +30,12 @@ def released_source(directory: Path) -> Path:
     Without the history, the test is skipped (:func:`missing`).
     """
     command = [program("git"), "-C", str(_ROOT), "archive", RELEASE, "rusd", "etcdpb", "chaos", "examples"]
-    archive = subprocess.run(command, capture_output=True, check=False)
+    archive = subprocess.run(command, capture_output=True, check=False, timeout=100)
     if archive.returncode:
         missing(f"git does not have the commit {RELEASE}: {archive.stderr.decode().strip()}")
     source = directory / "source"
     source.mkdir()
-    subprocess.run([program("tar"), "-x", "-C", source], input=archive.stdout, check=True)
+    subprocess.run([program("tar"), "-x", "-C", source], input=archive.stdout, check=True, timeout=100)
     return source
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from rusd.testing.cluster_command import main
 from tests.control.test_api import Api
+from tests.support.client import eventually
 from tests.test_cli import Running
 from tests.testing.clients import Client
 
@@ -83,8 +84,7 @@ def test_a_member_dies_and_sleeps_at_a_crash_point(api: Api) -> None:
     assert api(f"/members/{follower}/get", {"key": "point"})[1] == {"result": "1"}
     assert api("/sleep-at", where | {"seconds": 3600}) == (200, {})
     api("/put", {"key": "point", "value": "2"})
-    while "paused" not in api(f"/members/{follower}/break-watches", {})[1]:
-        pass
+    eventually(lambda: "paused" in api(f"/members/{follower}/break-watches", {})[1], "the member sleeps")
     assert api("/clear-faults", {}) == (200, {})
     assert api(f"/members/{follower}/get", {"key": "point"})[1] == {"result": "2"}
 

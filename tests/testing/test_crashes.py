@@ -9,6 +9,7 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster
+from tests.support.client import eventually
 from tests.testing.clients import Client
 from tests.testing.test_cluster import get, put
 
@@ -100,8 +101,7 @@ def test_the_others_go_on_while_a_member_sleeps() -> None:
     with Cluster(3, **FAST) as cluster:
         sleeper = cluster.leader
         cluster.sleep_at(sleeper, "raftBeforeLeaderSend", 3600)
-        while cluster.leader == sleeper:
-            pass
+        eventually(lambda: cluster.leader != sleeper, "another member leads")
         put(cluster, cluster.leader, b"1")
         cluster.resume(sleeper)
         cluster.sleep_at(sleeper, "beforeAnswer", 0.01)

@@ -124,7 +124,7 @@ os.kill(os.getpid(), 9)
         (tmp_path / "server.log").open() as log,
     ):
         assert log.readline() == "started\n"
-        parent.communicate()
+        parent.communicate(timeout=100)
         assert log.read() == ""
     assert parent.returncode == -signal.SIGKILL
 

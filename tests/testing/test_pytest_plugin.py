@@ -306,7 +306,9 @@ def test_the_plugin_works_with_the_pluggy_of_older_versions_of_pytest(
 def test_the_plugin_imports_nothing_before_it_is_used() -> None:
     code = "import sys, pytest; before = set(sys.modules); import rusd.testing.pytest_plugin; "
     code += "print(*sorted(set(sys.modules) - before))"
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True, timeout=100
+    )
     assert set(done.stdout.split()) == {
         "rusd",
         "rusd.old_paths",

@@ -151,7 +151,7 @@ async def test_the_end_is_noticed_although_it_comes_with_data(settings: TlsSetti
     async with trio.open_nursery() as nursery:
         nursery.start_soon(stream.do_handshake)
         await server.handshake(here)
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(say_goodbye, stream)
             await trio.testing.wait_all_tasks_blocked(0.01)
@@ -205,12 +205,13 @@ async def test_bytes_behind_the_handshake_are_not_forgotten(settings: TlsSetting
         nursery.start_soon(server.handshake, here)
         nursery.start_soon(send_when_ready, client, b"request")
 
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         await server.wait_readable()
     assert server.try_receive(65536) == b"request"
 
 
 async def send_when_ready(channel: TlsChannel, data: bytes) -> None:
-    while channel.session.certificate is None:
-        await trio.lowlevel.checkpoint()
+    with trio.fail_after(60):
+        while channel.session.certificate is None:
+            await trio.lowlevel.checkpoint()
     channel.try_send(data)

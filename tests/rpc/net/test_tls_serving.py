@@ -74,12 +74,11 @@ async def refusal(running: Any, authority: Authority, issued: Issued | None) -> 
     """Return the reason in the log for a client that is refused."""
     with contextlib.suppress(trio.BrokenResourceError):  # an alert, which not all of them get
         assert not await get(running, authority, issued)
-    while True:
-        for line in running.sink.lines:
-            if line["msg"] == REFUSED:
-                running.sink.lines.clear()
-                return str(line["error"])
-        await trio.lowlevel.checkpoint()
+    with trio.fail_after(60):
+        while not (refused := [line for line in running.sink.lines if line["msg"] == REFUSED]):
+            await trio.sleep(0.001)
+    running.sink.lines.clear()
+    return str(refused[0]["error"])
 
 
 async def test_grpc_and_http_share_a_secure_port(

@@ -30,6 +30,7 @@ from rusd.testing.proxy import command as fault_proxy
 from rusd.testing.proxy.grpc_proxy import Proxy
 from tests.control.test_api import Api
 from tests.control.test_faults import Watch, error_of
+from tests.support.client import eventually
 from tests.test_cli import Running, fatal, run
 from tests.testing.clients import Client
 
@@ -100,8 +101,7 @@ def test_an_answer_is_late_or_never_comes(api: Api, client: Client) -> None:
     assert time.monotonic() - began >= 0.2
     api("/drop-answer", {"method": "KV/Put"})
     call = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"late", value=b"1"), rpc_pb2.PutResponse)
-    while client.get(b"late") is None:
-        pass
+    eventually(lambda: client.get(b"late") is not None, "the write is applied")
     client.put(b"late", b"2")
     assert not call.done()
     call.cancel()
@@ -175,7 +175,7 @@ def test_http_requests_get_the_answers_of_etcd(etcd: Etcd, proxy: Running) -> No
     with urllib.request.urlopen(f"{url}/health", timeout=PATIENCE) as answer:
         assert json.load(answer) == {"health": "true", "reason": ""}
     put = json.dumps({"key": "aA==", "value": "MQ=="}).encode()
-    urllib.request.urlopen(f"{url}/v3/kv/put", put, PATIENCE).close()
+    urllib.request.urlopen(f"{url}/v3/kv/put", put, PATIENCE, timeout=60).close()
     assert etcd.calls == ["KV/Put"]
     with pytest.raises(urllib.error.HTTPError, match="404") as refusal:
         urllib.request.urlopen(f"{url}/nothing", timeout=PATIENCE)
