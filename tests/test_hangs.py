@@ -34,6 +34,7 @@ def test_that_may_take_hours():
 """
 
 
+@pytest.mark.full
 def test_a_test_that_hangs_fails_with_the_stacks_of_its_tasks(tmp_path):
     folder = tmp_path / "project"
     folder.mkdir()

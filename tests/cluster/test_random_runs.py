@@ -20,6 +20,7 @@ def survive(seed: int, seconds: float, monkeypatch: pytest.MonkeyPatch) -> Rando
     return run
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(FEW))
 def test_a_cluster_survives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     run = survive(seed, SHORT_SECONDS, monkeypatch)

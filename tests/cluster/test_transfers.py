@@ -23,12 +23,12 @@ from rusd.store.state import RequestKind
 from rusd.testing.fault_disk import Operation
 from tests.support.cluster import Cluster, Machine, running_cluster
 
-LOG_ENTRIES = 40
+LOG_ENTRIES = 10
 
 
 def forgetful_cluster(*names: str, **settings: Any) -> AbstractAsyncContextManager[Cluster]:
     """Run a cluster that keeps only a few log entries for members that are away."""
-    return running_cluster(*names, snapshot_count=60, snapshot_catchup_entries=LOG_ENTRIES, **settings)
+    return running_cluster(*names, snapshot_count=15, snapshot_catchup_entries=LOG_ENTRIES, **settings)
 
 
 async def write(machine: Machine, count: int, first: int = 0) -> None:

@@ -51,6 +51,7 @@ def website(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
+@pytest.mark.full
 def test_pages_load_nothing_from_other_hosts(website: Path) -> None:
     pages = list(website.rglob("*.html"))
     assert len(pages) > 40
@@ -70,6 +71,7 @@ def test_the_menu_has_every_page() -> None:
     assert {path.name for path in ROOT.glob("docs/*.md")} <= in_menu
 
 
+@pytest.mark.full
 def test_names_in_the_code_link_to_their_definition(website: Path) -> None:
     target = Page(website / "raft.html").links["Replication.may_commit"]
     path, _, anchor = target.partition("#")
@@ -78,12 +80,14 @@ def test_names_in_the_code_link_to_their_definition(website: Path) -> None:
     assert "def may_commit" in re.sub("<[^>]*>", "", line[0])
 
 
+@pytest.mark.full
 def test_a_lesson_links_to_its_film(website: Path) -> None:
     lesson = website / "lessons" / "figure-8.html"
     film = lesson.parent / Page(lesson).links["Watch this lesson as a film"]
     assert "Why a leader commits only entries of its own term" in film.read_text()
 
 
+@pytest.mark.full
 def test_a_lesson_shows_what_happens_without_its_rule(website: Path) -> None:
     text = re.sub("<[^>]*>", "", (website / "lessons" / "figure-8.html").read_text())
     _, _, ending = text.partition("--without may_commit")

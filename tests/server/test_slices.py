@@ -110,7 +110,10 @@ REQUESTS = {
 
 
 @pytest.mark.usefixtures("short_lists")
-@pytest.mark.parametrize("name", REQUESTS)
+@pytest.mark.parametrize(
+    "name",
+    [name if name == "transaction" else pytest.param(name, marks=pytest.mark.full) for name in REQUESTS],
+)
 async def test_readers_see_the_revision_before_until_all_of_a_large_entry_is_there(name: str) -> None:
     hooks = MidApply()
     disk = MemoryDisk()
@@ -143,9 +146,10 @@ async def test_readers_see_the_revision_before_until_all_of_a_large_entry_is_the
         assert hooks.slices > 20
         assert answer.header.revision == before[0].header.revision + 1
         assert all(seen == last for seen in after)
-        gone = [kv.key for kv in before[0].kvs if kv.key not in {kv.key for kv in last[0].kvs}]
-        assert [event.kv.key for event in events] == gone
-        assert [event.prev_kv for event in events] == [kv for kv in before[0].kvs if kv.key in gone]
+        left = {kv.key for kv in last[0].kvs}
+        gone = [kv for kv in before[0].kvs if kv.key not in left]
+        assert [event.kv.key for event in events] == [kv.key for kv in gone]
+        assert [event.prev_kv for event in events] == gone
     async with running(disk=disk.crash(), snapshot_count=5) as etcd:
         again = await picture(etcd)
         assert [kv.key for kv in again[0].kvs] == [kv.key for kv in last[0].kvs]

@@ -34,7 +34,10 @@ def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **va
     done = subprocess.run(
         [python, "-m", "pytest", "-p", "no:cacheprovider", "--color=no", *arguments],
         cwd=folder,
-        env=os.environ | {"PYTHONPATH": f"{ROOT}{os.pathsep}{package.parent}"} | variables,
+        env=os.environ
+        | {"PYTEST_ADDOPTS": ""}
+        | {"PYTHONPATH": f"{ROOT}{os.pathsep}{package.parent}"}
+        | variables,
         capture_output=True,
         text=True,
         timeout=SECONDS,

@@ -54,6 +54,7 @@ def run(project: Path, test: str, *arguments: str) -> Run:
     return run_pytest(project, *arguments)
 
 
+@pytest.mark.full
 def test_settings_come_from_the_ini_file_the_command_line_and_markers(project: Path) -> None:
     (project / "pytest.ini").write_text(
         "[pytest]\netcd_options =\n  quota-backend-bytes=500000\naddopts=--strict"
@@ -138,6 +139,7 @@ def test_that_finds_it_clean(etcd_session, client):
     assert "topsecret" in run(project, test, "--etcd-show-values", "-k", "mess").output
 
 
+@pytest.mark.full
 def test_a_failed_restore_is_repeated_before_the_next_test(project: Path) -> None:
     (project / "pytest.ini").write_text("[pytest]\netcd_restore = true")
     test = """
@@ -212,6 +214,7 @@ def test_failed_before(etcd):
     assert "test_failed_before - AssertionError: the reason" in result.output
 
 
+@pytest.mark.full
 def test_a_wrong_call_is_shown_without_the_code_of_rusd(project: Path) -> None:
     test = """
 import pytest
@@ -318,6 +321,7 @@ def test_the_plugin_imports_nothing_before_it_is_used() -> None:
     }
 
 
+@pytest.mark.full
 def test_a_boolean_flag_needs_no_value(project: Path) -> None:
     result = run(project, "def test_it(etcd): pass", "--etcd-option=strict-reconfig-check")
     assert result.status == pytest.ExitCode.OK

@@ -18,6 +18,7 @@ DIRECTORY = "/wal"
 LIMIT = 8 * SECTOR_BYTES
 
 Row = tuple[int, bytes]
+Places = Callable[..., list[int]]
 
 
 @attrs.frozen
@@ -127,46 +128,59 @@ def disk_with(files: dict[str, bytes]) -> MemoryDisk:
     return disk
 
 
+@pytest.fixture(
+    params=[pytest.param(37, id="some bytes"), pytest.param(1, id="all bytes", marks=pytest.mark.full)]
+)
+def places(request: pytest.FixtureRequest) -> Places:
+    """A function like ``range``.  In the quick tests it leaves out most bytes in the middle of a sector."""
+    borders = {0, 1, SECTOR_BYTES - 2, SECTOR_BYTES - 1}
+    return lambda *ends: [
+        at for at in range(*ends) if at % request.param == 0 or at % SECTOR_BYTES in borders
+    ]
+
+
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str) -> None:
+def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str, places: Places) -> None:
     log = LOGS[kind]
     data = log.files[log.last]
     opening_end = log.batch_ends[0][0]
     # A batch is complete without its last byte.  The padding before it is zeros, whether written or not.
     needed = {opening_end: log.batch_ends[0][1]}
     needed |= {len(data[: end - 1].rstrip(b"\0")): count for end, count in log.batch_ends[1:]}
-    for cut in range(opening_end, len(data)):
+    for cut in places(opening_end, len(data)):
         whole = max(count for bytes_needed, count in needed.items() if bytes_needed <= cut)
         for torn in (data[:cut], data[:cut].ljust(len(data), b"\0")):
             assert recover(log, log.last, torn) == log.rows[:whole], f"cut at {cut}"
 
 
 @pytest.mark.parametrize("kind", ["small"])
-def test_a_cut_before_the_last_batch_is_refused(kind: str) -> None:
+def test_a_cut_before_the_last_batch_is_refused(kind: str, places: Places) -> None:
     log = LOGS[kind]
     for name, data in log.files.items():
         used = len(data.rstrip(b"\0")) if name != log.last else SECTOR_BYTES
-        for cut in range(used):
+        for cut in places(used):
             assert refuses(log, name, data[:cut]), f"{name} cut at {cut}"
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_flipped_bit_anywhere_is_refused(kind: str) -> None:
+def test_a_flipped_bit_anywhere_is_refused(kind: str, places: Places) -> None:
     log = LOGS[kind]
     disk = disk_with(log.files)
     for name, data in log.files.items():
-        for at, byte in enumerate(data):
+        if kind != "small" and name != log.last and data == LOGS["small"].files[name]:
+            continue  # the logs begin alike
+        for at in places(len(data)):
             for mask in (0xFF, 1 << at % 8):
-                assert refuses_byte(log, disk, name, at, byte ^ mask), f"{name}: flip at {at}"
+                assert refuses_byte(log, disk, name, at, data[at] ^ mask), f"{name}: flip at {at}"
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str) -> None:
+def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str, places: Places) -> None:
     """Such a byte may look unwritten.  Then no acknowledged entry may be dropped with it."""
     log = LOGS[kind]
     name, data = log.last, log.files[log.last]
     disk = disk_with(log.files)
-    for at in range(len(data)):
+    for at in places(len(data)):
         for value in (0, MAGIC[0], CONTINUATION[0], END[0]):
             if at % SECTOR_BYTES not in {0, SECTOR_BYTES - 1} and value:
                 continue
@@ -177,7 +191,7 @@ def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_an_empty_sector_before_a_later_batch_is_refused(kind: str) -> None:
+def test_an_empty_sector_before_a_later_batch_is_refused(kind: str, places: Places) -> None:
     log = LOGS[kind]
     for name, data in log.files.items():
         end = len(data) if name != log.last else log.batch_ends[-2][0]
