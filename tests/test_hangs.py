@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.support.installed_pytest import run_pytest
 
 TESTS = """

@@ -12,6 +12,8 @@ from tests.support.client import Client, eventually
 from tests.support.members import Members, member_processes
 from tests.support.processes import Server, kind_under_test
 
+pytestmark = pytest.mark.full  # clusters of processes, in real time
+
 KIND = kind_under_test()
 
 # Bitnami's image restarts a member, and waits for one of these.  All but the first make it delete data.

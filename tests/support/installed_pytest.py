@@ -31,13 +31,11 @@ def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **va
     (package / "METADATA").write_text("Name: rusd\nVersion: 0\n")
     points = entry_points["options.entry_points"]["pytest11"]
     (package / "entry_points.txt").write_text(f"[pytest11]\n{points.strip()}\n")
+    own = {"PYTHONPATH": f"{ROOT}{os.pathsep}{package.parent}", "PYTEST_ADDOPTS": ""}
     done = subprocess.run(
         [python, "-m", "pytest", "-p", "no:cacheprovider", "--color=no", *arguments],
         cwd=folder,
-        env=os.environ
-        | {"PYTEST_ADDOPTS": ""}
-        | {"PYTHONPATH": f"{ROOT}{os.pathsep}{package.parent}"}
-        | variables,
+        env=os.environ | own | variables,
         capture_output=True,
         text=True,
         timeout=SECONDS,
