@@ -106,6 +106,9 @@ def read_log(directory: str, *, disk: Disk | None = None, after: float = math.in
                     hard_state = HardState(*(number_of(fields, field) for field in (1, 2, 3)))
                 elif kind == _SNAPSHOT:
                     snapshot = number_of(fields, 1), number_of(fields, 2)
+                    if snapshot[1] > last[1]:  # it is from a later leader, and replaces the whole log
+                        last = snapshot
+                        entries = [entry for entry in entries if entry.number <= snapshot[0]]
                     last = max(last, snapshot)
         except (ValueError, IndexError) as error:
             raise RefusedError(f"{path} is damaged ({error}); start this etcd and stop it again") from error

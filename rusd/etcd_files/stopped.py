@@ -1,10 +1,11 @@
 """Read the member that a stopped etcd has left, and decide whether another server can continue it.
 
-That is possible in two cases:
+That is possible in three cases:
 
 * ``etcdutl snapshot restore`` has just made it.  All members of the new cluster then have the same state and
   the same log.
 * It is the only member of its cluster, and its database has the result of every entry in its log.
+* The user has given up the other members, with ``--force-new-cluster``.  The rest of the log is applied then.
 
 The members of a larger cluster that has run have stopped at different places in their common log.  So they
 need a snapshot from which all begin anew.
@@ -12,7 +13,6 @@ need a snapshot from which all begin anew.
 
 from __future__ import annotations
 
-import contextlib
 import json
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -24,9 +24,13 @@ from rusd.etcd_files import backend
 from rusd.etcd_files.database import read_backend
 from rusd.etcd_files.errors import RefusedError
 from rusd.etcd_files.log import EtcdEntry, content_of, decode_fields, number_of, read_log
+from rusd.etcd_files.v2 import snapshot_has_v2_keys, writes_v2_key
 from rusd.raft import HardState
+from rusd.store.auth.errors import AuthError, InvalidChangeError, RoleNameMissingError
+from rusd.store.auth.store import ROOT
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import STATE_ERRORS, Member, RequestKind, StateMachine
+from rusd.store.state.errors import AlarmError
 from rusd.store.state.proposal import DECODERS
 
 if TYPE_CHECKING:
@@ -36,6 +40,7 @@ if TYPE_CHECKING:
     from rusd.environment import Disk
     from rusd.etcd_files.bbolt import Database
     from rusd.etcd_files.log import EtcdLog
+    from rusd.store.state.proposal import AnyRequest
 
 V2_WARNING = "this etcd has had keys of the v2 API, which rusd does not have; they are left out"
 
@@ -64,14 +69,32 @@ _KINDS = {
 _HARMLESS = {3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1301}
 """Reads, logins, checkpoints of leases, and what a member publishes again at its start."""
 
+_ONCE_LESS_STRICT = {
+    RequestKind.TXN,
+    RequestKind.COMPACT,
+    RequestKind.LEASE_GRANT,
+    RequestKind.LEASE_REVOKE,
+    RequestKind.ALARM,
+}
+"""The requests for which older versions of etcd ask for fewer permissions than rusd."""
+
 _ADD_MEMBER, _REMOVE_MEMBER, _UPDATE_MEMBER = range(3)
+
+_KILLED = (
+    "this etcd was killed, and the last entries of its log aren't in its database yet; start it once more, "
+    "stop it with SIGTERM, and try again (etcd 3.4 may need a put before the stop)"
+)
+_NEEDS_ETCD = (
+    "only this etcd can apply the last entries of its log; start it once with --force-new-cluster, stop it "
+    "with SIGTERM, and try again"
+)
 
 
 @attrs.frozen
 class StoppedMember:
     """``machine`` is the state after the entry with ``term`` and the index ``hard_state.commit``.
 
-    ``has_v2_keys`` says whether the log shows writes of etcd's v2 API.  They are not in ``machine``.
+    ``has_v2_keys`` says whether there are signs of keys of etcd's v2 API.  They are not in ``machine``.
     """
 
     machine: StateMachine
@@ -81,8 +104,13 @@ class StoppedMember:
     has_v2_keys: bool
 
 
-def read_member(database: Database, disk: Disk, logs: str) -> StoppedMember:
+def read_member(
+    database: Database, disk: Disk, logs: str, *, snapshots: str = "", force_new_cluster: bool = False
+) -> StoppedMember:
     """Return the member with this database and the log in the directory ``logs``.
+
+    ``snapshots`` is the directory of etcd's snapshots.  With ``force_new_cluster``, the member becomes the
+    only one, and its whole log counts as committed.
 
     Raises :class:`RefusedError`, :class:`~rusd.etcd_files.bbolt.DatabaseError` and :class:`OSError`.
     """
@@ -93,7 +121,7 @@ def read_member(database: Database, disk: Disk, logs: str) -> StoppedMember:
     try:
         changes = [_change(entry) for entry in log.entries if entry.changes_members]
         founders = _founders(log, changes)
-        if not founders:
+        if not founders and not force_new_cluster:
             require_single_member(
                 [each.id for each in source.summary.cluster.members], log.identity.member_id
             )
@@ -102,14 +130,17 @@ def read_member(database: Database, disk: Disk, logs: str) -> StoppedMember:
             # Before 3.5, a restore leaves the members of the old cluster in the database.
             own = machine.members.get(log.identity.member_id)
             machine.members.load([own] if own and len(founders) == 1 else founders, ())
-        if not _is_complete(machine, log, changes, applied):
-            raise RefusedError(
-                "this etcd was killed, and the last entries of its log aren't in its database yet; start it "
-                "once more, stop it with SIGTERM, and try again (etcd 3.4 may need a put before the stop)"
-            )
-        has_v2_keys = any(map(_writes_v2_key, log.entries))
+        if force_new_cluster:
+            _leave_alone(machine, log.identity.member_id, changes, applied)
+            if not _apply_rest(machine, log, applied):
+                raise RefusedError(_NEEDS_ETCD)
+        elif not _is_complete(machine, log, changes, applied):
+            raise RefusedError(_KILLED)
+        has_v2_keys = any(map(writes_v2_key, log.entries))
     except (ValueError, IndexError, KeyError, TypeError, DecodeError) as error:
         raise RefusedError(f"{logs} has an unreadable entry ({error}); use another copy") from error
+    if snapshots and not has_v2_keys:
+        has_v2_keys = snapshot_has_v2_keys(disk, snapshots)
     term = max(log.last_term, source.summary.term)
     hard_state = HardState(max(term, log.hard_state.term), log.hard_state.vote, max(applied, log.last_index))
     return StoppedMember(machine, log.identity, hard_state, term, has_v2_keys)
@@ -122,7 +153,8 @@ def require_single_member(members: Sequence[int], own_id: int) -> None:
         raise RefusedError(
             f"the cluster has {count}, and only a single one can be converted after it has run; start the "
             "cluster, run 'etcdctl snapshot save', and restore that file for each new member with 'rusdutl "
-            "snapshot restore' or 'etcdutl snapshot restore'"
+            "snapshot restore' or 'etcdutl snapshot restore'; if the others are lost for good, start rusd "
+            "with --force-new-cluster"
         )
 
 
@@ -153,15 +185,31 @@ def _founders(log: EtcdLog, changes: Sequence[_Change]) -> list[Member]:
     return members if log.identity.member_id in ids and (is_restored or is_alone) else []
 
 
+def _leave_alone(machine: StateMachine, own_id: int, changes: Sequence[_Change], applied: int) -> None:
+    """Make the member ``own_id`` a voter, and remove all others."""
+    members = machine.members
+    own = members.get(own_id)
+    for index, kind, member in changes:
+        if member.id == own_id and kind != _REMOVE_MEMBER and member.peer_urls:
+            if own is None:
+                own = member
+            elif index > applied:
+                own = attrs.evolve(own, peer_urls=member.peer_urls)
+    if own is None:
+        raise RefusedError(
+            "this member is not in its own list of members; use another one, or restore its member/snap/db "
+            "with 'rusdutl snapshot restore --skip-hash-check'"
+        )
+    known = {*members.removed(), *(each.id for each in members.all()), *(each.member.id for each in changes)}
+    members.load([attrs.evolve(own, is_learner=False)], known - {own_id})
+
+
 def _is_complete(machine: StateMachine, log: EtcdLog, changes: Sequence[_Change], applied: int) -> bool:
     """Return whether the entries after ``applied`` would change nothing.
 
     etcd 3.4 saves that index only with some kinds of requests, even if it is stopped cleanly.  At its start
     it applies the later entries again, and so does this function.
     """
-    rest = [entry for entry in log.entries if entry.number > applied]
-    if len(rest) < log.last_index - applied:
-        return False
     urls = {member.id: set(member.peer_urls) for member in machine.members.all()}
     changed = dict(urls)
     for index, kind, member in changes:
@@ -170,8 +218,16 @@ def _is_complete(machine: StateMachine, log: EtcdLog, changes: Sequence[_Change]
         elif index > applied and (kind != _UPDATE_MEMBER or member.id in changed):
             changed[member.id] = set(member.peer_urls)
     before = _outline(machine)
+    return changed == urls and _apply_rest(machine, log, applied) and _outline(machine) == before
+
+
+def _apply_rest(machine: StateMachine, log: EtcdLog, applied: int) -> bool:
+    """Apply the requests after the index ``applied``.  Return False if etcd might get another result."""
+    rest = [entry for entry in log.entries if entry.number > applied]
+    if len(rest) < log.last_index - applied:
+        return False
     requests = (entry.data for entry in rest if not entry.changes_members and not entry.is_v2)
-    return changed == urls and all(_apply(machine, data) for data in requests) and _outline(machine) == before
+    return all(_apply(machine, data) for data in requests)
 
 
 def _outline(machine: StateMachine) -> object:
@@ -182,7 +238,7 @@ def _outline(machine: StateMachine) -> object:
 
 
 def _apply(machine: StateMachine, data: bytes) -> bool:
-    """Apply a request of etcd's log.  Return False if it is of an unknown kind."""
+    """Apply a request of etcd's log.  Return False if etcd might get another result."""
     fields = decode_fields(data)
     header = decode_fields(content_of(fields, _HEADER))
     user = content_of(header, 2).decode()
@@ -190,16 +246,31 @@ def _apply(machine: StateMachine, data: bytes) -> bool:
     for number in fields.keys() - _HARMLESS - {_HEADER}:
         if (kind := _KINDS.get(number)) is None:
             return False
-        request = DECODERS[kind](content_of(fields, number))
-        with contextlib.suppress(*STATE_ERRORS):  # a request that is refused
-            result = machine.apply(kind, request, ENDLESS, identity)
-            if is_steps(result):
-                finish(result)
+        if not _apply_request(machine, kind, DECODERS[kind](content_of(fields, number)), identity):
+            return False
     return True
 
 
-def _writes_v2_key(entry: EtcdEntry) -> bool:
-    if not entry.is_v2:
+def _apply_request(
+    machine: StateMachine, kind: RequestKind, request: AnyRequest, identity: Identity | None
+) -> bool:
+    """Do the work of :func:`_apply`.  A refusal counts only if every version of etcd refuses, too."""
+    try:
+        result = machine.apply(kind, request, ENDLESS, identity)
+        if is_steps(result):
+            finish(result)
+    except (InvalidChangeError, RoleNameMissingError):  # older versions accept odd ranges and names
         return False
-    fields = decode_fields(entry.data)
-    return content_of(fields, 2) in {b"PUT", b"POST"} and content_of(fields, 3).startswith(b"/1/")
+    except AlarmError:  # the versions differ in which transactions count as writes
+        return kind != RequestKind.TXN
+    except AuthError:
+        root = Identity(ROOT, machine.auth.revision)
+        if kind not in _ONCE_LESS_STRICT or identity == root:
+            return True
+        before = _outline(machine)
+        return _apply_request(machine, kind, request, root) and _outline(machine) == before
+    except STATE_ERRORS:
+        return True
+    while machine.store.compactions:
+        machine.store.compactions[0].step()
+    return not getattr(request, "password", "")  # etcd 3.4 has no hash in its log, but the password

@@ -21,7 +21,7 @@ from rusd.etcd_files.database import open_database
 from rusd.etcd_files.log import create_log
 from rusd.etcd_files.stopped import V2_WARNING, read_member, require_single_member
 from rusd.member.storage import DataDir
-from rusd.member.storage.datadir import CONVERSION_MARK
+from rusd.member.storage.datadir import conversion_mark
 from rusd.member.storage.recovery import is_own_log
 from rusd.rusdutl.errors import CommandError
 from rusd.rusdutl.restore import require_new
@@ -41,7 +41,7 @@ def migrate(data_dir: str, output_dir: str, *, wal_dir: str = "", timeout: float
     logs = wal_dir or os.path.join(data_dir, "member", "wal")
     if not os.path.isdir(logs):
         raise CommandError(f"{logs}: no such directory; use the --data-dir of a member that has run")
-    if os.path.exists(os.path.join(logs, CONVERSION_MARK)):
+    if conversion_mark(ReadOnlyDisk(), logs):
         raise CommandError(f"rusd was interrupted while it converted {data_dir}; start rusd on it once more")
     require_new(output_dir)
     if is_own_log(ReadOnlyDisk(), logs):
@@ -52,8 +52,9 @@ def migrate(data_dir: str, output_dir: str, *, wal_dir: str = "", timeout: float
 
 
 def _to_rusd(data_dir: str, logs: str, output_dir: str, timeout: float) -> None:
-    with open_database(os.path.join(data_dir, "member", "snap", "db"), timeout=timeout) as database:
-        member = read_member(database, ReadOnlyDisk(), logs)
+    snapshots = os.path.join(data_dir, "member", "snap")
+    with open_database(os.path.join(snapshots, "db"), timeout=timeout) as database:
+        member = read_member(database, ReadOnlyDisk(), logs, snapshots=snapshots)
     continue_member(output_dir, member)
     if member.has_v2_keys:
         sys.stderr.write(f"Warning: {V2_WARNING}\n")

@@ -14,6 +14,13 @@ From etcd 3.4.23, with the default name and peer URL, and stopped with SIGTERM u
 
 ``restored-a`` and ``restored-b`` are from ``etcdutl`` 3.7.4, with a snapshot of ``stopped`` and the members
 ``a=http://127.0.0.1:1,b=http://127.0.0.1:2``.  ``restored-by-3.4`` is ``a`` from ``etcdctl`` 3.4.23.
+
+``killed-after-txn`` is from etcd 3.5.1.  It was killed after it had acknowledged a transaction that puts
+``k`` with ``prev_kv``, from a user who may only write.  ``v2-snapshot`` is just a snapshot file of 3.5.1,
+with a key of the v2 API.
+
+``last-of-three`` is the leader ``a`` of etcd 3.7.4, with a shortened database.  ``k`` is ``v``.  The other
+two were killed before a put of ``uncommitted``.
 """
 
 from __future__ import annotations

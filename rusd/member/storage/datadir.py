@@ -36,7 +36,10 @@ _USUAL_WAL_DIRECTORY = "member/wal"
 BROKEN_SUFFIX = ".broken"
 KEPT_DIRECTORY = "before-rusd"
 CONVERSION_MARK = "rusd-is-converting.wal"
-"""The file that is in the log's directory while etcd's files are being replaced."""
+"""The file that is in the log's directory while etcd's files are being replaced.
+
+If they move to ``before-rusd.2``, its name is ``rusd-is-converting.2.wal``.
+"""
 
 # The errors of syncing a parent directory that may be ignored.  It can belong to another user, or be on a
 # file system that can't sync, such as a read-only root.
@@ -122,7 +125,7 @@ class DataDir:
         if (noted and marker is None) or any(name != wanted for name in self.snapshots()):
             raise MissingLogError(
                 f"{noted or self.wal_directory}: the log of this member is missing; put the log back "
-                "(is its disk mounted?), or move the data directory away to begin anew"
+                "(is its disk mounted?), give its --wal-dir, or move the data directory away to begin anew"
             )
         return wal.create(
             self._disk,
@@ -160,6 +163,12 @@ class DataDir:
         marker = recovered.marker
         name = SnapshotName(marker.index, marker.term) if marker else None
         return StoredMember(log, recovered, name, skipped)
+
+    def forget_log(self) -> None:
+        """Allow :meth:`create_member` although there was a log, because it was deleted on purpose."""
+        if not self._other_wal_directory():
+            self._lock.truncate(0)
+            self._lock.sync()
 
     def snapshots(self) -> list[SnapshotName]:
         """Return the snapshot files, oldest first."""
@@ -289,6 +298,12 @@ class DataDir:
         self._disk.rename(path, path + BROKEN_SUFFIX)
         self._disk.sync_directory(self.snapshot_directory)
         return f"{problem}; the file is kept as {name.name}{BROKEN_SUFFIX}"
+
+
+def conversion_mark(disk: Disk, directory: str) -> str:
+    """Return the name of the :data:`CONVERSION_MARK` in the log's ``directory``, or "" if there is none."""
+    names = disk.list_directory(directory) if disk.exists(directory) else []
+    return next((name for name in names if name.startswith(CONVERSION_MARK.removesuffix("wal"))), "")
 
 
 def make_durably(disk: Disk, directory: str) -> None:

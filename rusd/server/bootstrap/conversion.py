@@ -4,23 +4,30 @@
 
 1. etcd's files are locked and read.
 2. A mark is put into the directory of the log.  Its name ends with ``.wal``, so an etcd that is started in
-   between fails, and doesn't found an empty cluster.
+   between fails, and doesn't found an empty cluster.  A second one in ``member/snap`` stops a rusd that is
+   started without the ``--wal-dir``.
 3. etcd's files move to ``member/before-rusd``, which becomes a data directory of etcd.  The database is last.
 4. rusd's snapshot is written, and then its log.  With the log, the conversion has happened.
-5. The mark is removed.
+5. The marks are removed.
 
 Each step is durable before the next begins.  A start that finds the mark without a log of rusd moves
 everything back, and begins again.  etcd's files are only ever renamed, so a crash loses nothing.
+
+If ``before-rusd`` has the files of an earlier conversion, the next folder is ``before-rusd.2``, and so on.
+The name of the mark has the same number.  A script that puts the same fixture back again and again would
+fill the disk, so in the end the new folder is deleted if an earlier one has exactly the same files.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import posixpath
 import shlex
+import stat
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from rusd.environment import RealDisk
 from rusd.etcd_files.bbolt import Database, DatabaseError
@@ -30,7 +37,8 @@ from rusd.etcd_files.locks import locked
 from rusd.etcd_files.log import log_files
 from rusd.etcd_files.stopped import V2_WARNING, read_member
 from rusd.member.storage import FormatError, MissingLogError, StorageError
-from rusd.member.storage.datadir import CONVERSION_MARK, KEPT_DIRECTORY, make_durably
+from rusd.member.storage.batch import MAGIC_NAME
+from rusd.member.storage.datadir import CONVERSION_MARK, KEPT_DIRECTORY, conversion_mark, make_durably
 from rusd.member.storage.recovery import is_own_log
 from rusd.server.bootstrap.creating import continue_member
 from rusd.store.mvcc import Store
@@ -40,6 +48,20 @@ if TYPE_CHECKING:
     from rusd.environment import Disk
 
 _DATABASE = "db"
+_BLOCK_BYTES = 1 << 20
+
+
+class _Kept(NamedTuple):
+    """The directories for etcd's files.  ``number`` ends their names: "", ".2", ".3", …"""
+
+    number: str
+    path: str
+    snapshots: str
+    logs: str
+
+    @property
+    def mark(self) -> str:
+        return CONVERSION_MARK.replace(".", f"{self.number}.")
 
 
 class Conversion:
@@ -50,97 +72,131 @@ class Conversion:
         self._path = path
         self._wal_directory = wal_directory
         self._log = log
-        member = posixpath.join(path, "member")
-        self._snapshots = f"{member}/snap"
-        self._logs = wal_directory or f"{member}/wal"
-        self._mark = posixpath.join(self._logs, CONVERSION_MARK)
-        self._kept = f"{member}/{KEPT_DIRECTORY}"
-        self._kept_snapshots = f"{self._kept}/member/snap"
-        self._kept_logs = f"{self._kept}/member/wal"
-        self._way_back = ["etcd", f"--data-dir={self._kept}"]
-        if wal_directory or self._are_on_two_disks(member, self._logs):  # a rename can't leave its disk
-            self._kept_logs = posixpath.join(self._logs, KEPT_DIRECTORY)
-            self._way_back.append(f"--wal-dir={self._kept_logs}")
+        self._member = posixpath.join(path, "member")
+        self._snapshots = f"{self._member}/snap"
+        self._logs = wal_directory or f"{self._member}/wal"
+        # A rename can't leave its disk.
+        self._keeps_log_apart = bool(wal_directory) or self._are_on_two_disks(self._member, self._logs)
 
-    def run(self) -> None:
-        """Convert the directory, or finish that.
+    def run(self, *, force_new_cluster: bool = False) -> None:
+        """Convert the directory, or finish that.  With ``force_new_cluster``, other members are removed.
 
         Raises :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
         """
+        busy = "another process is running on it; stop that first"
         try:
+            kept = self._choose_kept()
             # All of it under the locks, because a second rusd may be converting the same directory.
-            with locked(self._disk, self._files_to_lock()):
+            with locked(self._disk, self._files_to_lock(kept)):
+                if self._has_own_log() and not self._is_marked():
+                    return
+                if kept != self._choose_kept():
+                    raise self._refusal(busy)
                 if not self._has_own_log():
-                    self._convert()
-                if self._disk.exists(self._mark):
-                    self._remove_mark()
+                    self._convert(kept, force_new_cluster=force_new_cluster)
+                self._remove_marks()
+                kept = self._without_duplicate(kept)
         except BlockingIOError as error:
-            raise self._refusal("another process is running on it; stop that first") from error
+            raise self._refusal(busy) from error
         except (RefusedError, DatabaseError) as error:
             raise self._refusal(str(error)) from error
+        way_back = ["etcd", f"--data-dir={kept.path}"]
+        if self._keeps_log_apart:
+            way_back.append(f"--wal-dir={kept.logs}")
         self._log.warn(
             "converted the data directory of etcd",
             data_dir=self._path,
-            etcd_files=self._kept,
+            etcd_files=kept.path,
             back_to_etcd_if_single=shlex.join(["rusdutl", "migrate", *self._own_flags(), "--output-dir=NEW"]),
-            back_to_etcd_without_later_writes=shlex.join(self._way_back),
+            back_to_etcd_without_later_writes=shlex.join(way_back),
         )
 
-    def _convert(self) -> None:
+    def _convert(self, kept: _Kept, *, force_new_cluster: bool) -> None:
         disk = self._disk
-        if disk.exists(self._mark):
+        if self._is_marked():
             self._log.info("undoing an interrupted conversion", data_dir=self._path)
-            self._undo()
+            self._undo(kept)
         if not disk.exists(f"{self._snapshots}/{_DATABASE}"):
             raise MissingLogError(
                 f"{self._logs}: the log of this member is missing; put it back, or give its --wal-dir"
             )
+        if any(self._is_of_rusd(f"{self._logs}/{name}") for name in log_files(disk, self._logs)):
+            raise RefusedError(
+                f"it has files of rusd, too; empty {self._snapshots} and {self._logs} before you copy "
+                "etcd's files there"
+            )
         with self._open_database() as database:
-            member = read_member(database, disk, self._logs)
-        for kept in (self._kept_snapshots, self._kept_logs):
-            if self._names(kept):
-                raise RefusedError(f"{kept} has the files of an earlier conversion; move them away")
+            member = read_member(
+                database, disk, self._logs, snapshots=self._snapshots, force_new_cluster=force_new_cluster
+            )
         self._log.info("converting the data directory of etcd", data_dir=self._path)
         if member.has_v2_keys:
             self._log.warn(V2_WARNING)
         try:
-            self._put_aside()
+            self._put_aside(kept)
             continue_member(self._path, member, wal_directory=self._wal_directory or None, disk=disk)
         except (OSError, StorageError):
             # For example, the disk is full.  If this fails too, the next start does it.
             with contextlib.suppress(OSError, RefusedError):
-                if disk.exists(self._mark) and not self._has_own_log():
-                    self._undo()
+                if self._is_marked() and not self._has_own_log():
+                    self._undo(kept)
             raise
         # The keys are about to be loaded again.  A machine is in a cycle, so it would keep them for long.
         member.machine.store = Store()
 
-    def _put_aside(self) -> None:
+    def _put_aside(self, kept: _Kept) -> None:
         disk = self._disk
-        for directory in (self._kept_snapshots, self._kept_logs):
+        for directory in (kept.snapshots, kept.logs):
             make_durably(disk, directory)
-        with contextlib.closing(disk.open(self._mark, create=True)) as mark:
-            mark.sync()
-        disk.sync_directory(self._logs)
+        if isinstance(disk, RealDisk):
+            self._keep_owners(kept)
+        for directory in (self._logs, self._snapshots):
+            if not conversion_mark(disk, directory):
+                with contextlib.closing(disk.open(f"{directory}/{kept.mark}", create=True)) as mark:
+                    mark.sync()
+            disk.sync_directory(directory)
         # Oldest first, so that what stays behind is always a log from which etcd has lost nothing new.
         for name in log_files(disk, self._logs):
-            self._move(name, self._logs, self._kept_logs)
+            self._move(name, self._logs, kept.logs)
         for name in sorted(self._names(self._snapshots), key=_DATABASE.__eq__):
-            self._move(name, self._snapshots, self._kept_snapshots)
+            self._move(name, self._snapshots, kept.snapshots)
 
-    def _undo(self) -> None:
+    def _keep_owners(self, kept: _Kept) -> None:
+        """Give the new directories the owner and mode of etcd's, so that etcd's user can go back to them."""
+        models = {
+            kept.path: self._member,
+            posixpath.dirname(kept.snapshots): self._member,
+            kept.snapshots: self._snapshots,
+            kept.logs: self._logs,
+        }
+        if any(map(os.path.islink, models)):  # root must not give away what a link leads to
+            return
+        for directory, model in models.items():
+            status = os.stat(model)
+            for user in (status.st_uid, -1):  # only root can change the user; others may change the group
+                with contextlib.suppress(OSError):
+                    os.chown(directory, user, status.st_gid, follow_symlinks=False)
+            with contextlib.suppress(OSError):
+                os.chmod(directory, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)
+
+    def _undo(self, kept: _Kept) -> None:
         """Move etcd's files back, in the reverse order."""
         disk = self._disk
-        kept = self._names(self._kept_snapshots)
-        if _DATABASE in kept:  # then all of etcd's files have moved, and these are rusd's
+        names = self._names(kept.snapshots)
+        if _DATABASE in names:  # then all of etcd's files have moved, and these are rusd's
+            if disk.exists(f"{self._snapshots}/{_DATABASE}") and log_files(disk, self._logs):
+                raise RefusedError(
+                    "other files of etcd were put there during a conversion; to use them, delete "
+                    f"{self._logs}/{kept.mark}"
+                )
             for name in self._names(self._snapshots):
                 disk.remove(f"{self._snapshots}/{name}")
             disk.sync_directory(self._snapshots)
-        for name in sorted(kept, key=_DATABASE.__ne__):
-            self._move(name, self._kept_snapshots, self._snapshots)
-        for name in reversed(log_files(disk, self._kept_logs)):
-            self._move(name, self._kept_logs, self._logs)
-        self._remove_mark()
+        for name in sorted(names, key=_DATABASE.__ne__):
+            self._move(name, kept.snapshots, self._snapshots)
+        for name in reversed(log_files(disk, kept.logs)):
+            self._move(name, kept.logs, self._logs)
+        self._remove_marks()
 
     def _move(self, name: str, source: str, target: str) -> None:
         if self._disk.exists(f"{target}/{name}"):
@@ -149,18 +205,68 @@ class Conversion:
         self._disk.sync_directory(target)
         self._disk.sync_directory(source)
 
-    def _remove_mark(self) -> None:
+    def _remove_marks(self) -> None:
         # A process that was killed may have left renames that aren't durable yet.
         for directory in (self._snapshots, self._logs):
             self._disk.sync_directory(directory)
-        self._disk.remove(self._mark)
-        self._disk.sync_directory(self._logs)
+        for directory in (self._snapshots, self._logs):
+            if name := conversion_mark(self._disk, directory):
+                self._disk.remove(f"{directory}/{name}")
+                self._disk.sync_directory(directory)
 
-    def _files_to_lock(self) -> list[str]:
+    def _all_kept(self) -> Iterator[_Kept]:
+        """Yield ``before-rusd``, ``before-rusd.2``, and so on without end."""
+        for number in itertools.chain([""], (f".{count}" for count in itertools.count(2))):
+            yield self._kept(number)
+
+    def _kept(self, number: str) -> _Kept:
+        name = KEPT_DIRECTORY + number
+        path = f"{self._member}/{name}"
+        logs = posixpath.join(self._logs, name) if self._keeps_log_apart else f"{path}/member/wal"
+        return _Kept(number, path, f"{path}/member/snap", logs)
+
+    def _choose_kept(self) -> _Kept:
+        """Return the directories of an interrupted conversion, or else the first ones without files."""
+        if mark := conversion_mark(self._disk, self._logs):
+            return self._kept(posixpath.splitext(mark.removesuffix(".wal"))[1])
+        return next(kept for kept in self._all_kept() if not self._files(kept))
+
+    def _without_duplicate(self, kept: _Kept) -> _Kept:
+        """Delete the files of ``kept`` if an earlier conversion has the same.  Return where they are."""
+        files = self._files(kept)
+        with contextlib.suppress(OSError):  # for example, an earlier one belongs to another user
+            for earlier in itertools.takewhile(kept.__ne__, self._all_kept()):
+                others = self._files(earlier)
+                if list(others) == list(files) and all(map(self._are_equal, files.values(), others.values())):
+                    self._delete(kept)
+                    return earlier
+        return kept
+
+    def _delete(self, kept: _Kept) -> None:
+        with contextlib.suppress(OSError):
+            for path in self._files(kept).values():
+                self._disk.remove(path)
+            if isinstance(self._disk, RealDisk):
+                for directory in (kept.logs, kept.snapshots, posixpath.dirname(kept.snapshots), kept.path):
+                    os.rmdir(directory)
+
+    def _files(self, kept: _Kept) -> dict[str, str]:
+        """Return the paths of the files in ``kept``, by name."""
+        return {name: f"{each}/{name}" for each in (kept.snapshots, kept.logs) for name in self._names(each)}
+
+    def _are_equal(self, first: str, second: str) -> bool:
+        disk = self._disk
+        with contextlib.closing(disk.open(first)) as one, contextlib.closing(disk.open(second)) as other:
+            return one.size() == other.size() and all(
+                one.read_at(offset, _BLOCK_BYTES) == other.read_at(offset, _BLOCK_BYTES)
+                for offset in range(0, one.size(), _BLOCK_BYTES)
+            )
+
+    def _files_to_lock(self, kept: _Kept) -> list[str]:
         """Return etcd's files, wherever an interrupted conversion has left them."""
         disk = self._disk
-        databases = (f"{directory}/{_DATABASE}" for directory in (self._snapshots, self._kept_snapshots))
-        logs = (f"{each}/{name}" for each in (self._logs, self._kept_logs) for name in log_files(disk, each))
+        databases = (f"{directory}/{_DATABASE}" for directory in (self._snapshots, kept.snapshots))
+        logs = (f"{each}/{name}" for each in (self._logs, kept.logs) for name in log_files(disk, each))
         return [*filter(disk.exists, databases), *logs]
 
     @contextlib.contextmanager
@@ -176,8 +282,18 @@ class Conversion:
     def _has_own_log(self) -> bool:
         return self._disk.exists(self._logs) and is_own_log(self._disk, self._logs)
 
+    def _is_of_rusd(self, path: str) -> bool:
+        with contextlib.closing(self._disk.open(path)) as file:
+            return file.read_at(0, len(MAGIC_NAME)) == MAGIC_NAME
+
+    def _is_marked(self) -> bool:
+        return bool(conversion_mark(self._disk, self._logs))
+
     def _names(self, directory: str) -> list[str]:
-        return self._disk.list_directory(directory) if self._disk.exists(directory) else []
+        """Return the names in ``directory``, but not that of a mark."""
+        mark = conversion_mark(self._disk, directory)
+        names = self._disk.list_directory(directory) if self._disk.exists(directory) else []
+        return [name for name in names if name != mark]
 
     def _are_on_two_disks(self, first: str, second: str) -> bool:
         is_real = isinstance(self._disk, RealDisk) and os.path.exists(second)

@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 from etcdpb import rusd_pb2
 from rusd.base.values import frozen
 from rusd.member.storage import DataDirLockedError, StorageError
-from rusd.member.storage.datadir import CONVERSION_MARK, KEPT_DIRECTORY, DataDir
+from rusd.member.storage.datadir import KEPT_DIRECTORY, DataDir, conversion_mark
 from rusd.member.storage.recovery import is_own_log, segment_names
 from rusd.raft import Configuration, Log, Node
 from rusd.server.bootstrap.force_new_cluster import sole_member_entries
@@ -37,6 +37,12 @@ if TYPE_CHECKING:
 
 _MEMORY_DIRECTORY = "/member"
 """The data directory on a disk in memory, which has no working directory."""
+
+_PLACEHOLDER = "rusd-has-a-log"
+"""A file in ``member/snap`` of a member that has begun anew beside ``before-rusd``.
+
+With it, an empty ``member/snap`` there always means that the user has deleted the member.
+"""
 
 LOCK_POLL_SECONDS = 0.05
 LOCK_REPORT_SECONDS = 10.0
@@ -105,17 +111,22 @@ def open_member(
     It is created from ``new_member``, or by default as a founder of the cluster in ``config``.
     Raises :class:`~rusd.member.storage.StorageError`, :class:`~rusd.config.UsageError` and :class:`OSError`.
     """
-    if _is_of_etcd(config, environment.disk):
+    disk = environment.disk
+    if _is_of_etcd(config, disk):
         from rusd.server.bootstrap.conversion import Conversion
 
-        Conversion(environment.disk, _directory(config), config.wal_dir, log).run()
+        conversion = Conversion(disk, _directory(config), config.wal_dir, log)
+        conversion.run(force_new_cluster=config.force_new_cluster)
     if new_member is None and not has_member(config, environment):
         new_member = found(config)  # before anything is created, because it may raise
-    data_dir = DataDir(environment.disk, _directory(config), wal_directory=config.wal_dir or None)
+    data_dir = DataDir(disk, _directory(config), wal_directory=config.wal_dir or None)
     try:
         is_new = not data_dir.has_member
+        is_emptied = _was_converted(config, disk) and not disk.list_directory(data_dir.snapshot_directory)
         if is_new:
             assert new_member is not None
+            if is_emptied:
+                data_dir.forget_log()
             # All in one batch, so that a crash leaves either no member or a complete one.
             data_dir.create_member(
                 new_member.identity.SerializeToString(),
@@ -127,6 +138,9 @@ def open_member(
         data_dir.close()
         raise
     try:
+        if is_emptied:
+            disk.open(f"{data_dir.snapshot_directory}/{_PLACEHOLDER}", create=True).close()
+            disk.sync_directory(data_dir.snapshot_directory)
         for problem in opened.skipped:
             log.warn("skipped a snapshot that can't be used", error=problem)
         if not is_new:
@@ -148,13 +162,17 @@ def _logs(config: Config) -> str:
 
 def _is_of_etcd(config: Config, disk: Disk) -> bool:
     """Return whether the data directory has files of etcd that are not converted yet, or not completely."""
-    member, logs = posixpath.join(_directory(config), "member"), _logs(config)
-    if disk.exists(f"{logs}/{CONVERSION_MARK}"):
+    snapshots, logs = posixpath.join(_directory(config), "member", "snap"), _logs(config)
+    if conversion_mark(disk, logs):
         return True
-    has_database = disk.exists(f"{member}/snap/db") or disk.exists(
-        f"{member}/{KEPT_DIRECTORY}/member/snap/db"
-    )
-    return has_database and not (disk.exists(logs) and is_own_log(disk, logs))
+    # The mark in ``snapshots`` shows a conversion whose log is in another --wal-dir.
+    has_signs = disk.exists(f"{snapshots}/db") or bool(conversion_mark(disk, snapshots))
+    return has_signs and not (disk.exists(logs) and is_own_log(disk, logs))
+
+
+def _was_converted(config: Config, disk: Disk) -> bool:
+    names = disk.list_directory(posixpath.join(_directory(config), "member"))
+    return any(name.startswith(KEPT_DIRECTORY) for name in names)
 
 
 def _load(

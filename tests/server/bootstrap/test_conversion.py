@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import os
 import shlex
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,10 +28,10 @@ MEMBER = 0x8E9E05C52164694D
 KEPT = "/data/member/before-rusd"
 
 
-def start(disk: Disk, data_dir: object = "/data", wal_dir: str = "") -> LocalMember:
+def start(disk: Disk, data_dir: object = "/data", wal_dir: str = "", **settings: object) -> LocalMember:
     """Open the member as a server does, and close it again."""
     environment = make_environment(disk=disk)
-    config = local_config(data_dir=str(data_dir), wal_dir=wal_dir)
+    config = local_config(data_dir=str(data_dir), wal_dir=wal_dir, **settings)
     log = make_logger(environment.log_sink, environment.clock)
     with contextlib.closing(open_member(config, environment, StateMachine(), log)) as member:
         return member
@@ -77,6 +78,37 @@ async def test_only_keys_of_the_v2_api_are_left_out(name: str, *, warns: bool) -
         assert any("v2 API" in line for line in etcd.sink.lines) == warns
 
 
+async def test_keys_of_the_v2_api_are_noticed_if_only_a_snapshot_has_them() -> None:
+    damaged = {f"member/snap/{9:016x}-{9:016x}.snap": b"\xff"}
+    with_key = files_of("stopped") | files_of("v2-snapshot")
+    for files, warns in (files_of("auth"), False), (with_key, True):
+        async with running(disk=disk_with(files | damaged)) as etcd:
+            assert any("v2 API" in line for line in etcd.sink.lines) == warns
+
+
+async def test_the_last_member_continues_alone_with_its_whole_log_if_it_is_forced() -> None:
+    disk = disk_with(files_of("last-of-three"))
+    async with running(disk=disk, force_new_cluster=True) as etcd:
+        assert [await etcd.value(key) for key in (b"k", b"uncommitted")] == [b"v", b"v"]
+        assert await etcd.put(b"later") == 4
+    members = start(disk.crash()).machine.members
+    assert [(each.name, each.peer_urls) for each in members.all()] == [("a", ("http://127.0.0.1:12380",))]
+    assert len(members.removed()) == 2
+    assert has_files(disk, KEPT, files_of("last-of-three"))
+
+
+@pytest.mark.parametrize("name", ["two-members", "restored-b", "restored-by-3.4", "stopped", "killed"])
+def test_any_member_can_be_forced_to_continue_alone(name: str) -> None:
+    member = start(disk_with(files_of(name)), force_new_cluster=True)
+    assert [each.id for each in member.machine.members.voters()] == [member.member_id]
+    assert member.node.configuration_at(member.snapshot_index).members == {member.member_id}
+
+
+def test_a_write_that_only_an_old_etcd_allows_is_not_dropped_by_force() -> None:
+    with pytest.raises(FormatError, match="start it once with --force-new-cluster"):
+        start(disk_with(files_of("killed-after-txn")), force_new_cluster=True)
+
+
 def test_restored_members_begin_with_the_same_log_and_members() -> None:
     a, b, old = (start(disk_with(files_of(f"restored-{name}"))) for name in ("a", "b", "by-3.4"))
     assert a.member_id == old.member_id != b.member_id
@@ -90,7 +122,9 @@ def test_restored_members_begin_with_the_same_log_and_members() -> None:
     ("name", "damaged", "reason"),
     [
         ("killed", "", "stop it with SIGTERM"),
+        ("killed-after-txn", "", "was killed"),
         ("two-members", "", "has 2 members"),
+        ("last-of-three", "", "has 3 members.*--force-new-cluster"),
         ("stopped", "snap/db", "not a snapshot or a database"),
         ("stopped", ".wal", "is damaged"),
     ],
@@ -136,12 +170,76 @@ def test_a_conversion_that_ends_just_before_the_locks_are_taken_is_not_undone() 
     assert [start(Overtaken(memory)).member_id] == converted
 
 
-def test_the_files_of_an_earlier_conversion_are_not_overwritten() -> None:
+# -- later uses of a converted directory --------------------------------------------------------
+
+
+def empty(disk: MemoryDisk, *directories: str) -> None:
+    """Delete the files in the directories, by default in ``snap`` and ``wal``."""
+    for directory in directories or ("/data/member/snap", "/data/member/wal"):
+        for name in disk.list_directory(directory):
+            if not name.startswith("before-rusd"):
+                disk.remove(f"{directory}/{name}")
+        disk.sync_directory(directory)
+
+
+@pytest.mark.parametrize("wal_dir", ["", "/logs"])
+def test_a_member_begins_anew_whenever_snap_and_wal_are_emptied_but_not_without_its_log(wal_dir: str) -> None:
+    before, after = layout(wal_dir)
+    disk, logs = disk_with(before), wal_dir or "/data/member/wal"
+    start(disk, wal_dir=wal_dir)
+    for _ in range(2):
+        empty(disk, logs)
+        with pytest.raises(MissingLogError):
+            start(disk, wal_dir=wal_dir)
+        empty(disk, "/data/member/snap")
+        member = start(disk, wal_dir=wal_dir)
+        assert (member.is_new, member.machine.store.current_revision) == (True, 1)
+        disk = disk.crash()
+        assert not start(disk, wal_dir=wal_dir).is_new
+    assert has_files(disk, KEPT, after)
+
+
+def test_fixtures_can_be_put_back_and_each_is_kept_once(tmp_path: Path) -> None:
+    disk, member = RealDisk(fsync=False), tmp_path / "member"
+    for name in ("stopped", "stopped", "auth", "stopped", "auth"):
+        for path in (*member.glob("snap/*"), *member.glob("wal/*")):
+            path.unlink()
+        put_files(disk, tmp_path, files_of(name))
+        assert start(disk, tmp_path).machine.auth.enabled == (name == "auth")
+    assert sorted(path.name for path in member.glob("before-rusd*")) == ["before-rusd", "before-rusd.2"]
+    for folder, name in ("before-rusd", "stopped"), ("before-rusd.2", "auth"):
+        assert {path: (member / folder / path).read_bytes() for path in files_of(name)} == files_of(name)
+
+
+def test_a_fixture_among_the_files_of_rusd_is_refused() -> None:
     disk = disk_with(files_of("stopped"))
-    put_files(disk, KEPT, files_of("auth"))
-    with pytest.raises(FormatError, match="earlier conversion"):
+    start(disk)
+    put_files(disk, "/data", files_of("auth"))
+    with pytest.raises(FormatError, match="empty /data/member/snap and /data/member/wal"):
         start(disk)
-    assert has_files(disk, KEPT, files_of("auth"))
+
+
+def test_a_fixture_is_not_deleted_as_the_rest_of_an_interrupted_conversion() -> None:
+    disk = disk_with(files_of("auth") | {"member/wal/rusd-is-converting.wal": b""})
+    put_files(disk, KEPT, files_of("stopped"))
+    with pytest.raises(FormatError, match=r"delete /data/member/wal/rusd-is-converting\.wal"):
+        start(disk)
+    disk.remove("/data/member/wal/rusd-is-converting.wal")
+    start(disk)
+    assert has_files(disk, KEPT, files_of("stopped"))
+    assert has_files(disk, f"{KEPT}.2", files_of("auth"))
+
+
+def test_the_kept_folders_have_the_owner_and_mode_of_etcds(tmp_path: Path) -> None:
+    put_files(RealDisk(fsync=False), tmp_path, files_of("stopped"))
+    owner = (12345, 12346) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
+    for path in tmp_path.rglob("*"):
+        os.chown(path, *owner)
+        path.chmod(0o750)
+    start(RealDisk(fsync=False), tmp_path)
+    kept = tmp_path / "member/before-rusd"
+    found = [path.stat() for path in (kept, *kept.rglob("*"))]
+    assert {(each.st_uid, each.st_gid, each.st_mode & 0o777) for each in found} == {(*owner, 0o750)}
 
 
 # -- crashes ------------------------------------------------------------------------------------
@@ -158,13 +256,13 @@ def layout(wal_dir: str) -> tuple[dict[str, bytes], dict[str, bytes]]:
     )
 
 
-def interrupted(disk: MemoryDisk, wal_dir: str) -> Iterator[MemoryDisk]:
+def interrupted(disk: MemoryDisk, wal_dir: str, **settings: object) -> Iterator[MemoryDisk]:
     """Yield the disk of a start that was killed, for each of its changes."""
     for nth in itertools.count(1):
         faults = FaultDisk(memory := disk.copy())
         faults.stop_after(None, nth, written=100)
         with contextlib.suppress(OSError):
-            start(faults, wal_dir=wal_dir)
+            start(faults, wal_dir=wal_dir, **settings)
         if not faults.is_stopped:
             assert nth > 20 or disk.exists("/data/member/lock")
             return
@@ -192,6 +290,26 @@ def test_a_second_crash_during_the_repair_loses_nothing(every: int) -> None:
     for first in itertools.islice(interrupted(disk_with(layout("")[0]), ""), 0, None, every):
         for second in interrupted(first, ""):
             check(second.crash(), "")
+
+
+@pytest.mark.parametrize(("name", "kept"), [("restored-a", f"{KEPT}.2"), ("stopped", KEPT)])
+def test_a_crash_in_a_later_conversion_loses_nothing_of_either(name: str, kept: str) -> None:
+    used = disk_with(files_of("stopped"))
+    start(used)
+    empty(used)
+    put_files(used, "/data", files_of(name))
+    for disk in interrupted(used, ""):
+        for after in (disk.crash(), disk):
+            assert start(after).machine.store.current_revision == 5
+            assert has_files(after, KEPT, files_of("stopped"))
+            assert has_files(after, kept, files_of(name))
+
+
+def test_a_crash_in_a_forced_conversion_loses_nothing() -> None:
+    for disk in interrupted(disk_with(files_of("last-of-three")), "", force_new_cluster=True):
+        after = disk.crash()
+        assert start(after, force_new_cluster=True).machine.store.current_revision == 3
+        assert has_files(after, KEPT, files_of("last-of-three"))
 
 
 def test_a_start_without_the_wal_dir_never_begins_anew() -> None:

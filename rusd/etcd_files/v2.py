@@ -1,0 +1,44 @@
+"""Find out whether an etcd up to 3.5 has keys of its v2 API.
+
+These keys are not in the database.  The old ones are in the newest ``.snap`` file, as a tree in JSON, and the
+later ones in the log.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import posixpath
+from typing import TYPE_CHECKING
+
+from rusd.etcd_files.log import content_of, decode_fields
+
+if TYPE_CHECKING:
+    from rusd.environment import Disk
+    from rusd.etcd_files.log import EtcdEntry
+
+_KEYS = "1"
+"""The directory of the tree that has the keys of clients.  The members are in "0"."""
+
+
+def writes_v2_key(entry: EtcdEntry) -> bool:
+    """Return whether ``entry`` sets such a key.  Raises :class:`ValueError` or :class:`IndexError`."""
+    if not entry.is_v2:
+        return False
+    fields = decode_fields(entry.data)
+    method, path = content_of(fields, 2), content_of(fields, 3)
+    return method in {b"PUT", b"POST"} and path.startswith(f"/{_KEYS}/".encode())
+
+
+def snapshot_has_v2_keys(disk: Disk, directory: str) -> bool:
+    """Return whether the newest readable snapshot in ``directory`` has such keys.  Raises OSError."""
+    for name in reversed(disk.list_directory(directory)):
+        if name.endswith(".snap"):
+            with contextlib.closing(disk.open(posixpath.join(directory, name))) as file:
+                content = file.read_at(0, file.size())
+            # As in etcd, a damaged file is skipped.
+            with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError):
+                snapshot = content_of(decode_fields(content), 2)
+                tree = json.loads(content_of(decode_fields(snapshot), 1))
+                return bool(tree["Root"]["Children"][_KEYS]["Children"])
+    return False
