@@ -109,6 +109,7 @@ class Draft:
     signer: Any = None
     repeated: bytes = b""
     is_damaged: bool = False
+    lacks_leading_zero: bool = False  # in a signature of RSA-PSS
 
     def encode(self) -> bytes:
         issuer = self.issuer or self
@@ -132,7 +133,12 @@ class Draft:
             ),
             element(0xA3, sequence(*extensions, self.repeated)) if self.version > 1 and extensions else b"",
         )
-        return sequence(signed, algorithm, element(3, b"\0", sign(signed + b"x" * self.is_damaged)))
+        signature = sign(signed + b"x" * self.is_damaged)
+        if self.lacks_leading_zero and oid("1.2.840.113549.1.1.10") in algorithm:
+            while signature[0]:
+                signature = sign(signed + b"x" * self.is_damaged)
+            signature = signature[1:]
+        return sequence(signed, algorithm, element(3, b"\0", signature))
 
     def _signature(self, key: Any) -> tuple[bytes, Callable[[bytes], bytes]]:
         function, (number, with_rsa, with_ecdsa) = self.function(), HASHES[self.function]
@@ -276,6 +282,12 @@ def constrained(constraint: bytes, *names: bytes, excluded: bool = False, critic
     )
 
 
+def permits_ranges(*ranges: str) -> Change:
+    interfaces = map(ipaddress.ip_interface, ranges)
+    subtrees = (sequence(ip(str(each.ip), str(each.netmask))) for each in interfaces)
+    return extension(CONSTRAINTS, sequence(element(0xA0, *subtrees)), TRUE)
+
+
 def policies(*listed: bytes) -> Change:
     return extension(POLICIES, sequence(*map(sequence, listed)))
 
@@ -329,6 +341,14 @@ NAME_PAIRS = [  # a constraint, and a name of the leaf
     (ip("::", "::"), ip("::ffff:10.0.0.1")),
     (DIRECTORY, b""),
 ]
+RANGES = {  # with host bits, and whether Go finds 127.0.0.1 in them
+    ("127.0.0.5/8",): True,
+    ("127.0.0.5/8", "192.168.0.0/16"): True,
+    ("10.0.0.0/8", "127.0.0.1/8"): True,
+    ("10.0.0.0/8", "127.0.0.5/8"): False,
+    ("127.0.0.0/32", "127.0.0.5/8"): False,
+    ("10.0.0.0/8", "127.0.0.0/8", "127.0.0.0/32"): True,
+}
 URIS = [
     *("spiffe://a/b?%#c", "urn:a:%", "a/b", "//a", "x://[::1]:1/", "x:/a b", "", "x://a:/"),
     *("x://a b", "x://a:b", "x://a..b", "x://a/%zz", ":a", "1:a", "x://a/\n", "x://[a]", "x://a.", "x://a#%"),
@@ -405,6 +425,7 @@ ODDITIES: dict[str, tuple[Sequence[str], Change]] = {
     **{f"version {number}": (ANYWHERE, field(version=number)) for number in (1, 2)},
     **{f"permits {pair}": (CAS, constrained(*pair)) for pair in NAME_PAIRS},
     **{f"excludes {pair}": (CAS, constrained(*pair, excluded=True)) for pair in NAME_PAIRS},
+    **{f"permits {ranges}": (CAS, permits_ranges(*ranges)) for ranges in RANGES},
     "permits a directory, not critical": (CAS, constrained(DIRECTORY, critical=b"")),
     "permits a malformed domain": ([MIDDLE], constrained(dns("a..test"))),
     "permits a malformed network": ([MIDDLE], constrained(ip("127.0.0.1", "255.0.0.255"))),
@@ -474,6 +495,10 @@ ODDITIES: dict[str, tuple[Sequence[str], Change]] = {
     **{f"signed with {each.name}": (ANYWHERE, field(function=each)) for each in HASHES},
     "signed with RSA and SHA-1": (ANYWHERE, both(WITH_RSA, field(function=hashes.SHA1))),
     **{f"signed with PSS, salt {n}": (SENT, both(WITH_RSA, field(salt_bytes=n))) for n in (32, 48)},
+    "signed with PSS, without the leading zero": (
+        SENT,
+        both(WITH_RSA, field(salt_bytes=32, lacks_leading_zero=True)),
+    ),
     "damaged signature": (ANYWHERE, field(is_damaged=True)),
     "signed by another key": (ANYWHERE, lambda _, draft: setattr(draft, "signer", new_key())),
     "signed by another key, with its key id": (

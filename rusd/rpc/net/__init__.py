@@ -15,6 +15,7 @@ http             requests and responses, for http1 and its handlers
 client           calls to another server
 tls              encrypted connections, and their handshakes
 openssl          one TLS connection in OpenSSL
+callbacks        what OpenSSL asks during a handshake; handshake_records finds the certificates for it
 tls_files        makes OpenSSL's context from certificates, keys and CAs
 admission        slows down hosts whose handshakes stall
 certificates     a server's certificates, and what those of clients must say

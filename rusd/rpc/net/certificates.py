@@ -12,7 +12,7 @@ import json
 import os
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -305,7 +305,7 @@ def _is_listed(name: str, dns_names: Sequence[str]) -> bool:
 
 
 class RevocationList:
-    """The serial numbers in the CRL file ``path``, which is read again when it has changed.
+    """The serial numbers of all lists in the CRL file ``path``, which is read for each connection.
 
     As in etcd, only the serial numbers count: a list that has expired is used, and so is one of another CA.
     """
@@ -313,6 +313,7 @@ class RevocationList:
     def __init__(self, path: str, threads: Threads) -> None:
         self._path = path
         self._threads = threads
+        self._parsed: tuple[bytes | None, frozenset[int]] = None, frozenset()  # a content, and its numbers
 
     async def check(self, certificate: Certificate) -> None:
         """Raise :class:`RefusedError` if a certificate that the other side has sent is revoked.
@@ -324,18 +325,18 @@ class RevocationList:
     def _check(self, serials: Sequence[int]) -> None:
         revoked = self._read()
         for serial in serials:
-            if revoked.get_revoked_certificate_by_serial_number(serial) is not None:
+            if serial in revoked:
                 raise RefusedError(f"transport: certificate serial {serial:x} revoked")
 
-    def _read(self) -> Any:
-        # Only here, because importing these takes a while.
-        from cryptography import x509
-
-        from rusd.base import pem
+    def _read(self) -> frozenset[int]:
+        from rusd.rpc.x509.revocation import revoked_serials  # only here, because importing it takes a while
 
         data = read_file(self._path)
-        lists = (block.data for block in pem.blocks(data.lstrip()) if block.label == "X509 CRL")
-        try:
-            return x509.load_der_x509_crl(next(lists, data))
-        except (ValueError, x509.InvalidVersion) as error:
-            raise OSError(f"{self._path}: no revocation list in PEM or DER format") from error
+        known, serials = self._parsed
+        if data != known:
+            try:
+                serials = revoked_serials(data)
+            except ValueError as error:
+                raise OSError(f"{self._path}: no usable revocation list: {error}") from error
+            self._parsed = data, serials
+        return serials

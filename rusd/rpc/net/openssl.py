@@ -3,23 +3,22 @@
 OpenSSL speaks the protocol, and checks that the other side has the private key of its certificate.  It trusts
 no CA.  A function of the caller judges the certificates instead (:mod:`rusd.rpc.x509`).
 
-This module and :mod:`~rusd.rpc.net.tls_files` call some C functions below pyOpenSSL.  Its verify callback
-can't choose the alert.  And to send and receive 300 bytes takes 10.6 µs with its methods, 4.9 µs with
-:mod:`ssl`, and 2.7 µs with the C functions.
+This module, :mod:`~rusd.rpc.net.callbacks` and :mod:`~rusd.rpc.net.tls_files` call some C functions below
+pyOpenSSL.  Its verify callback can't choose the alert.  And to send and receive 300 bytes takes 10.6 µs with
+its methods, 4.9 µs with :mod:`ssl`, and 2.7 µs with the C functions.
 """
 
 from __future__ import annotations
 
 import errno
 import ipaddress
-from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from cryptography.hazmat.bindings.openssl.binding import Binding
 from OpenSSL import SSL
 
-from rusd.rpc.net.certificates import Certificate, RefusedError
-from rusd.rpc.x509.chains import ChainError, ExpiredError, UnknownAuthorityError
+from rusd.rpc.net.callbacks import Inspection, Judge, install
+from rusd.rpc.net.certificates import Certificate
 
 lib: Final[Any] = Binding().lib
 ffi: Final[Any] = Binding().ffi
@@ -32,16 +31,12 @@ _bio_size: Final = lib.BIO_get_mem_data
 
 _BUFFER_BYTES: Final = 80 * 1024  # more than a channel encrypts before each send
 _RECORD_OVERHEAD_BYTES: Final = 29  # the most that the usual ciphers add to a record
-_SMALLEST_CA_BYTES: Final = 200
-"""A client that has sent less than this besides the known certificates can't have sent another one."""
-
-Judge = Callable[[Sequence[bytes], str], Certificate]
-"""Takes certificates in DER, and the host that they must name, if any.  Raises :class:`RefusedError`."""
 
 _REASONS: Final = {
     "peer did not return a certificate": "tls: client didn't provide a certificate",
     "no shared cipher": "tls: no cipher suite supported by both client and server",
     "unsupported protocol": "tls: client offered only unsupported versions",
+    "no application protocol": "tls: client requested unsupported application protocols",
     "bad decrypt": "local error: tls: bad record MAC",
     "decryption failed or bad record mac": "local error: tls: bad record MAC",
     "http request": "tls: first record does not look like a TLS handshake",
@@ -61,77 +56,12 @@ class Context:
     def __init__(self, settings: SSL.Context, judge: Judge | None) -> None:
         self.settings = settings
         self.judge = judge
+        pointers: Any = settings
+        self._callbacks = install(pointers._context, verifies=judge is not None)
         # One buffer is enough, because only the event loop uses it, and copies its bytes at once.
         self.buffer: Any = ffi.new("char[]", _BUFFER_BYTES)
         self.view: Any = ffi.buffer(self.buffer)
         self.unused_pointer: Any = ffi.new("char **")
-
-
-class _Inspection:
-    """Judges the certificates of the other side.
-
-    Only during the handshake can OpenSSL send an alert, which tells the other side why it is refused.  But a
-    server then sees only those certificates that OpenSSL has linked to a chain.  If they are not enough and
-    the client may have sent more, the verdict waits for :meth:`conclude`, which has all of them.
-    """
-
-    def __init__(self, judge: Judge, host: str, ssl: Any, incoming: Any) -> None:
-        self._judge = judge
-        self._host = host
-        self._ssl = ssl
-        self._incoming = incoming
-        self._was_asked = False
-        self._accepted: Sequence[bytes] = ()
-        self.certificate: Certificate | None = None
-        self.refusal: Exception | None = None
-        self.flight_bytes = 0
-        """How many bytes the other side has sent since it last had to wait for us."""
-
-    def on_verify(self, _: int, store: Any) -> int:
-        """Answer OpenSSL, which asks for each certificate and each error.  0 ends the handshake."""
-        if not self._was_asked:
-            self._was_asked = True
-            try:
-                self._judge_early(store)
-            except Exception as error:  # it can't pass through C
-                self.refusal = error
-        lib.X509_STORE_CTX_set_error(store, self._verdict())
-        return int(self.refusal is None)
-
-    def _judge_early(self, store: Any) -> None:
-        seen = _encode_all(lib.SSL_get_peer_cert_chain(self._ssl)) if self._host else _linked(store)
-        try:
-            self.certificate = self._judge(seen, self._host)
-        except RefusedError as error:
-            read_bytes = self.flight_bytes - _bio_size(self._incoming, ffi.new("char **"))
-            has_seen_all = self._host or read_bytes - sum(map(len, seen)) < _SMALLEST_CA_BYTES
-            if has_seen_all or not isinstance(error.__cause__, ChainError):
-                raise
-        else:
-            self._accepted = seen
-
-    def _verdict(self) -> Any:
-        """Return the code for which OpenSSL sends the same alert as Go."""
-        if self.refusal is None:
-            return lib.X509_V_OK
-        if not self._host and isinstance(self.refusal.__cause__, UnknownAuthorityError):
-            return lib.X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
-        if not self._host and isinstance(self.refusal.__cause__, ExpiredError):
-            return lib.X509_V_ERR_CERT_HAS_EXPIRED
-        return lib.X509_V_ERR_CERT_REJECTED  # "bad certificate"
-
-    def conclude(self) -> Certificate:
-        """Return the certificate after the handshake.  Raises :class:`RefusedError`."""
-        sent = _encode_all(lib.SSL_get_peer_cert_chain(self._ssl))
-        if not self._host:  # on a server, that list lacks the leaf
-            leaf = lib.SSL_get_peer_certificate(self._ssl)
-            if leaf == ffi.NULL:
-                raise RefusedError("tls: client didn't provide a certificate")
-            sent.insert(0, _encode(leaf))
-            lib.X509_free(leaf)
-        if self.certificate is not None and sent == self._accepted:
-            return self.certificate
-        return self._judge(sent, self._host)
 
 
 class Session:
@@ -155,12 +85,8 @@ class Session:
         """Whether the other side has said that nothing more will come."""
         self.certificate: Certificate | None = None
         """The verified certificate of the other side, once the handshake has ended."""
-        self._inspection: _Inspection | None = None
-        self._callback: Any = None  # OpenSSL points to it as long as the connection lives
-        if context.judge is not None:
-            self._inspection = _Inspection(context.judge, host, self._ssl, self._incoming)
-            self._callback = ffi.callback("int(int, X509_STORE_CTX *)", self._inspection.on_verify)
-            lib.SSL_set_verify(self._ssl, SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, self._callback)
+        self._context = context  # OpenSSL points to its callbacks as long as the connection lives
+        self._inspection = None if context.judge is None else Inspection(context.judge, host, self._ssl)
         if not host:
             connection.set_accept_state()
             return
@@ -183,25 +109,17 @@ class Session:
         inspection = self._inspection
         if data:
             _bio_write(self._incoming, data, len(data))
-        if inspection is not None:
-            inspection.flight_bytes += len(data)
         lib.ERR_clear_error()
-        result = lib.SSL_do_handshake(self._ssl)
-        if inspection is not None and inspection.refusal is not None:
-            lib.ERR_clear_error()
-            try:
-                raise inspection.refusal
-            finally:
-                inspection.refusal = None  # cuts the cycle through its traceback
+        result = (
+            lib.SSL_do_handshake(self._ssl) if inspection is None else inspection.continue_handshake(data)
+        )
         if result <= 0:
             self._check(result)
             if self.has_ended:
                 raise EOFError
-            if inspection is not None and _bio_size(self._outgoing, self._unused_pointer):
-                inspection.flight_bytes = 0
             return False
         if inspection is not None:
-            self.certificate = inspection.conclude()
+            self.certificate = inspection.certificate
         self.has_input = _bio_size(self._incoming, self._unused_pointer) > 0
         return True
 
@@ -275,29 +193,3 @@ def _is_server_name(host: str) -> bool:
     except ValueError:
         return 0 < len(host.rstrip(".").encode()) < 256
     return False
-
-
-def _linked(store: Any) -> list[bytes]:
-    """Return the chain that OpenSSL has built from the certificates of the other side."""
-    stack = lib.X509_STORE_CTX_get1_chain(store)
-    try:
-        return _encode_all(stack)
-    finally:
-        for index in range(lib.sk_X509_num(stack)):
-            lib.X509_free(lib.sk_X509_value(stack, index))
-        lib.sk_X509_free(stack)
-
-
-def _encode_all(stack: Any) -> list[bytes]:
-    return [_encode(lib.sk_X509_value(stack, index)) for index in range(lib.sk_X509_num(stack))]
-
-
-def _encode(certificate: Any) -> bytes:
-    """Return a certificate of OpenSSL in DER."""
-    bio, start = lib.BIO_new(lib.BIO_s_mem()), ffi.new("char **")
-    try:
-        lib.i2d_X509_bio(bio, certificate)
-        size = _bio_size(bio, start)
-        return bytes(ffi.buffer(start[0], size))
-    finally:
-        lib.BIO_free(bio)  # not with ffi.gc, because compiled code drops a variable right after its last use

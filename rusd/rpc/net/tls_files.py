@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 from OpenSSL import SSL, crypto
 
@@ -29,11 +29,25 @@ from rusd.rpc.x509 import chains
 from rusd.rpc.x509.certificate import ParsedCertificate, parse
 from rusd.rpc.x509.names import DNS, IP
 
-_DEFAULT_CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20:ECDHE+AES"
+_DEFAULT_CIPHERS: Final = ":".join(
+    f"ECDHE-{key}-{cipher}"
+    for cipher in ("AES128-GCM-SHA256", "AES256-GCM-SHA384", "CHACHA20-POLY1305", "AES128-SHA", "AES256-SHA")
+    for key in ("ECDSA", "RSA")
+)
+"""The suites of TLS 1.2 that Go offers by default.  The signatures and groups below are Go's too."""
+_SIGNATURES: Final = b"ed25519:" + b":".join(
+    b"ECDSA+SHA%d:rsa_pss_rsae_sha%d:RSA+SHA%d" % (bits, bits, bits) for bits in (256, 384, 512)
+)
+_GROUPS: Final = (
+    # A client sends a key for those with "*".  A server asks for another key only to get to the first part.
+    b"*X25519MLKEM768:SecP256r1MLKEM768:SecP384r1MLKEM1024/*X25519:P-256:P-384:P-521",
+    b"X25519:P-256:P-384:P-521",  # before OpenSSL 3.5
+)
+_NO_COMPRESSED_CERTIFICATES: Final = 1 << 34  # SSL_OP_NO_RX_CERTIFICATE_COMPRESSION, which pyOpenSSL lacks
 _SECURITY_LEVEL: Final = "@SECLEVEL=1"  # Go takes RSA keys of 1024 bits too
 _VERSIONS: Final = {"TLS1.2": SSL.TLS1_2_VERSION, "TLS1.3": SSL.TLS1_3_VERSION}
-_PROTOCOLS: Final = (b"h2", b"http/1.1")
 _LARGEST_RSA_BITS: Final = 8192  # as in Go, because larger keys take long to verify
+_USABLE_KEYS: Final = "use RSA with two primes, ECDSA with P-256, P-384 or P-521, or Ed25519"
 
 _SYSTEM_FILES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -59,8 +73,6 @@ def make_context(
         _load_pair(context, settings.client_cert_file, settings.client_key_file)
     elif server_side or settings.has_certificate:
         _load_pair(context, settings.cert_file, settings.key_file)
-    if server_side:
-        context.set_alpn_select_callback(_select_protocol)
     verifies = (
         (settings.trusted_ca_file or settings.client_cert_auth) if server_side else not settings.self_signed
     )
@@ -84,6 +96,13 @@ def _configure(settings: TlsSettings) -> SSL.Context:
     context.set_max_proto_version(_VERSIONS.get(settings.max_version, SSL.TLS1_3_VERSION))
     context.set_cipher_list(":".join([*(ciphers or [_DEFAULT_CIPHERS]), _SECURITY_LEVEL]).encode())
     lib.SSL_CTX_set_ciphersuites(_pointer(context), ":".join(TLS13_SUITES).encode())  # the fastest first
+    lib.SSL_CTX_set1_sigalgs_list(_pointer(context), _SIGNATURES)
+    if hasattr(lib, "SSL_CTX_set1_curves_list"):  # older releases of cryptography lack it
+        for groups in _GROUPS:
+            if lib.SSL_CTX_set1_curves_list(_pointer(context), groups):
+                break
+            lib.ERR_clear_error()
+    context.set_options(_NO_COMPRESSED_CERTIFICATES)
     # No session is resumed, so that the certificates of each connection are checked.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     context.set_options(
@@ -92,10 +111,6 @@ def _configure(settings: TlsSettings) -> SSL.Context:
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)  # 34 KB less for each idle connection
     lib.SSL_CTX_clear_mode(_pointer(context), lib.SSL_MODE_ENABLE_PARTIAL_WRITE)  # one call for many records
     return context
-
-
-def _select_protocol(_: SSL.Connection, offered: list[bytes]) -> Any:
-    return next((each for each in _PROTOCOLS if each in offered), SSL.NO_OVERLAPPING_PROTOCOLS)
 
 
 def _pointer(context: Any) -> Any:
@@ -138,14 +153,23 @@ def _load_pair(context: SSL.Context, cert_file: str, key_file: str) -> None:
     try:
         # Testing the primes of an RSA key would delay the start by up to a second.
         key: Any = load_der_private_key(keys[0].data, None, unsafe_skip_rsa_key_validation=True)
+        if not _is_usable(key):
+            raise TypeError(type(key))
         context.use_privatekey(key)
         context.check_privatekey()
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
         is_encrypted = keys[0].has_headers or keys[0].label.startswith("ENCRYPTED")
-        advice = "; remove its password, for example with `openssl pkey`" if is_encrypted else ""
-        raise OSError(f"{key_file}: tls: failed to parse private key{advice}") from error
+        advice = "remove its password, for example with `openssl pkey`" if is_encrypted else _USABLE_KEYS
+        raise OSError(f"{key_file}: tls: failed to parse private key; {advice}") from error
     except SSL.Error as mismatch:
         raise OSError(f"{cert_file} and {key_file}: tls: private key does not match public key") from mismatch
+
+
+def _is_usable(key: object) -> bool:
+    """Return whether Go's TLS can verify the signatures of a private key."""
+    if isinstance(key, ec.EllipticCurvePrivateKey):
+        return isinstance(key.curve, ec.SECP256R1 | ec.SECP384R1 | ec.SECP521R1)
+    return isinstance(key, rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey)
 
 
 # -- the certificates of the other side --------------------------------------------------------

@@ -10,6 +10,7 @@ have.  So the rules are here, and ``cryptography`` loads the keys and verifies t
 names        host names, addresses, and a CA's constraints on them
 certificate  the fields of a certificate
 signatures   which keys and signatures count
+revocation   the serial numbers in revocation lists
 chains       whether a trusted CA has issued a certificate.  Start reading here
 ===========  ====================================================
 """

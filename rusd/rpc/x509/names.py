@@ -100,7 +100,7 @@ class Constraints:
                 shown = f'{_KINDS[kind]} "{ipaddress.ip_address(name) if kind == IP else name.decode()}"'
                 if not _is_comparable(kind, name):
                     yield f"{shown} cannot be matched against constraints"
-                elif permitted and not any(_covers(kind, each, name) for each in permitted):
+                elif permitted and not _is_permitted(kind, permitted, name):
                     yield f"{shown} is not permitted by any constraint"
                 elif any(_covers(kind, each, name, partly=True) for each in excluded):
                     yield f"{shown} is excluded by a constraint"
@@ -133,6 +133,25 @@ def _is_address(name: bytes) -> bool:
     except ValueError:
         return False
     return True
+
+
+def _is_permitted(kind: int, constraints: Sequence[bytes], name: bytes) -> bool:
+    """Return whether one of the permitted ``constraints`` applies to ``name``.
+
+    Of the ranges of addresses, Go sorts those that are not inside another, and tries only the last one that
+    starts at or before the address, or else the first.  So it can miss one with host bits, like 10.0.0.5/8.
+    """
+    if kind != IP:
+        return any(_covers(kind, each, name) for each in constraints)
+    size, tried = len(name), b""
+    for each in sorted(each for each in constraints if len(each) == 2 * size):
+        start, mask = each[:size], each[size:]
+        if tried and start > name:
+            break
+        end = bytes(byte | ~kept & 0xFF for byte, kept in zip(start, mask, strict=True))
+        if not (_covers(IP, tried, start) and _covers(IP, tried, end)):
+            tried = each
+    return _covers(IP, tried, name)
 
 
 def _covers(kind: int, constraint: bytes, name: bytes, *, partly: bool = False) -> bool:

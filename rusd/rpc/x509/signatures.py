@@ -73,6 +73,8 @@ def verify_signature(key: PublicKey | None, algorithm: bytes, signed: bytes, sig
     fields = der.Reader(algorithm).enter()
     name = fields.oid()
     try:
+        if isinstance(key, rsa.RSAPublicKey) and len(signature) != (key.key_size + 7) // 8:
+            raise InvalidSignature  # OpenSSL would add missing leading zeros for PSS
         if isinstance(key, rsa.RSAPublicKey) and name in _RSA_HASHES:
             key.verify(signature, signed, padding.PKCS1v15(), _RSA_HASHES[name])
         elif isinstance(key, rsa.RSAPublicKey) and name == _RSA_PSS:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Sequence
 
 import pytest
 
-from rusd.rpc.net.certificates import Certificate, RefusedError
+from rusd.rpc.net.certificates import Certificate, RefusedError, RevocationList
+from rusd.testing import InlineThreads
+from tests.differential.chains import element, integer, name, oid, sequence
 
 
 class Names:
@@ -78,3 +81,66 @@ async def test_a_member_must_call_from_an_address_of_its_certificate(
     with pytest.raises(RefusedError) as caught:
         await certificate.check_address(peer, Names())
     assert reason in str(caught.value)
+
+
+def in_der(*serials: int) -> bytes:
+    """Return a revocation list.  It has no signature, because none is checked."""
+    algorithm, time = sequence(oid("1.2.840.10045.4.3.2")), element(0x17, b"260101000000Z")
+    entries = sequence(*(sequence(integer(serial), time) for serial in serials))
+    signed = sequence(integer(1), algorithm, sequence(name("ca")), time, time, entries)
+    return sequence(signed, algorithm, element(3, b"\0"))
+
+
+def in_pem(*serials: int) -> bytes:
+    return b"-----BEGIN X509 CRL-----\n%b-----END X509 CRL-----\n" % base64.encodebytes(in_der(*serials))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        in_der(1, 9) + b"\n",
+        in_der(1) + in_der(9),
+        in_der(1) + in_pem(9),
+        in_pem(9) + in_pem(1),
+        in_pem(1) + b"comment\n" + in_pem() + in_pem(9),
+    ],
+    ids=["one", "two in DER", "mixed", "first", "last"],
+)
+async def test_each_list_in_a_file_counts(content: bytes, tmp_path) -> None:
+    path = tmp_path / "crl"
+    revoked = RevocationList(str(path), InlineThreads())
+    path.write_bytes(in_der(2))
+    await revoked.check(Certificate("", [], [], [9]))
+    path.write_bytes(content)
+
+    await revoked.check(Certificate("", [], [], [2]))
+    with pytest.raises(RefusedError, match="serial 9 revoked"):
+        await revoked.check(Certificate("", [], [], [2, 9]))
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        b"",
+        in_der(1) + in_der(9)[:-5],
+        in_der(1) + b"\n" + in_der(9),
+        in_pem(1) + in_der(9),
+        in_pem(1) + in_pem(9)[:-40],
+        in_pem(1) + in_pem(9).replace(b"M", b"?"),
+        in_pem(1) + b"  " + in_pem(9),
+        in_pem(1) + in_pem(9).rstrip() + in_pem(3),
+    ],
+    ids=range(8),
+)
+async def test_a_damaged_list_is_not_skipped(content: bytes, tmp_path) -> None:
+    (tmp_path / "crl").write_bytes(content)
+
+    with pytest.raises(OSError, match="no usable revocation list"):
+        await RevocationList(str(tmp_path / "crl"), InlineThreads()).check(Certificate("", [], [], [2]))
+
+
+async def test_the_sign_of_a_revoked_serial_number_does_not_count(tmp_path) -> None:
+    (tmp_path / "crl").write_bytes(in_der(-9))
+
+    with pytest.raises((RefusedError, OSError)):  # old releases of cryptography refuse the whole list
+        await RevocationList(str(tmp_path / "crl"), InlineThreads()).check(Certificate("", [], [], [9]))

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import ctypes
 import gc
+import pickle
 import random
+import ssl
+import subprocess
+import sys
 import weakref
 from pathlib import Path
 from typing import Any
@@ -11,10 +16,11 @@ from typing import Any
 import attrs
 import pytest
 from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed448
 
 from chaos.certificates import SERVER, Authority, Issued
-from rusd.rpc.net.certificates import RefusedError, TlsSettings
-from rusd.rpc.net.openssl import Session
+from rusd.rpc.net.certificates import TLS13_SUITES, RefusedError, TlsSettings
+from rusd.rpc.net.openssl import Session, lib
 from rusd.rpc.net.tls_files import make_context
 from tests.differential.chains import ODDITIES, Plan
 
@@ -88,7 +94,7 @@ def test_a_refused_server_hears_of_a_bad_certificate(
 
 @VERSIONS
 @pytest.mark.parametrize("is_forged", [False, True])
-def test_certificates_that_openssl_does_not_link_are_judged_after_the_handshake(
+def test_certificates_that_openssl_does_not_link_are_judged_too(
     authority: Authority, tmp_path: Path, version: str, is_forged: bool
 ) -> None:
     plan = Plan("a", 1, random.Random(1))
@@ -103,9 +109,157 @@ def test_certificates_that_openssl_does_not_link_are_judged_after_the_handshake(
         settings(authority.issue("server"), authority, trusted_ca_file=str(trusted), max_version=version),
     )
 
+    alert, error = shake_hands(client, server)
+
+    assert ("unknown certificate authority" in alert) == is_forged
+    assert ("unknown authority" in error, server.certificate is None) == (is_forged, is_forged)
+
+
+def changed_client(own: TlsSettings, function: str, value: Any) -> Session:
+    """Return a client after a call of OpenSSL's ``function`` for its context."""
+    context = make_context(own, False, [])
+    if not hasattr(lib, function):
+        pytest.skip(f"this release of cryptography lacks {function}")
+    assert getattr(lib, function)(context.settings._context, value)
+    return Session(context, "localhost")
+
+
+@pytest.mark.parametrize(
+    ("version", "function", "value", "is_accepted"),
+    [
+        *(("TLS1.3", "SSL_CTX_set_ciphersuites", suite.encode(), True) for suite in TLS13_SUITES),
+        ("TLS1.2", "SSL_CTX_set_cipher_list", b"ECDHE-ECDSA-AES128-SHA", True),
+        ("TLS1.2", "SSL_CTX_set_cipher_list", b"ECDHE-ECDSA-AES128-SHA256:ECDHE-ECDSA-AES256-SHA384", False),
+        ("TLS1.2", "SSL_CTX_set_cipher_list", b"ECDHE-ECDSA-AES128-CCM", False),
+        ("TLS1.2", "SSL_CTX_set1_sigalgs_list", b"ECDSA+SHA384", True),
+        ("TLS1.2", "SSL_CTX_set1_sigalgs_list", b"ECDSA+SHA224", False),
+        ("TLS1.3", "SSL_CTX_set1_curves_list", b"X448:P-521", True),  # with a second ClientHello
+        ("TLS1.3", "SSL_CTX_set1_curves_list", b"X448:ffdhe2048", False),
+    ],
+)
+def test_the_default_algorithms_are_those_of_go(
+    authority: Authority, version: str, function: str, value: bytes, is_accepted: bool
+) -> None:
+    both = settings(authority.issue("member"), authority, max_version=version)
+    client, server = changed_client(both, function, value), pair(both, both)[1]
+
+    errors = shake_hands(client, server)
+
+    assert (server.certificate is not None, errors == ["", ""]) == (is_accepted, is_accepted)
+
+
+@pytest.mark.parametrize(
+    ("offered", "chosen"),
+    [([b"http/1.1", b"x", b"h2"], b"h2"), ([b"http/1.1"], b"http/1.1"), ([b"\2h2", b"smtp"], None)],
+)
+def test_a_client_that_names_protocols_must_offer_http(
+    authority: Authority, offered: list[bytes], chosen: bytes | None
+) -> None:
+    both = settings(authority.issue("member"), authority)
+    client, server = pair(both, both)
+    client.connection.set_alpn_protos(offered)
+
     _, error = shake_hands(client, server)
 
-    assert ("unknown authority" in error, server.certificate is None) == (is_forged, is_forged)
+    assert (client.connection.get_alpn_proto_negotiated() or None) == chosen
+    assert ("unsupported application protocols" in error) == (chosen is None)
+
+
+@pytest.mark.parametrize("position", [0, 1])
+def test_a_certificate_that_is_not_der_is_refused(authority: Authority, position: int) -> None:
+    """OpenSSL sends only DER, so the bytes are changed on their way, which TLS 1.2 notices only later."""
+    issued = authority.issue("member")
+    both = settings(issued, authority, max_version="TLS1.2")
+    client, server = pair(both, both)
+    client.handshake(b"")
+    server.handshake(client.take_output())
+    sent = [ssl.PEM_cert_to_DER_cert(path.read_text()) for path in (issued.cert, authority.cert)]
+    sent[position] = b"\x30\x83\0" + sent[position][2:]
+    message = b"\x0b" + vector(vector(b"".join(vector(each, 3) for each in sent), 3), 3)
+
+    with pytest.raises(RefusedError, match="malformed certificate"):
+        server.handshake(b"".join(b"\x16\3\3" + vector(part, 2) for part in (message[:99], message[99:])))
+
+
+def vector(content: bytes, length_bytes: int) -> bytes:
+    return len(content).to_bytes(length_bytes) + content
+
+
+@VERSIONS
+def test_a_long_chain_may_arrive_in_small_parts(authority: Authority, version: str) -> None:
+    issued = authority.issue("member")
+    issued.cert.write_text(issued.cert.read_text() + 60 * authority.cert.read_text())  # several records
+    both = settings(issued, authority, max_version=version)
+    client, server = pair(both, both)
+    client.handshake(b"")
+
+    for side, other in [(server, client), (client, server)] * 2:
+        data = other.take_output()
+        for start in range(0, len(data), 97):
+            if side.certificate is None:
+                side.handshake(data[start : start + 97])
+
+    assert [len(side.certificate.serials) for side in (client, server)] == [61, 61]
+
+
+def test_the_bytes_of_a_handshake_are_limited(authority: Authority) -> None:
+    both = settings(authority.issue("member"), authority)
+
+    with pytest.raises(RefusedError, match="larger than"):
+        pair(both, both)[1].handshake(bytes(300_000))
+
+
+WITHOUT_WRITABLE_CODE = """
+import ctypes, pickle, sys
+if sys.platform != "linux" or ctypes.CDLL(None).prctl(65, 1, 0, 0, 0):  # PR_SET_MDWE
+    sys.exit(print("unsupported"))
+from rusd.rpc.net.openssl import Session
+from rusd.rpc.net.tls_files import make_context
+both = pickle.load(sys.stdin.buffer)
+client = Session(make_context(both, False, []), "localhost", "h2")
+server = Session(make_context(both, True, []))
+for side, other in [(client, server), (server, client)] * 2:
+    side.handshake(other.take_output())
+print(server.certificate.common_name, client.connection.get_alpn_proto_negotiated().decode())
+"""
+
+
+def test_tls_needs_no_memory_that_is_writable_and_executable(authority: Authority) -> None:
+    both = pickle.dumps(settings(authority.issue("member"), authority))
+    command = [sys.executable, "-c", WITHOUT_WRITABLE_CODE]
+
+    done = subprocess.run(command, input=both, capture_output=True, timeout=120, check=False)
+
+    if done.stdout == b"unsupported\n":
+        pytest.skip("needs Linux 6.3")
+    assert done.stdout == b"member h2\n", done.stderr
+
+
+def test_if_python_gets_no_executable_memory_the_error_names_the_setting(
+    authority: Authority, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise MemoryError
+
+    monkeypatch.setattr(ctypes, "CFUNCTYPE", lambda *_: refuse)
+
+    with pytest.raises(OSError, match="MemoryDenyWriteExecute"):
+        make_context(settings(authority.issue("member"), authority), True, [])
+
+
+@pytest.mark.parametrize(
+    "make", [ed448.Ed448PrivateKey.generate, lambda: ec.generate_private_key(ec.SECP256K1())]
+)
+def test_a_key_that_go_clients_cannot_verify_is_refused_with_advice(authority: Authority, make: Any) -> None:
+    issued = authority.issue("member")
+    issued.key.write_bytes(
+        make().private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+    )
+
+    with pytest.raises(OSError, match="use RSA with two primes, ECDSA"):
+        make_context(settings(issued, authority), True, [])
 
 
 def test_a_server_names_the_cas_that_it_accepts(authority: Authority, tmp_path: Path) -> None:

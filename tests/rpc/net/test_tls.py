@@ -89,13 +89,13 @@ async def test_bytes_arrive_in_both_directions(settings: TlsSettings) -> None:
     ("client", "server", "version", "cipher"),
     [
         ({}, {}, "TLSv1.3", "TLS_AES_128_GCM_SHA256"),
-        ({}, {"max_version": "TLS1.2"}, "TLSv1.2", "ECDHE-ECDSA-AES256-GCM-SHA384"),
-        ({"max_version": "TLS1.2"}, {}, "TLSv1.2", "ECDHE-ECDSA-AES256-GCM-SHA384"),
+        ({}, {"max_version": "TLS1.2"}, "TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256"),
+        ({"max_version": "TLS1.2"}, {}, "TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256"),
         (
             {"max_version": "TLS1.2"},
-            {"cipher_suites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"]},
+            {"cipher_suites": ["TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"]},
             "TLSv1.2",
-            "ECDHE-ECDSA-AES128-GCM-SHA256",
+            "ECDHE-ECDSA-AES256-GCM-SHA384",
         ),
         ({"max_version": "TLS1.2"}, {"min_version": "TLS1.3"}, "", ""),
         ({"max_version": "TLS1.2"}, {"cipher_suites": ["TLS_RSA_WITH_AES_128_CBC_SHA"]}, "", ""),

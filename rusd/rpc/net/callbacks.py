@@ -1,0 +1,168 @@
+"""What OpenSSL asks during a handshake: the protocol, and whether to trust the other side's certificates.
+
+The callbacks are made with :mod:`ctypes`.  Those of cffi, and so of pyOpenSSL, need memory that is both
+writable and executable, which systemd's ``MemoryDenyWriteExecute=yes`` forbids.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from cryptography.hazmat.bindings.openssl.binding import Binding
+
+from rusd.rpc.net.certificates import Certificate, RefusedError
+from rusd.rpc.net.handshake_records import sent_certificates
+from rusd.rpc.x509.chains import ExpiredError, UnknownAuthorityError
+
+lib: Final[Any] = Binding().lib
+ffi: Final[Any] = Binding().ffi
+
+Judge = Callable[[Sequence[bytes], str], Certificate]
+"""Takes certificates in DER, and the host that they must name, if any.  Raises :class:`RefusedError`."""
+
+_PROTOCOLS: Final = {name: ffi.new("unsigned char[]", name) for name in (b"h2", b"http/1.1")}
+_MOST_HANDSHAKE_BYTES: Final = 256 * 1024  # OpenSSL takes 100 KiB of certificates
+
+_step: Final = threading.local()
+"""Its ``inspection`` belongs to the handshake that OpenSSL computes in this thread right now."""
+
+
+class Inspection:
+    """Judges the certificates of the other side during the handshake, so that an alert can tell the reason.
+
+    ``host`` is empty on a server.
+    """
+
+    def __init__(self, judge: Judge, host: str, ssl: Any) -> None:
+        self._judge = judge
+        self._host = host
+        self._ssl = ssl
+        self._received = bytearray()
+        self._secret = b""
+        self._refusal: Exception | None = None
+        self.certificate: Certificate | None = None
+        """The certificate of the other side, once it is accepted."""
+
+    def continue_handshake(self, data: bytes) -> int:
+        """Let OpenSSL process ``data``, which it has got, and return its result.
+
+        Raises :class:`RefusedError`.
+        """
+        if self.certificate is None:
+            self._received += data
+            if len(self._received) > _MOST_HANDSHAKE_BYTES:
+                raise RefusedError(f"tls: the handshake is larger than {_MOST_HANDSHAKE_BYTES} bytes")
+        _step.inspection = self
+        try:
+            result: int = lib.SSL_do_handshake(self._ssl)
+            if self._refusal is not None:
+                lib.ERR_clear_error()
+                raise self._refusal
+        finally:
+            _step.inspection = self._refusal = None  # the refusal makes a cycle through its traceback
+        if result > 0 and self.certificate is None:
+            raise RefusedError("tls: the other side didn't provide a certificate")
+        return result
+
+    def on_secret(self, line: bytes) -> None:
+        """Keep the secret with which the other side encrypts its certificates."""
+        if line.startswith(b"SERVER_HANDSHAKE_" if self._host else b"CLIENT_HANDSHAKE_"):
+            self._secret = bytes.fromhex(line.split()[-1].decode())
+
+    def on_verify(self, store: Any) -> bool:
+        """Answer OpenSSL, which asks for each certificate and each error.  False ends the handshake."""
+        if self.certificate is None and self._refusal is None:
+            try:
+                self.certificate = self._judge(self._sent(store), self._host)
+            except Exception as error:  # it can't pass through C
+                self._refusal = error
+            self._received, self._secret = bytearray(), b""
+        lib.X509_STORE_CTX_set_error(store, self._verdict())
+        return self._refusal is None
+
+    def _sent(self, store: Any) -> Sequence[bytes]:
+        suite = ffi.string(lib.SSL_CIPHER_get_name(lib.SSL_get_current_cipher(self._ssl))).decode()
+        try:
+            sent = sent_certificates(bytes(self._received), suite, self._secret)
+        except ValueError as error:
+            raise RefusedError(f"tls: failed to parse certificate: {error}") from error
+        # The judged certificate must be the one whose private key OpenSSL makes the other side prove.
+        if not sent or sent[0] != _encode(lib.X509_STORE_CTX_get0_cert(store)):
+            raise RefusedError("tls: failed to parse certificate: x509: malformed certificate: it is not DER")
+        return sent
+
+    def _verdict(self) -> Any:
+        """Return the code for which OpenSSL sends the same alert as Go."""
+        if self._refusal is None:
+            return lib.X509_V_OK
+        if not self._host and isinstance(self._refusal.__cause__, UnknownAuthorityError):
+            return lib.X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+        if not self._host and isinstance(self._refusal.__cause__, ExpiredError):
+            return lib.X509_V_ERR_CERT_HAS_EXPIRED
+        return lib.X509_V_ERR_CERT_REJECTED  # "bad certificate"
+
+
+def install(context: Any, *, verifies: bool) -> Sequence[object]:
+    """Set the callbacks of an ``SSL_CTX``, and return what must live as long as its connections.
+
+    If it ``verifies``, each handshake needs an :class:`Inspection`.  Raises :class:`OSError`.
+    """
+    pointer, number = ctypes.c_void_p, ctypes.c_int
+    try:
+        select = ctypes.CFUNCTYPE(number, pointer, pointer, pointer, pointer, ctypes.c_uint, pointer)(_select)
+        log_secret = ctypes.CFUNCTYPE(None, pointer, ctypes.c_char_p)(_on_secret)
+        verify = ctypes.CFUNCTYPE(number, number, pointer)(_on_verify)
+    except MemoryError:
+        raise OSError(
+            "TLS needs executable memory with this build of Python, and the system refuses it; "
+            "under systemd, set MemoryDenyWriteExecute=no"
+        ) from None
+    lib.SSL_CTX_set_alpn_select_cb(context, _address(select), ffi.NULL)
+    if verifies:
+        lib.SSL_CTX_set_keylog_callback(context, _address(log_secret))
+        mode = lib.SSL_VERIFY_PEER | lib.SSL_VERIFY_FAIL_IF_NO_PEER_CERT
+        lib.SSL_CTX_set_verify(context, mode, _address(verify))
+    return select, log_secret, verify
+
+
+def _address(callback: Any) -> Any:
+    return ffi.cast("void *", ctypes.cast(callback, ctypes.c_void_p).value)
+
+
+def _select(_ssl: int, chosen: int, chosen_size: int, offer: int, offer_size: int, _argument: int) -> Any:
+    """Choose one of the ALPN protocols that a client offers.  As in Go, there must be one."""
+    names, position, offered = ctypes.string_at(offer, offer_size), 0, set()
+    while position < offer_size:
+        start, position = position + 1, position + 1 + names[position]
+        offered.add(names[start:position])
+    for name, buffer in _PROTOCOLS.items():
+        if name in offered:
+            ffi.cast("unsigned char **", chosen)[0] = buffer
+            ffi.cast("unsigned char *", chosen_size)[0] = len(name)
+            return lib.SSL_TLSEXT_ERR_OK
+    return lib.SSL_TLSEXT_ERR_ALERT_FATAL
+
+
+def _on_secret(_ssl: int, line: bytes) -> None:
+    inspection: Inspection | None = getattr(_step, "inspection", None)
+    if inspection is not None:  # None for new keys after the handshake
+        inspection.on_secret(line)
+
+
+def _on_verify(_is_valid: int, store: int) -> bool:
+    inspection: Inspection | None = getattr(_step, "inspection", None)
+    return inspection is not None and inspection.on_verify(ffi.cast("X509_STORE_CTX *", store))
+
+
+def _encode(certificate: Any) -> bytes:
+    """Return a certificate of OpenSSL in DER."""
+    bio, start = lib.BIO_new(lib.BIO_s_mem()), ffi.new("char **")
+    try:
+        lib.i2d_X509_bio(bio, certificate)
+        size = lib.BIO_get_mem_data(bio, start)
+        return bytes(ffi.buffer(start[0], size))
+    finally:
+        lib.BIO_free(bio)
