@@ -26,9 +26,10 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
 ``log``: member, from, entries, base
     From the index ``from`` on, the log has exactly these entries.  Each one is ``[term, text, kind]``.
     Entries up to ``base`` are not shown.
-``send``: id, from, to, type, term, text, name, fields, refused, entries, due
+``send``: id, from, to, type, term, text, name, fields, refused, routine, entries, due
     A message leaves.  It will arrive at ``due``.  ``fields`` has its content by the names of figure 2, and
-    ``name`` replaces the name that the page has for its type.
+    ``name`` replaces the name that the page has for its type.  A ``routine`` message is only about entries
+    that servers write for themselves, such as their version, and the page lists it with the heartbeats.
 ``arrive``, ``drop``: id
     The message arrives, or is lost.
 ``links``: cut

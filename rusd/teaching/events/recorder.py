@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import attrs
@@ -272,6 +272,8 @@ class Recorder:
         }
         if message.reject:
             event["refused"] = True
+        elif self._is_routine(message, sender):
+            event["routine"] = True
         if message.entries:
             event["entries"] = [message.entries[0].index, message.entries[-1].index]
         if due is not None:
@@ -279,6 +281,13 @@ class Recorder:
         self._on_the_way[self._last_id] = _OnTheWay(message, event)
         self._emit(event)
         return self._last_id
+
+    def _is_routine(self, message: Message, sender: Member) -> bool:
+        """Return whether a message is only about the entries that servers write for themselves."""
+        if message.type not in (MessageType.APPEND_ENTRIES, MessageType.APPEND_RESPONSE):
+            return False
+        entries: Sequence[Entry | None] = message.entries or [sender.entry(message.index)]
+        return all(entry is not None and self._entry(entry)[2:] == ["system"] for entry in entries)
 
     def sent_other(self, sender: int, receiver: int, text: str, due: float | None = None, **more: Any) -> int:
         """Record a message that :mod:`rusd.raft` doesn't know, by default a write on its way to the leader.

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from etcdpb import rpc_pb2
 from rusd.control.methods import WATCH
 from rusd.environment import Hooks
 from rusd.rpc.grpc import Call, Code, HandlerKind, Method, PendingAnswer, StatusError
@@ -62,6 +63,8 @@ class LabHooks(Hooks):
     def wrap_handler(self, method: Method) -> Callable[..., Any]:
         name = method.path.rpartition(".")[2]
         match method.kind:
+            case HandlerKind.INLINE if name == "Maintenance/Status" and self._member.hidden_entries:
+                return partial(self._serve_inline, name, partial(self._shown_status, method.handler))
             case HandlerKind.INLINE:
                 return partial(self._serve_inline, name, method.handler)
             case HandlerKind.TASK:
@@ -69,6 +72,14 @@ class LabHooks(Hooks):
             case HandlerKind.STREAM if name == WATCH:
                 return partial(self._watches.serve, self._member, method.handler)
         return method.handler
+
+    def _shown_status(self, handler: Callable[..., bytes], call: Call, request: Any) -> bytes:
+        """Answer with the term and the indexes that the page shows, which are not the replica's."""
+        status = rpc_pb2.StatusResponse.FromString(handler(call, request))
+        if (node := self._member.node) is not None:
+            status.raftTerm = status.header.raft_term = node.term
+            status.raftIndex, status.raftAppliedIndex = node.commit_index, node.applied_index
+        return status.SerializeToString()
 
     def _serve_inline(self, name: str, handler: Callable[..., Any], call: Call, request: Any) -> Any:
         seen = self._calls.begin(self._member, call.peer, name, request)

@@ -87,8 +87,10 @@ class LabNetwork:
 
     def forward(self, sender: int, forward: Forward) -> None:
         """Let a proposal of a follower reach the leader later."""
-        text = describe_entry(Entry(0, 0, forward.type, forward.data))[0]
-        message_id = self._recorder.sent_other(sender, forward.to, f"for the leader: {text}", self._due())
+        text, kind = describe_entry(Entry(0, 0, forward.type, forward.data))
+        message_id = self._recorder.sent_other(
+            sender, forward.to, f"for the leader: {text}", self._due(), routine=kind == "system"
+        )
         self._put(sender, forward.to, message_id, lambda to: to.receive_forward(forward), is_lost=False)
 
     async def wait_for_snapshot(self, message: Message) -> None:

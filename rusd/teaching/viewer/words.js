@@ -76,7 +76,7 @@ const sentences = {
   send(state, event, line) {
     const who = [nameOf(state, event.from), nameOf(state, event.to)];
     const hasNoNews = !event.text || (event.text === event.type && !event.type.endsWith("vote"));
-    const isQuiet = QUIET_TYPES.has(event.type) || hasNoNews;
+    const isQuiet = QUIET_TYPES.has(event.type) || hasNoNews || event.routine;
     const level = isQuiet ? ALL : MESSAGES;
     return [line(level, who, event.text || event.type)];
   },

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from chaos.checkers.judge import judge
 from chaos.client import Address, opened
@@ -20,7 +21,10 @@ from chaos.model import WHOLE, Range
 from chaos.session import Session, pacing
 from chaos.watching import Watcher
 from chaos.workloads import WORKLOADS, Workload
+from etcdpb import rpc_pb2
+from rusd.base.logs import make_logger
 from rusd.environment import real_environment
+from rusd.rpc.net import connect
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.mistakes import source
 from rusd.teaching.course.serving import main
@@ -76,8 +80,8 @@ async def replace_leader(lab: CourseLab, page: Page) -> None:
 @pytest.mark.parametrize(
     ("text", "kills"),
     [
-        pytest.param(SOLUTION, 1, id="solution"),
-        pytest.param(FOUR_STAGES, 1, id="four stages"),
+        pytest.param(SOLUTION, 1, id="solution", marks=pytest.mark.full),
+        pytest.param(FOUR_STAGES, 1, id="four stages", marks=pytest.mark.full),
         pytest.param(SOLUTION, 25, id="solution, often", marks=pytest.mark.long),
         pytest.param(FOUR_STAGES, 25, id="four stages, often", marks=pytest.mark.long),
     ],
@@ -133,6 +137,7 @@ async def test_the_workloads_of_chaos_get_right_answers_while_leaders_are_killed
     assert lab.answers_reads == (text is SOLUTION)
 
 
+@pytest.mark.full
 async def test_the_page_shows_the_learners_log_and_messages() -> None:
     async with serving(SOLUTION) as (lab, page):
         await lab.put("a", "1")
@@ -150,6 +155,20 @@ async def test_the_page_shows_the_learners_log_and_messages() -> None:
         await page.until(lambda: page.of_kind("send", name="RequestVote", **{"from": follower}))
 
 
+async def test_the_status_has_the_term_and_the_indexes_of_the_page() -> None:
+    async with serving(SOLUTION) as (lab, _):
+        lab.speed(0)
+        await wait_all_tasks_blocked()
+        member, environment = lab.members[0], real_environment()
+        log = make_logger(environment.log_sink, environment.clock)
+        async with connect(environment, member.host, member.port, log) as client:
+            answer = await client.unary("/etcdserverpb.Maintenance/Status", b"", timeout=60)
+        status, shown = rpc_pb2.StatusResponse.FromString(answer), Page(lab)
+        await shown.until(lambda: shown.members)
+        assert (status.raftTerm, status.raftIndex) == (shown.members[1]["term"], shown.members[1]["commit"])
+
+
+@pytest.mark.full
 async def test_a_raft_with_its_own_messages_and_hidden_attributes_serves() -> None:
     async with serving(variants.source(["pre-vote", "hidden-state"])) as (lab, page):
         await lab.put("a", "1")
@@ -157,6 +176,7 @@ async def test_a_raft_with_its_own_messages_and_hidden_attributes_serves() -> No
         assert Page(lab, from_start=True).of_kind("send", name="PreVote")
 
 
+@pytest.mark.full
 async def test_a_member_that_has_missed_much_gets_the_learners_snapshot() -> None:
     async with serving(SOLUTION) as (lab, page):
         victim = (page.leader() or 0) % 3 + 1
@@ -172,6 +192,7 @@ async def test_a_member_that_has_missed_much_gets_the_learners_snapshot() -> Non
         assert [key["value"] for key in list_keys(server, "a")] == ["1"]
 
 
+@pytest.mark.full
 async def test_an_exception_stops_one_member_and_is_shown_with_its_line() -> None:
     complaints: list[str] = []
     line = len(FRAGILE.splitlines())
@@ -208,6 +229,7 @@ def test_a_raft_that_cannot_start_ends_the_command(
     assert f"rusd course check {file}" in errors
 
 
+@pytest.mark.full
 def test_etcdctl_works_while_the_leader_is_killed(tmp_path: Path) -> None:
     program, file = etcd_binary("etcdctl"), tmp_path / "raft.py"
     file.write_text(SOLUTION)

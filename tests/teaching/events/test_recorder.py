@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rusd.raft import Entry, MessageType, Node
+from rusd.raft import Entry, Message, MessageType, Node
 from rusd.teaching.events.recorder import TAIL, Recorder
 from rusd.teaching.events.wording import content
 from tests.raft.builders import append, carry_out, entries, make_node, message
@@ -98,3 +98,17 @@ def test_nothing_is_written_while_nobody_listens() -> None:
     watched.node.step(append(2, 1, 1, entries(2, first=2)))
     watched.recorder.arrived(watched.recorder.sent(message(MessageType.HEARTBEAT, 2)))
     assert watched.news() == []
+
+
+def test_messages_about_the_servers_own_entries_are_routine() -> None:
+    events: list[dict[str, Any]] = []
+    recorder = Recorder(
+        lambda: 0.0, events.append, lambda entry: ("", "system" if entry.term == 1 else "write")
+    )
+    node = make_node((1, 2), term=2)
+    recorder.started(node)
+    for index in (1, 2):
+        recorder.sent(Message(type=MessageType.APPEND_RESPONSE, from_=node.id, to=2, term=2, index=index))
+    for terms in ((1,), (1, 2)):
+        recorder.sent(append(2, 0, 0, entries(*terms, first=1)))
+    assert [event.get("routine") for event in events if event["kind"] == "send"] == [True, None, True, None]

@@ -81,3 +81,12 @@ test("a restart with a long log is no snapshot", () => {
 test("a minute has no second 60", () => {
   assert.equal(timeText(119_970), "2:00.0");
 });
+
+test("routine messages are listed only with the heartbeats", () => {
+  const events = recording.events.map((event) => ({ ...structuredClone(event), routine: true }));
+  const quiet = new History(recording);
+  quiet.append(events);
+  const sent = (level) => quiet.linesAt(100, level).filter((line) => line.event.kind === "send");
+  assert.equal(sent(MESSAGES).length, 0);
+  assert.ok(sent(ALL).length > 0);
+});

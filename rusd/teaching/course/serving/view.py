@@ -12,6 +12,7 @@ from rusd.teaching.course.inspection import look
 from rusd.teaching.course.serving.bridge import Bridge
 from rusd.teaching.course.serving.host import is_entry
 from rusd.teaching.course.wording import describe, fields
+from rusd.teaching.events.requests import describe_entry
 
 READ = b"\xffread"
 """The data of a shown entry that is a read.  No proposal begins with this byte."""
@@ -91,6 +92,10 @@ def _shown(index: int, entry: interface.Entry) -> Entry:
     return Entry(entry.term, index, data=b"" if command is None else READ if command.read else command.data)
 
 
+def _is_of_the_system(entry: interface.Entry) -> bool:
+    return entry.command is not None and describe_entry(Entry(0, 0, data=entry.command.data))[1] == "system"
+
+
 def message_event(message: Any, *, answers_heartbeat: bool) -> dict[str, Any]:
     """Return the fields of the event about a message of the learner's Raft."""
     kind = _TYPES.get(type(message), "other")
@@ -106,6 +111,7 @@ def message_event(message: Any, *, answers_heartbeat: bool) -> dict[str, Any]:
             kind = "heartbeat"
         case interface.AppendEntries(entries=[interface.Entry(index=int(first)), *more]):
             event["entries"] = [first, first + len(more)]
+            event["routine"] = all(is_entry(each) and _is_of_the_system(each) for each in message.entries)
         case interface.AppendEntriesReply(success=False) | interface.RequestVoteReply(voteGranted=False):
             event["refused"] = True
         case interface.AppendEntriesReply() if answers_heartbeat:
