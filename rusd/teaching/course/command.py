@@ -15,7 +15,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from rusd.teaching.course import film, grader, mistakes, story
+from rusd.teaching.course.console import captured
 from rusd.teaching.course.loading import CodeError, Program
+from rusd.teaching.course.promises import RETURNS
 from rusd.teaching.course.stages import STAGES, Stage, read
 from rusd.teaching.course.world import Machine, Witness
 from rusd.teaching.learn.terminal import Painter, has_colours, wrap
@@ -28,11 +30,7 @@ _EXAMPLES = """\
   rusd course serve mine/raft.py     run etcdctl on it
   rusd course solution               print a solution
 """
-_FILE_HELP = "your Raft, or the folder with its raft.py"
-_LEGEND = (
-    "In the pictures, 2:x is an entry of term 2 with the command x, below its index. [2:x] is committed,"
-    " (2:x) is not on disk, and · is a no-op. prevLog=(3,2) is the index 3 with the term 2."
-)
+_FILE_HELP = "your Raft, or the folder with its raft.py (default: the current folder)"
 
 
 class UsageError(Exception):
@@ -74,7 +72,7 @@ def _parser() -> argparse.ArgumentParser:
     start = add("start", _start, "write a skeleton and the text of the stages; existing files are kept")
     start.add_argument("folder")
     check = add("check", _check, "grade a Raft, stage after stage, until one fails")
-    check.add_argument("file", type=_file, help=_FILE_HELP)
+    check.add_argument("file", type=_file, nargs="?", default=".", help=_FILE_HELP)
     check.add_argument("--stage", type=_stage, help="only this stage: its number or its name")
     check.add_argument("--seed", type=_seeds, help="only these runs: 17, 1000-2000, or a situation's name")
     check.add_argument("--page", metavar="FILE", help="write the story as a film, for a browser")
@@ -88,7 +86,7 @@ def _parser() -> argparse.ArgumentParser:
         "--mistake", type=_mistake, metavar="N", help="say what is wrong in `solution --mistake N`"
     )
     serve = add("serve", _serve, "run three members on a Raft, for etcdctl, with the page of the lab")
-    serve.add_argument("file", type=_file, help=_FILE_HELP)
+    serve.add_argument("file", type=_file, nargs="?", default=".", help=_FILE_HELP)
     serve.add_argument("--port", type=_port, default=0, help="the port of the page (default: a free one)")
     solution = add("solution", _solution, "print a solution")
     solution.add_argument(
@@ -98,7 +96,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _file(text: str) -> str:
-    return os.path.join(text, "raft.py") if os.path.isdir(text) else text
+    return os.path.normpath(os.path.join(text, "raft.py")) if os.path.isdir(text) else text
 
 
 def _stage(text: str) -> Stage:
@@ -202,10 +200,18 @@ def _check(options: argparse.Namespace, painter: Painter) -> int:
         raise UsageError(f"--page would overwrite {path}: name another file, such as story.html")
     try:
         program = Program.read(path)
+        with captured(lambda _: None):
+            program.load(0)
     except CodeError as error:
         if isinstance(error.__cause__, OSError):
             raise UsageError(f"{error}.  `rusd course start FOLDER` writes a skeleton") from None
-        _say([painter.bad(f"✗ {error}"), *(f"   {line}" for line in error.trace)])
+        _say(
+            [
+                painter.bad(f"✗ {path} cannot be loaded"),
+                f"   {error}",
+                *(f"     {line}" for line in error.trace),
+            ]
+        )
         return 1
     try:
         return _grade(program, stages, options, painter)
@@ -267,8 +273,6 @@ def _explain(program: Program, case: grader.Case, options: argparse.Namespace, p
         _say(map(painter.bad, wrap(text)))
         return
     _say(story.lines(told, painter))
-    if any(row.entries for scene in told.scenes for row in scene.rows):
-        _say(["", *map(painter.faint, wrap(_LEGEND))])
     stage = case.stage.number
     again = shlex.join(
         ["rusd", "course", "check", program.path, "--stage", str(stage), "--seed", str(case.seed)]
@@ -277,8 +281,9 @@ def _explain(program: Program, case: grader.Case, options: argparse.Namespace, p
         "Repeat it": again,
         "As a film": f"{again} --page story.html",
         "In a debugger": f"{again} --debug",
-        "A hint": f"rusd course hint {stage}",
     }
+    if case.broken and case.broken.promise is not RETURNS:  # the hints are about Raft
+        commands["A hint"] = f"rusd course hint {stage}"
     _say(["", *(f"{text + ':':15}{painter.command(command)}" for text, command in commands.items())])
     _show(program, told, options)
 

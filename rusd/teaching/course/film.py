@@ -55,7 +55,7 @@ def record(story: Story, path: str) -> dict[str, Any]:
     film.end()
     return {
         "format": 1,
-        "source": "lesson",
+        "source": "course",
         "title": f"{path}, stage {case.stage.number}: {broken.promise.name if broken else case.seed}",
         "unit": "ms",
         "members": [{"id": number, "name": row.name} for number, row in enumerate(story.opening.rows, 1)],

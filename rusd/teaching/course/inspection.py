@@ -44,7 +44,7 @@ def look(raft: object) -> Look:
     own = getattr(raft, "__dict__", {})
     values: dict[str, Any] = {}
     for part in own.values():
-        if type(part).__module__ == MODULE and not isinstance(part, Enum):
+        if type(part).__module__.startswith(MODULE) and not isinstance(part, Enum):
             values |= getattr(part, "__dict__", {})
     return look_at(values | own)
 

@@ -13,10 +13,11 @@ import sys
 import tokenize
 import traceback
 from collections.abc import Callable, Iterable, Sequence
-from types import FrameType, ModuleType
+from types import CodeType, FrameType, ModuleType
 from typing import Any, NoReturn, TypeVar
 
 from rusd.base.printable import printable
+from rusd.teaching.course.importing import Beside
 from rusd.teaching.course.wording import without_addresses
 
 T = TypeVar("T")
@@ -51,7 +52,7 @@ class _Endless(BaseException):
 
 
 class Program:
-    """A learner's file.  One call into it may take ``max_turns`` turns of loops.
+    """A learner's file, and the modules beside it.  One call into it may take ``max_turns`` turns of loops.
 
     With ``for_debugger``, the code is compiled as it is and under its own path, so breakpoints work.  In all
     other runs they don't, because the search for a failure runs the code thousands of times.
@@ -67,39 +68,37 @@ class Program:
         self.for_debugger = for_debugger
         self.turns = 0  # of the latest call
         self._max_turns = max_turns
-        self._loops: dict[int, tuple[int, list[str]]] = {}  # still turning after the limit: depth and trace
-        self._lines = source.split("\n")
-        self._filename = path if for_debugger else f"<{path}>"
-        try:
-            tree = ast.parse(source, self._filename)
-            if not for_debugger:
-                _count_turns(tree)
-            self._code = compile(tree, self._filename, "exec", dont_inherit=True)
-        except (SyntaxError, ValueError) as error:  # the latter for a null byte
-            line = getattr(error, "lineno", None) or 1
-            text = f"{path}:{line}: {type(error).__name__}: {getattr(error, 'msg', error)}"
-            raise CodeError(text, [self._place(line, "<module>")]) from None
+        # The loops that still turn after the limit, by file and line: the depth of the stack, and the trace.
+        self._loops: dict[tuple[str, int], tuple[int, list[str]]] = {}
+        self._files: dict[str, tuple[str, list[str]]] = {}  # path and lines, by the name in the compiled code
+        self._code = self._compile(path, source)
+        self._beside = Beside(path, MODULE, lambda path: self._compile(path, _read(path)))
 
     @classmethod
     def read(cls, path: str) -> Program:
         """Return the program in a file.  Raises :class:`CodeError`, whose cause may be an ``OSError``."""
+        return cls(path, _read(path))
+
+    def _compile(self, path: str, source: str) -> CodeType:
+        filename = path if self.for_debugger else f"<{path}>"
+        self._files[filename] = path, source.split("\n")
         try:
-            with tokenize.open(path) as file:
-                source = file.read()
-        except OSError as error:
-            raise CodeError(f"cannot read {path}: {error.strerror}") from error
-        except (SyntaxError, UnicodeError):
-            raise CodeError(f"{path} is no Python source in UTF-8") from None
-        return cls(path, source)
+            tree = ast.parse(source, filename)
+            if not self.for_debugger:
+                _count_turns(tree)
+            return compile(tree, filename, "exec", dont_inherit=True)
+        except (SyntaxError, ValueError) as error:  # the latter for a null byte
+            line = getattr(error, "lineno", None) or 1
+            text = f"{path}:{line}: {type(error).__name__}: {getattr(error, 'msg', error)}"
+            raise CodeError(text, [self._place(filename, line, "<module>")]) from None
 
     def load(self, seed: int | str) -> type[Any]:
         """Run the file anew, and return its class ``Raft``.  Raises :class:`CodeError`."""
-        module = ModuleType(MODULE)
-        own = {_TURN: self._turn, "__import__": _importer(_seeded_random(seed)), "input": _no_input}
+        importer = _importer(_seeded_random(seed), self._beside)
+        own = {_TURN: self._turn, "__import__": importer, "input": _no_input}
         if not self.for_debugger:
             own["breakpoint"] = lambda *_, **__: None
-        vars(module).update(__builtins__=vars(builtins) | own, __file__=self.path)
-        sys.modules[MODULE] = module  # dataclasses look for it
+        module = self._beside.begin(vars(builtins) | own)
         self.call(exec, self._code, vars(module))
         found = vars(module).get("Raft")
         if not isinstance(found, type):
@@ -123,15 +122,18 @@ class Program:
         """Return the learner's lines among ``frames``, by default among the calls that are running."""
         if frames is None:
             frames = reversed(list(traceback.walk_stack(sys._getframe())))
-        own = [(line, frame.f_code) for frame, line in frames if frame.f_code.co_filename == self._filename]
-        return [self._place(line, code.co_name) for line, code in own[-_SHOWN_FRAMES:]]
+        own = [(line, frame.f_code) for frame, line in frames if frame.f_code.co_filename in self._files]
+        return [self._place(code.co_filename, line, code.co_name) for line, code in own[-_SHOWN_FRAMES:]]
 
-    def _place(self, line: int, function: str) -> str:
-        code = self._lines[line - 1].strip() if 0 < line <= len(self._lines) else ""
-        return printable(f"{self.path}:{line}, in {function}: {code}")
+    def _place(self, filename: str, line: int, function: str) -> str:
+        path, lines = self._files[filename]
+        code = lines[line - 1].strip() if 0 < line <= len(lines) else ""
+        return printable(f"{path}:{line}, in {function}: {code}")
 
     def _raised(self, error: BaseException) -> CodeError:
         trace = self.trace(traceback.walk_tb(error.__traceback__))
+        if isinstance(error, CodeError):  # a module that the file imports can't be compiled
+            return CodeError(str(error), trace + error.trace)
         place = trace[-1].partition(", in ")[0] if trace else self.path
         said = traceback.TracebackException(type(error), error, None).format_exception_only()
         text = " ".join("".join(said).split()).removeprefix(f"{MODULE}.")
@@ -142,16 +144,27 @@ class Program:
         if self.turns > self._max_turns:
             # The loop that reaches the limit may be a short one inside the endless one, so watch a while.
             frame = sys._getframe(1)
-            if frame.f_lineno not in self._loops:
-                self._loops[frame.f_lineno] = len(list(traceback.walk_stack(frame))), self.trace()
+            loop = frame.f_code.co_filename, frame.f_lineno
+            if loop not in self._loops:
+                self._loops[loop] = len(list(traceback.walk_stack(frame))), self.trace()
             if self.turns > self._max_turns * 1.1:
                 raise _Endless
         return True
 
     def _endless(self) -> CodeError:
         loops, self._loops = self._loops, {}
-        line = min(loops, key=lambda line: (loops[line][0], line))
-        return CodeError(f"{self.path}:{line}: this loop does not end", loops[line][1])
+        filename, line = loop = min(loops, key=lambda loop: (loops[loop][0], loop))
+        return CodeError(f"{self._files[filename][0]}:{line}: this loop does not end", loops[loop][1])
+
+
+def _read(path: str) -> str:
+    try:
+        with tokenize.open(path) as file:
+            return file.read()
+    except OSError as error:
+        raise CodeError(f"cannot read {path}: {error.strerror}") from error
+    except (SyntaxError, UnicodeError):
+        raise CodeError(f"{path} is no Python source in UTF-8") from None
 
 
 def _count_turns(tree: ast.AST) -> None:
@@ -174,14 +187,14 @@ def _no_input(*_: object) -> NoReturn:
     raise EOFError("a Raft of this course cannot wait for input(): use breakpoint() and `check --debug`")
 
 
-def _importer(own_random: ModuleType) -> Callable[..., ModuleType]:
+def _importer(own_random: ModuleType, beside: Beside) -> Callable[..., ModuleType]:
     def import_module(name: str, *arguments: Any, **keywords: Any) -> ModuleType:
         if name == "random":
             return own_random
         for reason, names in _REFUSED.items():
             if name.partition(".")[0] in names.split():
                 raise ImportError(f"a Raft of this course cannot import {name}, because it {reason}")
-        return __import__(name, *arguments, **keywords)
+        return beside.import_module(name, *arguments, **keywords)
 
     return import_module
 

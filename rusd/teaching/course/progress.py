@@ -145,16 +145,18 @@ class Run:
                 )
                 if is_try and (not tried or message.prevLogIndex < tried[-1]):
                     tried.append(message.prevLogIndex)
-            if len(tried) - 1 > self._bounds.repair_steps:
-                text = f"{name(self._leader)} has lowered prevLogIndex for {name(step.server)}"
-                raise Broken(
-                    FAST_REPAIR, f"{text} {len(tried) - 1} times, from {tried[0]} to only {tried[-1]}"
-                )
-            if served and not self._is_deposed and tick - began >= self._bounds.repair_ticks:
-                text = f"{name(self._leader)} has led for {tick - began} ticks without a fault"
-                raise Broken(
-                    FAST_REPAIR, f"{text}, and {name(step.server)} has not applied any entry that it missed"
-                )
+            leader, steps = name(self._leader), len(tried) - 1
+            if steps > self._bounds.repair_steps:
+                text = f"{leader} has lowered prevLogIndex for {name(step.server)}"
+                text += f" {steps} times, from {tried[0]} to only {tried[-1]}"
+            elif served and not self._is_deposed and tick - began >= self._bounds.repair_ticks:
+                text = f"{leader} has led for {tick - began} ticks without a fault"
+                text += f", and {name(step.server)} has not applied any entry that it missed"
+            else:
+                continue
+            if steps > 2 and tried[0] - tried[-1] == steps:
+                text += f". {leader} goes back one entry at a time"
+            raise Broken(FAST_REPAIR, text)
 
     def _compact(self, step: Step) -> None:
         """Demand that the disks get rid of the entries in their snapshots during a calm."""

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import textwrap
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import Any
 
 import attrs
@@ -24,7 +25,7 @@ from rusd.teaching.course.interface import (
 )
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.progress import Topic
-from rusd.teaching.course.promises import COMMITMENT, COMPACTION, RETURNS
+from rusd.teaching.course.promises import COMMITMENT, COMPACTION, RETURNS, Broken
 from rusd.teaching.course.wording import name, names
 from rusd.teaching.course.world import Kind, Letter, Machine, Step, Witness, World
 from rusd.teaching.events.wording import listed
@@ -38,8 +39,14 @@ _MOST_PRINTS = 40
 _FIRST_TICKS, _LAST_TICKS = 7, 3  # shown of a long calm, not counting those in which nothing new happens
 _MARGIN = "  "
 _CALM = (Kind.SETTLE, Kind.REPAIR, Kind.COMPACT)
-_NOTHING = frozenset({"None", "[]", "0", "(0,0)"})
+_NOTHING = frozenset({"None", "[]", "0", wording.position(0, 0)})
 _TRACED_CALLS = 2
+_LONGEST_REPEAT = 4  # in steps
+_PICTURE_STEPS = 6  # a change is drawn only this long after the last picture, unless its step is decisive
+_LEGEND = (
+    "An entry is written with its term first: 2:x has the command x, 2:· is a no-op, and 2:#5 is the one at"
+    " index 5. In the pictures, [2:x] is committed, and (2:x) is not on disk."
+)
 
 
 @attrs.define
@@ -57,6 +64,8 @@ class Scene:
         dict
     )  # the lines that have applied entries for the first time
     follows_gap: bool = False  # whether scenes before it are left out
+    is_continued: bool = False  # whether the next scene belongs to the same step or tick
+    is_decisive: bool = False  # whether it has a call that the broken promise is about
 
     def letters(self, what: str) -> list[Letter]:
         """Return the messages that were "sent", "lost" and so on."""
@@ -158,7 +167,9 @@ def _has(row: Row, entry: Entry) -> bool:
 
 def tell(program: Program, case: Case) -> Story:
     """Run a case again, and return its story."""
-    narrator = _Narrator(program, shows_disk=Topic.CRASHES in case.stage.topics)
+    scout = _Scout()
+    broken = replay(program, case, scout, lambda _: None).broken
+    narrator = _Narrator(program, scout.decisive(broken), shows_disk=Topic.CRASHES in case.stage.topics)
     case = replay(program, case, narrator, narrator.write)
     opening, *rest = narrator.scenes
     crashing = {row.name for scene in rest for row in scene.rows if row.role == DOWN}
@@ -173,11 +184,11 @@ def tell(program: Program, case: Case) -> Story:
     scenes: list[Scene] = []
     ticks: list[Scene] = []
     for scene in rest:
-        if scene.tick is not None:
+        if scene.tick is not None or (ticks and scene.is_continued):
             ticks.append(scene)
         elif ticks:
             matters = scene is rest[-1] and not (case.broken and case.broken.promise is COMPACTION)
-            scenes += _excerpt([*ticks, scene]) if matters else [_summary([*ticks, scene])]
+            scenes += _excerpt([*ticks, scene]) if matters else _summaries([*ticks, scene])
             ticks = []
         else:
             scene.title = _title(scene)
@@ -186,14 +197,40 @@ def tell(program: Program, case: Case) -> Story:
     sent = {each.number for scene in rest[:-1] for each in scene.letters("sent")}
     arrived = {each.number for scene in rest for each in scene.letters("arrived")}
     arrived |= {narrator.originals.get(number, number) for number in arrived}
-    return Story(case, opening, scenes, narrator.calls, frozenset(sent - arrived))
+    return Story(case, opening, _folded(scenes), narrator.calls, frozenset(sent - arrived))
+
+
+class _Scout(Witness):
+    """Counts the calls of the learner's code, to find those that a story must show alone."""
+
+    def __init__(self) -> None:
+        self._calls = 0
+        self._first_applied: dict[Entry, int] = {}
+
+    def call(self, server: Machine, function: Callable[..., Any], *arguments: Any) -> Any:
+        self._calls += 1
+        return function(*arguments)
+
+    def happened(self, server: int, what: str, value: Any = None) -> None:
+        if what == "applies":
+            self._first_applied.setdefault(value, self._calls)
+
+    def decisive(self, broken: Broken | None) -> set[int]:
+        """Return the numbers of the call that breaks the promise, and of the one that commits its entry."""
+        if broken is None:
+            return set()
+        return {self._calls, *(call for entry, call in self._first_applied.items() if entry == broken.entry)}
 
 
 class _Narrator(Witness):
-    """Collects scenes."""
+    """Collects scenes.  Each of the ``decisive`` calls gets a scene without the arrivals around it."""
 
-    def __init__(self, program: Program, *, shows_disk: bool) -> None:
+    def __init__(self, program: Program, decisive: set[int], *, shows_disk: bool) -> None:
         self._program = program
+        self._decisive = decisive
+        self._world: World | None = None
+        self._parts: list[Scene] = []  # the scenes that this step has had before the present one
+        self._has_arrived = False  # whether the next call handles a message
         self._applied: set[int] = set()
         self._disks: dict[int, dict[str, str]] = {}  # in words
         self.scenes: list[Scene] = []
@@ -208,7 +245,11 @@ class _Narrator(Witness):
         self._led: dict[int, int] = {}
 
     def call(self, server: Machine, function: Callable[..., Any], *arguments: Any) -> Any:
+        if not self._has_arrived:
+            self._separate()
+        self._has_arrived = False
         self.calls += 1
+        self._scene.is_decisive |= self.calls in self._decisive
         self._server = server.number
         try:
             return function(*arguments)
@@ -216,6 +257,11 @@ class _Narrator(Witness):
             console.flush()
             if self._line:
                 self.write("\n")
+
+    def _separate(self) -> None:
+        """Begin a new scene if the last call or the next one is decisive, and a message has arrived."""
+        if self._decisive & {self.calls, self.calls + 1} and self._scene.letters("arrived"):
+            self._parts.append(self._end_scene())
 
     def write(self, text: str) -> None:
         """Note what the learner's code prints."""
@@ -227,6 +273,9 @@ class _Narrator(Witness):
                 self.happened(self._server, "prints", shown if self._prints <= _MOST_PRINTS else "… and more")
 
     def moved(self, what: str, letter: Letter) -> None:
+        if what == "arrived":
+            self._separate()
+            self._has_arrived = True
         letter = letter._replace(message=copied(letter.message))  # its receiver may change it
         self._scene.moves.append((what, letter))
         message = letter.message
@@ -266,8 +315,16 @@ class _Narrator(Witness):
         self._scene.happenings.append((server, what, value))
 
     def stepped(self, world: World, step: Step | None, tick: int | None = None) -> None:
+        self._world = world
+        parts, self._parts = [*self._parts, self._end_scene()], []
+        for scene in parts:
+            scene.step, scene.tick, scene.is_continued = step, tick, scene is not parts[-1]
+        self.scenes += parts
+
+    def _end_scene(self) -> Scene:
+        world = self._world
+        assert world is not None
         scene, self._scene, self._prints, self._line = self._scene, Scene(), 0, ""
-        scene.step, scene.tick = step, tick
         scene.rows = [self._row(world, machine) for machine in world.machines.values()]
         for machine, row in zip(world.machines.values(), scene.rows, strict=True):
             seen = look(machine.raft) if row.role == "leader" else None
@@ -276,7 +333,7 @@ class _Narrator(Witness):
                 scene.indexes[machine.number] = {
                     each: (seen.nextIndex[each], seen.matchIndex[each]) for each in peers
                 }
-        self.scenes.append(scene)
+        return scene
 
     def _row(self, world: World, machine: Machine) -> Row:
         """Return what a server's attributes show, or else its disk and its messages."""
@@ -370,14 +427,14 @@ def _title(scene: Scene) -> str:
             )
         case Kind.DELIVER if not scene.letters("arrived"):
             return f"The messages{route} cannot arrive, and are lost."
-        case Kind.DELIVER:
-            return _arrivals(scene)
+        case Kind.DELIVER | Kind.LATE if scene.letters("arrived"):
+            return _arrivals(scene, "old " if kind is Kind.LATE else "")
     return {
         Kind.TIMEOUT: f"Time passes on {who}.",
         Kind.LOSE: f"The messages{route} are lost.",
         Kind.DELAY: f"The messages{route} are held up.",
         Kind.DUPLICATE: f"The network keeps copies of the messages{route}.",
-        Kind.LATE: f"The old messages{route} arrive at last.",
+        Kind.LATE: f"The old messages{route} cannot arrive, and are lost.",
         Kind.DISCONNECT: "All servers can reach each other again.",
         Kind.CRASH: f"{who} crashes.  Only its disk is left.",
         Kind.RESTART: f"{who} starts again, from its disk.",
@@ -386,7 +443,7 @@ def _title(scene: Scene) -> str:
     }.get(kind, f"Nothing happens on {who}.")
 
 
-def _arrivals(scene: Scene) -> str:
+def _arrivals(scene: Scene, age: str = "") -> str:
     """Return who gets what from whom, such as ``S2 and S3 get the RequestVote of S1.``"""
     letters = scene.letters("arrived")
     senders, receivers = {each.sender for each in letters}, {each.receiver for each in letters}
@@ -395,9 +452,11 @@ def _arrivals(scene: Scene) -> str:
         return ""
     if len(senders) > 1 and len(receivers) > 1:
         routes = grouped(sorted({(name(each.sender), name(each.receiver), "any") for each in letters}))
-        return f"Messages arrive: {', '.join(route.subject for route in routes)}."
+        return f"{age}messages".capitalize() + f" arrive: {', '.join(route.subject for route in routes)}."
     kind = kinds.pop() if len(kinds) == 1 else "messages"
-    return f"{names(receivers)} {'get' if len(receivers) > 1 else 'gets'} the {kind} of {names(senders)}."
+    return (
+        f"{names(receivers)} {'get' if len(receivers) > 1 else 'gets'} the {age}{kind} of {names(senders)}."
+    )
 
 
 def _calm_title(scene: Scene) -> str:
@@ -407,8 +466,19 @@ def _calm_title(scene: Scene) -> str:
     return "There are no faults from here on, and time passes on all servers."
 
 
+def _summaries(ticks: Sequence[Scene]) -> list[Scene]:
+    """Return one scene for a calm that has ended well, or three if a call in it is decisive."""
+    scenes: list[Scene] = []
+    for is_decisive, group in groupby(ticks, lambda scene: scene.is_decisive):
+        if is_decisive:
+            scenes += (attrs.evolve(each, title=_arrivals(each) or "A tick passes.") for each in group)
+        else:
+            summary = _summary(list(group))
+            scenes.append(attrs.evolve(summary, title="More time passes.") if scenes else summary)
+    return scenes
+
+
 def _summary(ticks: Sequence[Scene]) -> Scene:
-    """Return one scene for a calm that has ended well."""
     last = ticks[-1]
     happenings = [each for tick in ticks for each in tick.happenings]
     prints = [each for each in happenings if each[1] == "prints"][:_MOST_PRINTS]
@@ -426,21 +496,63 @@ def _excerpt(ticks: Sequence[Scene]) -> list[Scene]:
     first, *rest = ticks
     first.title = _calm_title(first)
     away = first.step.group if first.step else ()
-    seen: set[tuple[Event, ...]] = set()
+    numbers = list(accumulate(int(not before.is_continued) for before in ticks[:-1]))
+    seen: set[tuple[int, str]] = set()
     new: list[int] = []
     for at, scene in enumerate(rest):
         scene.happenings = [each for each in scene.happenings if each[0] not in away or scene is rest[-1]]
-        quiet = attrs.evolve(scene, happenings=[each for each in scene.happenings if each[1] != "prints"])
-        said = tuple(quiet.news(lambda _: True))
-        if (said and said not in seen) or scene is rest[-1]:
-            seen.add(said)
+        if (said := _pattern(scene)) - seen:
+            seen |= said
             new.append(at)
     del new[_FIRST_TICKS:-_LAST_TICKS]
+    new = sorted({*new, len(rest) - 1, *(at for at, scene in enumerate(rest) if scene.is_decisive)})
     for before, at in zip([-1, *new], new, strict=False):
         rest[at].follows_gap = at > before + 1
-        gap = f", after {at - before - 1} that are not shown" if rest[at].follows_gap else ""
-        rest[at].title = f"Tick {at + 1}{gap}. {_arrivals(rest[at])}".strip()
+        hidden = numbers[at] - (numbers[before] if before >= 0 else 0) - 1
+        gap = f", after {hidden} that are not shown" if hidden > 1 else ""
+        rest[at].title = f"Tick {numbers[at]}{gap}. {_arrivals(rest[at])}".strip()
     return [first, *(rest[at] for at in new)]
+
+
+def _pattern(scene: Scene) -> set[tuple[int, str]]:
+    """Return what each server does in a scene, without its numbers, entries and prints."""
+    texts = (
+        (server, wording.describe(value.message) if what == "sends" else what)
+        for server, what, value in scene.happenings
+        if what != "prints"
+    )
+    return {(server, re.sub(r"\[.+\]|\d+", "", text)) for server, text in texts}
+
+
+def _folded(scenes: Sequence[Scene]) -> list[Scene]:
+    """Tell steps that happen three or more times in a row only once, and then say that they repeat."""
+    # A step that is not to be folded gets a pattern that equals no other.
+    patterns = [
+        at
+        if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in _CALM)
+        else (scene.step, _pattern(scene))
+        for at, scene in enumerate(scenes)
+    ]
+    told: list[Scene] = []
+    at = 0
+    while at < len(scenes):
+        for width in range(1, _LONGEST_REPEAT + 1):
+            end = at + width
+            while patterns[end : end + width] == patterns[at : at + width]:
+                end += width
+            if end - at >= 3 * width:
+                what = "This step repeats" if width == 1 else f"These {width} steps repeat"
+                title = f"{what} {(end - at) // width - 1} more times, with other numbers."
+                told += [
+                    *scenes[at : at + width],
+                    attrs.evolve(_summary(scenes[at + width : end]), title=title),
+                ]
+                break
+        else:
+            told.append(scenes[at])
+            end = at + 1
+        at = end
+    return told
 
 
 def _sent(letters: Sequence[Letter], arrives: Callable[[Letter], bool]) -> list[Event]:
@@ -474,40 +586,53 @@ def _received(letters: Sequence[Letter]) -> list[Event]:
 
 
 def lines(story: Story, painter: Painter) -> Iterator[str]:
-    """Return a story for the terminal.
+    """Return a story for the terminal: what broke, how to read the steps, and the steps.
 
-    A message is shown when it leaves, and again when it arrives if that is more than two steps later.
+    A message is shown when it leaves, and again when it arrives if that is decisive or over two steps later.
     """
     broken = story.case.broken
     if broken is not None:
-        promise = broken.promise
-        yield from map(painter.strong, wrap(f"{promise.name} ({promise.source}): {promise.text}"))
+        yield from _verdict(story, broken, painter)
         yield ""
+    steps = list(_steps(story, painter))
+    if any(re.search(r"\d:[#\w·]", line) for line in steps):
+        yield from map(painter.faint, wrap(_LEGEND))
+        yield ""
+    yield from steps
+    if broken is not None:
+        yield from map(painter.bad, _wrapped(f"!! {broken.promise.name}: {broken}.", first=""))
+
+
+def _verdict(story: Story, broken: Broken, painter: Painter) -> Iterator[str]:
+    promise = broken.promise
+    yield from map(painter.strong, wrap(f"{promise.name} ({promise.source}): {promise.text}"))
+    when = f"in step {len(story.scenes)}" if story.scenes else "at the start"
+    yield from map(painter.bad, _wrapped(f"Broken {when}: {broken}.", first=""))
+    yield from (f"     {line}" for line in broken.trace[None if promise is RETURNS else -_TRACED_CALLS :])
+    for clue, trace in story.clues():
+        yield from _wrapped(clue)
+        yield from (f"     {line}" for line in trace[-_TRACED_CALLS:])
+
+
+def _steps(story: Story, painter: Painter) -> Iterator[str]:
     yield story.opening.title
     yield from _indented(show(story.opening.news(lambda _: True), painter))
-    shown = story.opening
+    drawn, drawn_at = story.opening, 0
     for number, scene in enumerate(story.scenes, 1):
-        is_last = scene is story.scenes[-1]
         yield from map(
             painter.command, textwrap.wrap(f"{number:2}. {scene.title}", WIDTH, subsequent_indent=" " * 4)
         )
         recent = {each.number for one in story.scenes[: number - 1][-2:] for each in one.letters("sent")}
         arrived = scene.letters("arrived")
-        events = _received(arrived) if any(each.number not in recent for each in arrived) else []
+        is_repeated = scene.is_decisive or any(each.number not in recent for each in arrived)
+        events = _received(arrived) if is_repeated else []
         events += scene.news(lambda letter: letter.number not in story.undelivered)
         yield from _indented(show(_abridged(events), painter))
-        if is_last or _essence(scene) != _essence(shown):
-            shown = scene
+        is_due = number - drawn_at >= _PICTURE_STEPS and _essence(scene) != _essence(drawn)
+        is_next = any(each.is_decisive for each in story.scenes[number : number + 2])
+        if scene.is_decisive or scene is story.scenes[-1] or (is_due and not is_next):
+            drawn, drawn_at = scene, number
             yield from _indented(["", *_picture(scene, painter), ""])
-    if broken is not None:
-        text = f"!! {broken.promise.name}: {broken}."
-        yield from map(painter.bad, _wrapped(text, first=""))
-        yield from (
-            f"     {line}" for line in broken.trace[None if broken.promise is RETURNS else -_TRACED_CALLS :]
-        )
-        for clue, trace in story.clues():
-            yield from _wrapped(clue)
-            yield from (f"     {line}" for line in trace[-_TRACED_CALLS:])
 
 
 def _abridged(events: Sequence[Event]) -> Sequence[Event]:

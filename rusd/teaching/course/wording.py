@@ -35,6 +35,11 @@ def label(entry: Entry) -> str:
     return f"{text_of(entry.term)}:{content(entry)}"
 
 
+def position(term: object, index: object) -> str:
+    """Return the term and the index of an entry, such as ``2:#5``.  As in a label, the term comes first."""
+    return f"{term}:#{index}"
+
+
 def labels(entries: Sequence[Entry]) -> str:
     """Return the labels of a few entries, or the first and the last of many."""
     if len(entries) <= MOST_ENTRIES:
@@ -61,7 +66,7 @@ def describe(message: object) -> str:
     words = [type(message).__name__]
     for key, text in shown.items():
         if prefix and key == f"{prefix}Index":
-            words.append(f"{prefix}=({text},{shown[f'{prefix}Term']})")
+            words.append(f"{prefix}={position(shown[f'{prefix}Term'], text)}")
         elif key not in {"leaderId", "candidateId"} and not (prefix and key == f"{prefix}Term"):
             words.append(f"{key}={text}")
     return printable(" ".join(words))
@@ -70,7 +75,7 @@ def describe(message: object) -> str:
 def text_of(value: Any) -> str:
     """Return any value as a short text that is the same in each run, and safe to print."""
     if isinstance(value, Snapshot):
-        return f"({text_of(value.lastIncludedIndex)},{text_of(value.lastIncludedTerm)})"
+        return position(text_of(value.lastIncludedTerm), text_of(value.lastIncludedIndex))
     if isinstance(value, list | tuple) and all(isinstance(each, Entry) for each in value):
         return f"[{labels(value)}]"
     short = reprlib.Repr()

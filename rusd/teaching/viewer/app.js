@@ -41,7 +41,7 @@ class App {
   open(recording) {
     this.history = new History(recording, this.lab ? {} : NO_LIMIT);
     this.history.append(recording.events ?? []);
-    const stops = recording.source === "lesson" ? pauses(recording.events) : [];
+    const stops = ["lesson", "course"].includes(recording.source) ? pauses(recording.events) : [];
     this.player = new Player(this.history, { isLive: Boolean(this.lab), stops });
     const has = (kind) => Boolean(this.lab) || recording.events.some((event) => event.kind === kind);
     this.has = { logs: has("log"), messages: has("send") }; // a chaos run may only know its calls and faults
@@ -206,14 +206,16 @@ class App {
   }
 }
 
-/** The times of the paragraphs of a lesson. */
+/** The times of the paragraphs of a lesson, or of the steps of a story of the course. */
 function pauses(events) {
   return [...new Set(events.filter((event) => event.kind === "note" && event.level === "info").map((note) => note.at))];
 }
 
 function Header({ app }) {
   const { recording } = app.history;
-  const kind = { lab: "live", lesson: "a lesson on Raft", simulation: "a simulated run", chaos: "a chaos run" }[recording.source];
+  const kind = {
+    lab: "live", lesson: "a lesson on Raft", course: "a run of your Raft", simulation: "a simulated run", chaos: "a chaos run",
+  }[recording.source];
   const broken = app.labState.rules?.find((each) => each.breaks === app.labState.broken_rule);
   const without = recording.without ?? (broken && (recording.rules?.[broken.rule]?.title ?? broken.text));
   return html`

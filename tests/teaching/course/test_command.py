@@ -9,6 +9,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from rusd.teaching.course.stages import STAGES, read
 ROOT = Path(__file__).parents[3]
 Course = Callable[[str], tuple[int, str]]
 VOTE = '"""Decide whether a candidate gets this server\'s vote."""\n'
+full = partial(pytest.param, marks=pytest.mark.full)
 
 
 @pytest.fixture
@@ -46,7 +48,7 @@ def in_a_process(line: str, typed: str = "", **variables: str) -> str:
     command = [sys.executable, "-m", "rusd", "course", *line.split()]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTHONUTF8": "1"} | variables
     done = subprocess.run(
-        command, input=typed, env=environment, capture_output=True, encoding="utf-8", check=False
+        command, input=typed, env=environment, capture_output=True, encoding="utf-8", check=False, timeout=100
     )
     assert (done.returncode, done.stderr) == (1, "")
     return done.stdout
@@ -126,8 +128,8 @@ def test_the_printed_command_repeats_the_story(course: Course) -> None:
         (10, "S2 has 2:y, and votes for S1, which does not."),
         (15, "1:y disappears from the log of S2."),
         (26, "1:x is applied, by a leader that has committed no entry of its own term"),
-        (42, "S1, the leader of term 3, notes matchIndex 2 for S2 after its AppendEntriesReply term=1"),
-        (43, "S1 begins to lead term 3 with matchIndex 3 for S2. But S2 does not have 3:"),
+        full(42, "S1, the leader of term 3, notes matchIndex 2 for S2 after its AppendEntriesReply term=1"),
+        full(43, "S1 begins to lead term 3 with matchIndex 3 for S2. But S2 does not have 3:"),
     ],
 )
 def test_the_story_names_the_step_that_loses_an_entry(course: Course, mistake: int, clue: str) -> None:
@@ -137,6 +139,7 @@ def test_the_story_names_the_step_that_loses_an_entry(course: Course, mistake: i
     )
 
 
+@pytest.mark.full
 def test_a_message_whose_copy_arrives_is_not_said_to_be_lost(course: Course) -> None:
     write(42)
     output = course("check raft.py --seed second-reign")[1]
@@ -147,7 +150,29 @@ def test_a_story_about_long_logs_stays_short(course: Course) -> None:
     write(29)
     output = course("check raft.py --stage 5")[1]
     assert "(ends at 1)" in output and "that are not shown" in output
-    assert len(output.splitlines()) < 250
+    assert "goes back one entry at a time" in " ".join(output.splitlines()[:8]).replace("    ", " ")
+    assert len(output.splitlines()) < 110
+
+
+def test_a_story_begins_with_what_broke_and_shows_the_wrong_commit_alone(course: Course) -> None:
+    write(26)
+    output = course("check raft.py --seed figure-8-small")[1]
+    head, _, steps = output.partition("3 servers start")
+    assert "Broken in step" in head and "is written with its term first" in head
+    (number,) = re.findall(r"Step (\d+): 1:x is applied", head)
+    step = steps.partition(f"\n{number}. ")[2].partition(f"\n{int(number) + 1}. ")[0]
+    assert step.startswith("S1 gets the AppendEntriesReply of S2.")
+    assert "(arrives) AppendEntriesReply term=3 success=True" in step
+    assert re.search(r"S1 +leader +3 +S1 +\[1:x\]", step)
+    assert "prevLog=2:#1" in steps
+
+
+@pytest.mark.parametrize("text", ["1 / 0", "import missing", "if", ""])
+def test_a_file_that_cannot_be_loaded_gets_no_story(course: Course, text: str) -> None:
+    Path("raft.py").write_text(text)
+    status, output = course("check")
+    assert status == 1 and output.startswith("✗ raft.py cannot be loaded\n")
+    assert "Stage" not in output and "hint" not in output
 
 
 def test_the_story_shows_the_snapshot_that_was_ignored(course: Course) -> None:
@@ -166,6 +191,7 @@ def test_prints_appear_once_at_their_step(course: Course) -> None:
     )
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("course")
 @pytest.mark.parametrize(
     ("setup", "code"),
@@ -230,7 +256,7 @@ def test_a_folder_stands_for_its_raft(course: Course, command: str) -> None:
         ("raise ValueError(self)", "ValueError: <learners_raft.Raft object>"),
         ("import sys; next(sys.stdin)", "StopIteration"),
         ("1 / 0", "ZeroDivisionError"),
-        ("while True: print('again')", "this loop does not end"),
+        full("while True: print('again')", "this loop does not end"),
         ("while True: self.host.send(self.peers[0], request)", "this loop does not end"),
         ("if", "SyntaxError"),
     ],
@@ -245,12 +271,14 @@ def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: st
     assert "another result" not in " ".join(output.split())
 
 
-@pytest.mark.parametrize("mistake", [7, 26, 28, 31])
+@pytest.mark.parametrize("mistake", [7, 26, full(28), full(31)])
 def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> None:
     write(mistake)
     output = course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage} --page story.html")[1]
     page = Path("story.html").read_text(encoding="utf-8")
-    events = json.JSONDecoder().raw_decode(page, page.index('{"format":1'))[0]["events"]
+    recording = json.JSONDecoder().raw_decode(page, page.index('{"format":1'))[0]
+    assert recording["source"] == "course"
+    events = recording["events"]
     notes = [event for event in events if event["kind"] == "note"]
     assert sum(note["text"].startswith("Step ") for note in notes) == len(re.findall(r"\n ?\d+\. ", output))
     assert [note["level"] for note in notes].count("wrong") == 1
@@ -259,6 +287,7 @@ def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> No
     assert {event["id"] for event in events if event["kind"] in {"arrive", "drop"}} <= sent
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("course")
 def test_the_story_does_not_depend_on_the_hash_seed() -> None:
     write(1, "print(*{'a', 'b', 'c', 'd', 'e', 'f'}, random.SystemRandom().random())")

@@ -25,7 +25,8 @@ FEATURES = [
     "plain one-entry only-with-heartbeats everything-at-the-tick",
 ]
 INDEPENDENT = sorted(Path(__file__).with_name("independent").glob("*.txt"))
-FEW_OR_ALL = pytest.mark.parametrize("seeds", [2, pytest.param(None, marks=pytest.mark.long)])
+ALL_SEEDS = pytest.param(None, marks=pytest.mark.long)
+FEW_OR_ALL = pytest.mark.parametrize("seeds", [pytest.param(2, marks=pytest.mark.full), ALL_SEEDS])
 
 
 def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> grader.Case | None:
@@ -38,7 +39,7 @@ def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> 
     return None
 
 
-@pytest.mark.parametrize("seeds", [20, pytest.param(None, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seeds", [5, pytest.param(20, marks=pytest.mark.full), ALL_SEEDS])
 def test_the_solution_passes(seeds: int | None) -> None:
     assert first_failure(mistakes.source(), seeds) is None
 
@@ -47,10 +48,20 @@ def test_the_solution_is_short() -> None:
     assert len(mistakes.source().splitlines()) <= 400
 
 
+def test_each_mistake_fails_in_its_stage() -> None:
+    for number, mistake in enumerate(mistakes.MISTAKES, 1):
+        program, stage = Program("raft.py", mistakes.source(number)), STAGES[mistake.stage - 1]
+        assert any(grader.play(program, stage, seed).broken for seed in grader.seeds_of(stage)), number
+    assert len(NUMBERS) >= 30
+
+
 @FEW_OR_ALL
-def test_each_mistake_fails_in_its_stage_with_a_short_story(seeds: int | None) -> None:
+@pytest.mark.parametrize("numbers", [NUMBERS[first::4] for first in range(4)], ids=str)
+def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
+    numbers: range, seeds: int | None
+) -> None:
     stages, lengths = {}, []
-    for number in NUMBERS:
+    for number in numbers:
         source = mistakes.source(number)
         case = first_failure(source, seeds)
         assert case is not None, f"mistake {number} passes"
@@ -58,8 +69,7 @@ def test_each_mistake_fails_in_its_stage_with_a_short_story(seeds: int | None) -
         assert str(told.case.broken) == str(case.broken)
         stages[number] = case.stage.number
         lengths.append(len(told.scenes))
-    assert stages == {number: mistakes.MISTAKES[number - 1].stage for number in NUMBERS}
-    assert len(stages) >= 30
+    assert stages == {number: mistakes.MISTAKES[number - 1].stage for number in numbers}
     assert statistics.median(lengths) <= 25
 
 
@@ -70,7 +80,7 @@ def test_a_raft_that_is_organised_in_another_way_passes(features: str, seeds: in
     assert first_failure(variants.source(features.split()), seeds, stages) is None
 
 
-@FEW_OR_ALL
+@pytest.mark.parametrize("seeds", [2, ALL_SEEDS])
 @pytest.mark.parametrize("file", INDEPENDENT, ids=lambda file: file.name)
 def test_a_raft_that_a_model_wrote_from_the_text_alone_passes(file: Path, seeds: int | None) -> None:
     assert first_failure(file.read_text(encoding="utf-8"), seeds) is None
@@ -156,6 +166,13 @@ def test_a_raft_cannot_hide_a_broken_promise_by_catching_exceptions() -> None:
         mistakes.edited(mistakes.source(1), {"self.handle_request_vote(message)": catching}), 1
     )
     assert case and case.broken and case.broken.promise is promises.ONE_VOTE
+
+
+def test_steps_that_repeat_are_told_once() -> None:
+    steps = [Step(Kind.TIMEOUT, 1), Step(Kind.LOSE)] * 10 + [Step(Kind.DELIVER)]
+    told = story.tell(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
+    assert told.scenes[2].title == "These 2 steps repeat 9 more times, with other numbers."
+    assert [scene.rows[0].term for scene in told.scenes] == [1, 1, 10, 10]
 
 
 def test_a_flood_of_messages_ends() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import random
 from pathlib import Path
 
@@ -59,6 +60,53 @@ def test_chance_depends_only_on_the_seed(body: str) -> None:
     state = random.getstate()
     assert run(body, seed=1) == run(body, seed=1) != run(body, seed=2)
     assert random.getstate() == state
+
+
+def in_a_folder(folder: Path, files: dict[str, str]) -> Program:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_text(text)
+    return Program(str(folder / "raft.py"), files["raft.py"], max_turns=2000)
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"raft.py": "from queue import Raft", "queue.py": "{}"},
+        {"raft.py": "import parts.core\nRaft = parts.core.Raft", "parts/core.py": "{}"},
+        {"raft.py": "from parts import core\nRaft = core.Raft", "parts/core.py": "{}"},
+        {
+            "raft.py": "from parts import *",
+            "parts/__init__.py": "from .core import Raft",
+            "parts/core.py": "{}",
+        },
+        {"raft.py": "X = 1\nfrom core import Raft", "core.py": "from raft import X\n{}"},
+    ],
+)
+def test_a_module_beside_the_file_is_run_anew_with_the_seed(files: dict[str, str], tmp_path: Path) -> None:
+    core = "import random\nclass Raft: drawn = random.random()"
+    program = in_a_folder(tmp_path, {name: text.format(core) for name, text in files.items()})
+    assert program.load(1).drawn == program.load(1).drawn != program.load(2).drawn
+    raft = program.load(1)
+    assert pickle.loads(pickle.dumps(raft)) is raft
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [("while True: pass", "this loop does not end"), ("if", "SyntaxError"), ("import time", "ImportError")],
+)
+def test_an_error_in_a_module_beside_the_file_has_its_line(text: str, said: str, tmp_path: Path) -> None:
+    with pytest.raises(CodeError, match=f"quorum.py:2: {said}") as caught:
+        in_a_folder(tmp_path, {"raft.py": "import quorum", "quorum.py": f"\n{text}"}).load(1)
+    assert "raft.py:1, in <module>: import quorum" in caught.value.trace[0]
+
+
+def test_the_current_folder_is_not_searched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "elsewhere.py").write_text("class Raft: pass")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)  # as `python -m rusd` does
+    with pytest.raises(CodeError, match="No module named 'elsewhere'"):
+        Program("mine/raft.py", "from elsewhere import Raft").load(1)
 
 
 def test_ctrl_c_is_no_error_of_the_code() -> None:
