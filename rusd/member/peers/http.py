@@ -6,6 +6,7 @@ member may be older.  The answers have etcd's format.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 from collections.abc import Iterable
@@ -109,18 +110,18 @@ async def _ask(
     environment: Environment, address: PeerAddress, path: str, dialer: TlsDialer | None
 ) -> tuple[dict[bytes, bytes], bytes]:
     clock = environment.clock
-    try:
-        channel = await finish_by(
-            clock,
-            clock.monotonic() + CONNECT_SECONDS,
-            lambda: address.connect(environment.transport, dialer, HTTP1),
-        )
-    except trio.TooSlowError:
-        raise PeerError(f"no connection in {CONNECT_SECONDS:g} s") from None
-    try:
+
+    async def connect() -> Channel:
+        channel = await address.connect(environment.transport, dialer, HTTP1)
+        opened.callback(channel.close)  # here, because a cancellation can drop the result
+        return channel
+
+    with contextlib.ExitStack() as opened:
+        try:
+            channel = await finish_by(clock, clock.monotonic() + CONNECT_SECONDS, connect)
+        except trio.TooSlowError:
+            raise PeerError(f"no connection in {CONNECT_SECONDS:g} s") from None
         return await _exchange(channel, address.authority, path)
-    finally:
-        channel.close()
 
 
 async def _exchange(channel: Channel, authority: str, path: str) -> tuple[dict[bytes, bytes], bytes]:

@@ -6,13 +6,16 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+import attrs
 import pytest
 import trio
 
 from rusd.environment import real_environment
+from rusd.environment.memory_network import channel_pair
 from rusd.member.peers import PeerError, fetch_members, fetch_version
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state.members import Member
+from rusd.testing import make_environment
 
 # As etcd 3.5.1 answers, to the byte.
 MEMBERS = (
@@ -157,3 +160,17 @@ async def test_urls_that_can_not_be_reached_are_named(kit: Any, url: str) -> Non
         a = await cluster.start(1)
         with pytest.raises(PeerError, match="peer URL"):
             await fetch_version(a.environment, url)
+
+
+async def test_a_connection_that_is_made_as_the_request_is_cancelled_is_closed() -> None:
+    here, there = channel_pair()
+
+    class Cancelling:
+        async def connect(self, host: str, port: int):
+            scope.cancel()
+            return here
+
+    with trio.CancelScope() as scope:
+        await fetch_version(attrs.evolve(make_environment(), transport=Cancelling()), "http://peer:1")
+
+    assert there.try_receive(100) == b""
