@@ -28,6 +28,8 @@ import attrs
 
 SECTOR_BYTES = 512
 PAGE_BYTES = 4096
+MOST_GROWTH_BYTES = 64 * 1024 * 1024
+"""A write is followed so far behind the end of a file.  Programs copy a file with a length such as 2 GiB."""
 _ZEROS = bytes(PAGE_BYTES)
 
 
@@ -66,7 +68,15 @@ class PageCache:
         self._inodes: dict[int, _Inode] = {}
         self.problem = ""
         """Why a call of the member could not be followed.  Then nothing may be taken back any more."""
+        self._has_seen_call = False
         self.write_back()
+
+    @property
+    def obstacle(self) -> str:
+        """Why a power cut can't take anything back, or an empty text."""
+        if self.problem or self._has_seen_call:
+            return self.problem
+        return "no write of the server was seen, as happens if it has 32 bits or runs in a container"
 
     def close(self) -> None:
         """Forget everything."""
@@ -75,12 +85,19 @@ class PageCache:
         self._inodes.clear()
 
     def write_back(self) -> None:
-        """Let all changes so far be durable.  No process may change the directory meanwhile."""
+        """Let all changes so far be durable."""
         self.close()
         if self._root.is_dir():
             self._write_back(self._know(str(self._root)))
 
     # -- the calls of the member
+
+    def covers(self, link: str) -> bool:
+        """Return whether ``link`` is in ``root``, or is the link of a descriptor and leads there."""
+        with contextlib.suppress(FileNotFoundError):
+            path = os.readlink(link) if link.startswith("/proc/") else link
+            return f"{path}/".startswith(f"{self._root}/")
+        return False
 
     def before_write(self, link: str, offset: int | None, length: int) -> None:
         """Keep what a write is about to replace.  Without ``offset``, it goes to the file's position."""
@@ -89,11 +106,10 @@ class PageCache:
             return
         details = Path("/fdinfo/".join(link.rsplit("/fd/", 1))).read_text().split()
         position, flags = int(details[1]), int(details[3], 8)
-        if flags & os.O_DSYNC:
-            raise OSError("the member writes with O_SYNC")
         size = _shorten(inode, os.fstat(inode.fd).st_size)
         start = size if flags & os.O_APPEND else position if offset is None else offset
-        for page in range(start - start % PAGE_BYTES, start + length, PAGE_BYTES):
+        end = min(start + length, max(start, size) + MOST_GROWTH_BYTES)
+        for page in range(start - start % PAGE_BYTES, end, PAGE_BYTES):
             if page not in inode.synced_pages:
                 content = os.pread(inode.fd, PAGE_BYTES, page) if page < size else b""
                 inode.synced_pages[page] = b"" if content == _ZEROS else content
@@ -121,7 +137,8 @@ class PageCache:
     def _find(self, link: str) -> _Inode | None:
         """Return the file of a descriptor, or None if it is outside ``root`` or closed."""
         with contextlib.suppress(FileNotFoundError):
-            if f"{os.readlink(link)}/".startswith(f"{self._root}/"):
+            if self.covers(link):
+                self._has_seen_call = True
                 return self._know(link)
         return None
 
@@ -185,7 +202,7 @@ class PageCache:
         The process of the member must have ended.
         """
         loss = Loss()
-        if self._root.is_dir() and not self.problem:
+        if self._root.is_dir() and not self.obstacle:
             self._cut_directory(self._know(str(self._root)), self._root, rng, survival, loss)
         self.write_back()
         return loss

@@ -1,13 +1,12 @@
 """A slow or failing disk for a single process, without root.
 
 Linux 5.5 and later can ask another process before it executes a system call (seccomp user
-notification).  The server is started with a filter for ``fsync``, ``fdatasync`` and
-``fallocate``.  For each such call, this tool decides whether it continues at once,
-continues later, or fails with an error such as ENOSPC.  All other system calls work as
-usual.
+notification).  The server is started with a filter for its syncs and for ``fallocate``.
+For each such call, this tool decides whether it continues at once, continues later, or
+fails with an error such as ENOSPC.  All other system calls work as usual.
 
 For a power cut, the filter also reports writes, and a :class:`~chaos.power.PageCache` sees
-each call before it continues.
+each call before it continues (see :mod:`chaos.file_calls`).
 
 A failed sync does not undo the write.  The data is still in the operating system's cache,
 and may be on disk after a restart.
@@ -31,6 +30,7 @@ from collections.abc import Callable, Collection, Mapping
 import attrs
 import trio
 
+from .file_calls import O_DSYNC, Call, show
 from .power import PageCache
 
 
@@ -43,46 +43,75 @@ class _Machine:
     calls: Mapping[int, str]
 
 
-@attrs.frozen
-class _Call:
-    """A system call of the thread ``thread``, which waits for the answer with the id ``number``."""
-
-    number: int
-    thread: int
-    name: str
-    arguments: tuple[int, ...]
-
-
-_SYNCS = ("fsync", "fdatasync", "fallocate")
-_CALLS = (*_SYNCS, "write", "pwrite64", "ftruncate")
-
-
-_MACHINES = {
-    "x86_64": _Machine(0xC000003E, 317, dict(zip((74, 75, 285, 1, 18, 77), _CALLS, strict=True))),
-    "aarch64": _Machine(0xC00000B7, 277, dict(zip((82, 83, 47, 64, 68, 46), _CALLS, strict=True))),
+_NUMBERS = {  # on x86_64 and on aarch64
+    "fsync": (74, 82),
+    "fdatasync": (75, 83),
+    "syncfs": (306, 267),
+    "sync": (162, 81),
+    "msync": (26, 227),
+    "fallocate": (285, 47),
+    "write": (1, 64),
+    "pwrite64": (18, 68),
+    "writev": (20, 66),
+    "pwritev": (296, 70),
+    "pwritev2": (328, 287),
+    "sendfile": (40, 71),
+    "splice": (275, 76),
+    "copy_file_range": (326, 285),
+    "ftruncate": (77, 46),
+    "mmap": (9, 222),
+    "open": (2, None),
+    "openat": (257, 56),
+    "openat2": (437, 437),
+    "io_submit": (209, 2),
+    "io_uring_setup": (425, 425),
 }
+_MACHINES = {
+    "x86_64": _Machine(0xC000003E, 317, {number: name for name, (number, _) in _NUMBERS.items()}),
+    "aarch64": _Machine(0xC00000B7, 277, {number: name for name, (_, number) in _NUMBERS.items() if number}),
+}
+_CAN_FAIL = ("fsync", "fdatasync", "syncfs", "msync", "fallocate")
+_SYNCS = (*_CAN_FAIL, "sync")
 
 _PR_SET_NO_NEW_PRIVS = 38
 _SET_MODE_FILTER, _NEW_LISTENER = 1, 1 << 3
 _ALLOW, _NOTIFY = 0x7FFF0000, 0x7FC00000
-_LOAD_WORD, _JUMP_IF_EQUAL, _JUMP_IF_GREATER, _RETURN = 0x20, 0x15, 0x25, 0x06
-_OFFSET_OF_NUMBER, _OFFSET_OF_ARCHITECTURE, _OFFSET_OF_FD, _OFFSET_OF_LENGTH = 0, 4, 16, 32
+_LOAD_WORD, _JUMP_IF_EQUAL, _JUMP_IF_GREATER, _JUMP_IF_SET, _RETURN = 0x20, 0x15, 0x25, 0x45, 0x06
+_OFFSET_OF_NUMBER, _OFFSET_OF_ARCHITECTURE, _OFFSET_OF_ARGUMENTS = 0, 4, 16
 _RECEIVE, _SEND = 0xC0502100, 0xC0182101
 _NOTIFICATION_BYTES = 80
 _CONTINUE = 1
+_PROT_WRITE, _MAP_SHARED, _MS_SYNC = 0x2, 0x1, 0x4
+
+_CONDITIONS = {
+    # Not to a standard stream, and more than 8 bytes.  Event loops wake themselves with shorter writes.
+    # A new process also reports a failed exec with them, while this tool waits for that and can't answer.
+    "write": ((0, _JUMP_IF_GREATER, 2), (2, _JUMP_IF_GREATER, 8)),
+    "msync": ((2, _JUMP_IF_SET, _MS_SYNC),),
+    "mmap": ((2, _JUMP_IF_SET, _PROT_WRITE), (3, _JUMP_IF_SET, _MAP_SHARED)),
+    "open": ((1, _JUMP_IF_SET, O_DSYNC),),
+    "openat": ((2, _JUMP_IF_SET, O_DSYNC),),
+}
+"""These calls are reported only if all conditions hold: the index of an argument, a test, and a value."""
 
 
 def available() -> bool:
     """Return whether this system supports it.  Tries it with a process that does nothing."""
     if platform.system() != "Linux" or platform.machine() not in _MACHINES:
         return False
-    gate = DiskGate()
+    here, there = socket.socketpair()
     try:
-        subprocess.run([sys.executable, "-c", ""], preexec_fn=gate.prepare(), check=True)
+        with here, there:
+            command = [sys.executable, "-I", "-S", "-c", ""]
+            subprocess.run(command, preexec_fn=lambda: _install(there, _SYNCS), check=True)
+            listener = _receive_listener(here)
+        try:
+            # Linux 5.0 to 5.4 have listeners, but refuse the flag CONTINUE before they look for the call.
+            _send(listener, 0, 0)
+        finally:
+            os.close(listener)
     except (OSError, subprocess.SubprocessError):
         return False  # an old kernel, or a container that does not allow filters
-    finally:
-        gate.close()
     return True
 
 
@@ -105,80 +134,80 @@ class DiskGate:
         self.held = 0
         """The number of calls that were delayed or have failed."""
         self._here, self._there = socket.socketpair()
+        self._serving = trio.CancelScope()
 
     def prepare(self) -> Callable[[], None]:
         """Return the function that the new process has to call before it executes the server."""
-        there, names = self._there, _SYNCS if self._cache is None else _CALLS
+        there, names = self._there, _SYNCS if self._cache is None else _NUMBERS
         return lambda: _install(there, names)
 
     def close(self) -> None:
-        """Close a gate that is not used after all."""
+        """Close a gate that is not used after all, or whose process has exited."""
+        self._serving.cancel()
         self._here.close()
         self._there.close()
 
     async def serve(self) -> None:
-        """Decide about system calls until the process has exited.  Start this after the process."""
-        self._there.close()
-        listener = _receive_listener(self._here)
-        self._here.close()
-        hangup = select.poll()
-        hangup.register(listener, 0)
+        """Decide about system calls until :meth:`close`.  Start this after the process.
+
+        Newer kernels also end this when the process has exited, those before 6.11 only after a ``wait``.
+        """
+        if self._serving.cancel_called:
+            return
+        with self._here, self._there:
+            listener = _receive_listener(self._here)
         try:
-            async with trio.open_nursery() as nursery:
-                while not hangup.poll(0):
-                    await trio.lowlevel.wait_readable(listener)
-                    call = _receive(listener)
-                    if call is None:
-                        continue
-                    if self.delay and call.name in _SYNCS:
-                        nursery.start_soon(self._answer_later, listener, call)
-                    else:
-                        self._answer(listener, call)
+            with self._serving:
+                await self._listen(listener)
         finally:
             os.close(listener)
 
-    async def _answer_later(self, listener: int, call: _Call) -> None:
+    async def _listen(self, listener: int) -> None:
+        state = select.poll()
+        state.register(listener, select.POLLIN)
+        async with trio.open_nursery() as nursery:
+            while True:
+                await trio.lowlevel.wait_readable(listener)
+                events = dict(state.poll(0)).get(listener, 0)
+                if events & select.POLLHUP:
+                    return
+                # Receiving blocks if no call has come, before Linux 6.11 even after the end of the process.
+                call = _receive(listener) if events & select.POLLIN else None
+                if call is None:
+                    continue
+                if self.delay and call.name in _SYNCS:
+                    nursery.start_soon(self._answer_later, listener, call)
+                else:
+                    self._answer(listener, call)
+
+    async def _answer_later(self, listener: int, call: Call) -> None:
         self.held += 1
         await trio.sleep(self.delay)
         self._answer(listener, call)
 
-    def _answer(self, listener: int, call: _Call) -> None:
+    def _answer(self, listener: int, call: Call) -> None:
         if self.is_stuck and call.name in _SYNCS:
             self.got_stuck.set()
             return
-        failed = self.error if call.name in _SYNCS else 0
+        failed = self.error if call.name in _CAN_FAIL else 0
         self.held += bool(failed)
-        problem = "" if self._cache is None or failed else _show(call, self._cache)
-        answer = struct.pack("QqiI", call.number, 0, -failed, 0 if failed else _CONTINUE)
-        try:
-            fcntl.ioctl(listener, _SEND, answer)
-        except OSError as error:
-            if error.errno != errno.ENOENT:  # the process was killed, or the call was interrupted
-                raise
-        else:
-            if problem and self._cache is not None:
-                self._cache.problem = problem
+        problem = "" if self._cache is None or failed else show(call, self._cache)
+        if _send(listener, call.number, failed) and self._cache is not None:
+            self._cache.problem = self._cache.problem or problem
 
 
-def _show(call: _Call, cache: PageCache) -> str:
-    """Show ``call`` to ``cache``.  Return the error if that fails, as it does if the process has ended."""
-    link = f"/proc/{call.thread}/fd/{call.arguments[0] & 0xFFFFFFFF}"
+def _send(listener: int, number: int, failed: int) -> bool:
+    """Let a call fail with the errno ``failed``, or continue if that is 0.  Return whether it has waited."""
     try:
-        match call.name:
-            case "write":
-                cache.before_write(link, None, call.arguments[2])
-            case "pwrite64":
-                cache.before_write(link, call.arguments[3], call.arguments[2])
-            case "ftruncate":
-                cache.before_truncate(link, call.arguments[1])
-            case "fsync" | "fdatasync":
-                cache.before_sync(link)
+        fcntl.ioctl(listener, _SEND, struct.pack("QqiI", number, 0, -failed, 0 if failed else _CONTINUE))
     except OSError as error:
-        return str(error)
-    return ""
+        if error.errno == errno.ENOENT:  # the process was killed, or the call was interrupted
+            return False
+        raise
+    return True
 
 
-def _receive(listener: int) -> _Call | None:
+def _receive(listener: int) -> Call | None:
     """Return the next call, or None if the process has exited in the meantime."""
     buffer = bytearray(_NOTIFICATION_BYTES)
     try:
@@ -188,7 +217,7 @@ def _receive(listener: int) -> _Call | None:
             return None
         raise
     number, thread, _, call, _, _, *arguments = struct.unpack("QIIiIQ6Q", buffer)
-    return _Call(number, thread, _MACHINES[platform.machine()].calls[call], tuple(arguments))
+    return Call(number, thread, _MACHINES[platform.machine()].calls[call], tuple(arguments))
 
 
 def _receive_listener(channel: socket.socket) -> int:
@@ -218,34 +247,19 @@ def _install(channel: socket.socket, names: Collection[str]) -> None:
 
 
 def _program(machine: _Machine, names: Collection[str]) -> bytes:
-    """Return a BPF program that reports the system calls ``names`` and allows all others.
-
-    A ``write`` is not reported if it goes to a standard stream, or has at most 8 bytes.  Event loops wake
-    themselves with such writes.  A new process also reports a failed ``exec`` with them, while this tool
-    waits for the report and can't answer.
-    """
-    always = [number for number, name in machine.calls.items() if name in names and name != "write"]
-    writes = [
-        instruction
-        for number, name in machine.calls.items()
-        if name in names and name == "write"
-        for instruction in (
-            (_JUMP_IF_EQUAL, 0, 4, number),
-            (_LOAD_WORD, 0, 0, _OFFSET_OF_FD),
-            (_JUMP_IF_GREATER, 0, 2, 2),
-            (_LOAD_WORD, 0, 0, _OFFSET_OF_LENGTH),
-            (_JUMP_IF_GREATER, 1, 0, 8),
-        )
-    ]
-    count = len(always) + len(writes)
+    """Return a BPF program that reports the system calls ``names`` and allows all others."""
+    allow, notify = (_RETURN, 0, 0, _ALLOW), (_RETURN, 0, 0, _NOTIFY)
     instructions = [
         (_LOAD_WORD, 0, 0, _OFFSET_OF_ARCHITECTURE),
         (_JUMP_IF_EQUAL, 1, 0, machine.architecture),
-        (_RETURN, 0, 0, _ALLOW),
+        allow,
         (_LOAD_WORD, 0, 0, _OFFSET_OF_NUMBER),
-        *((_JUMP_IF_EQUAL, count - index, 0, number) for index, number in enumerate(always)),
-        *writes,
-        (_RETURN, 0, 0, _ALLOW),
-        (_RETURN, 0, 0, _NOTIFY),
     ]
+    for number, name in machine.calls.items():
+        if name in names:
+            block = []
+            for argument, test, value in _CONDITIONS.get(name, ()):
+                block += [(_LOAD_WORD, 0, 0, _OFFSET_OF_ARGUMENTS + 8 * argument), (test, 1, 0, value), allow]
+            instructions += [(_JUMP_IF_EQUAL, 0, len(block) + 1, number), *block, notify]
+    instructions.append(allow)
     return b"".join(struct.pack("HBBI", code, yes, no, value) for code, yes, no, value in instructions)

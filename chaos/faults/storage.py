@@ -45,8 +45,8 @@ class PowerLoss:
         cluster, members = stage.cluster, stage.aim(plan)
         for member in members:
             cache = cluster.members[member].cache
-            if cache is None or cache.problem:
-                return IMPOSSIBLE if cache is None else f"{IMPOSSIBLE}: {cache.problem}"
+            if cache is None or cache.obstacle:
+                return IMPOSSIBLE if cache is None else f"{IMPOSSIBLE}: {cache.obstacle}"
         end = trio.current_time() + plan.seconds
         gates = [stage.gates[member] for member in members]
         try:

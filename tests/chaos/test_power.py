@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import random
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import trio
 
 from chaos.power import SECTOR_BYTES, Loss, PageCache
 from chaos.syscalls import DiskGate, available
+from tests.chaos.test_syscalls import behind
 
 pytestmark = pytest.mark.skipif(not available(), reason="no seccomp user notification here")
 
@@ -26,6 +25,16 @@ def create(name, content, sync=True):
     return fd
 def sync_directory(name):
     os.fsync(os.open(name, os.O_RDONLY))
+def libc():
+    import ctypes
+    return ctypes.CDLL(None)
+def source():
+    return os.open('../source', os.O_RDONLY)
+"""
+VECTORS = """
+from ctypes import c_char_p, c_size_t, c_void_p, cast
+address = lambda data: cast(c_char_p(data), c_void_p).value
+array = c_size_t * 2
 """
 OLD, NEW = b"old content", b"new content"
 
@@ -35,17 +44,14 @@ class Machine:
 
     def __init__(self, root: Path) -> None:
         root.mkdir()
+        (root.parent / "source").write_bytes(NEW)
         self.root = root
         self.cache = PageCache(root)
 
     async def run(self, program: str, error: int = 0) -> None:
         gate = DiskGate(self.cache)
         gate.error = error
-        command = [sys.executable, "-S", "-c", f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}"]
-        with subprocess.Popen(command, cwd=self.root, preexec_fn=gate.prepare()) as process:  # noqa: PLW1509
-            with trio.fail_after(120):
-                await gate.serve()
-        assert process.returncode == 0
+        await behind(gate, f"{HELPERS}\nOLD, NEW = {OLD}, {NEW}\n{program}", cwd=self.root)
 
     def cut(self, survival: float = 0.0) -> dict[str, bytes]:
         """The files after a power cut."""
@@ -116,9 +122,69 @@ async def test_files_outside_the_data_directory_are_left_alone(machine: Machine,
     assert (tmp_path / "data2").read_bytes() == NEW
 
 
-async def test_nothing_is_taken_from_a_process_that_syncs_in_an_unknown_way(machine: Machine) -> None:
-    await machine.run("os.write(os.open('a', os.O_RDWR | os.O_CREAT | os.O_DSYNC), NEW)")
-    assert "O_SYNC" in machine.cache.problem
+@pytest.mark.parametrize(
+    "write",
+    [
+        "os.writev(fd, [NEW[:3], NEW[3:]])",
+        "libc().pwritev(fd, array(address(NEW), len(NEW)), 1, 0)",
+        "os.pwritev(fd, [NEW[:3], NEW[3:]], 0)",
+        "os.pwritev(fd, [NEW], -1)",
+        "os.sendfile(fd, source(), 0, 2**30)",
+        "os.copy_file_range(source(), fd, 2**30)",
+        "os.lseek(fd, 9000, 0); os.copy_file_range(source(), fd, 99, 0, 0)",
+        "out, into = os.pipe(); os.write(into, NEW); os.splice(out, fd, 99)",
+        "libc().fallocate(fd, 3, 0, 5)",
+    ],
+)
+async def test_each_way_to_overwrite_is_taken_back(write: str, machine: Machine) -> None:
+    await machine.run(f"{VECTORS}\nfd = create('a', OLD); os.lseek(fd, 0, 0); {write}")
+    assert (machine.root / "a").read_bytes() != OLD
+    assert machine.cut() == {"a": OLD}
+
+
+@pytest.mark.parametrize(
+    "sync",
+    [
+        "libc().syncfs(fd)",
+        "import ctypes as c; l = libc(); l.mmap.restype = c.c_void_p;"
+        " assert l.msync(c.c_void_p(l.mmap(None, 9, 1, 1, fd, 0)), 9, 4) == 0",
+    ],
+)
+async def test_each_way_to_sync_makes_data_durable(sync: str, machine: Machine) -> None:
+    await machine.run(f"fd = create('a', NEW, sync=False); {sync}")
+    assert not machine.cache.obstacle
+    assert machine.cut() == {"a": NEW}
+
+
+@pytest.mark.parametrize(
+    ("program", "reason"),
+    [
+        ("os.write(os.open('a', os.O_WRONLY | os.O_DSYNC), b'new')", "O_SYNC"),
+        ("os.write(os.open('a', os.O_WRONLY | os.O_SYNC, dir_fd=os.open('.', 0)), b'new')", "O_SYNC"),
+        ("os.pwritev(fd, [b'new'], 0, os.RWF_DSYNC)", "RWF_DSYNC"),
+        ("import mmap; mmap.mmap(fd, 0)[:3] = b'new'", "memory map"),
+        ("libc().syscall(425, 0, 0); os.pwrite(fd, b'new', 0)", "io_uring"),
+    ],
+)
+async def test_nothing_is_taken_from_a_process_that_syncs_in_an_unknown_way(
+    program: str, reason: str, machine: Machine
+) -> None:
+    await machine.run(f"fd = create('a', OLD, sync=False); {program}")
+    assert reason in machine.cache.obstacle
+    assert machine.cut() == {"a": NEW}
+
+
+async def test_unknown_ways_do_no_harm_outside_the_data_directory(machine: Machine) -> None:
+    await machine.run(
+        "import mmap; mmap.mmap(os.open('../source', os.O_RDWR | os.O_SYNC), 0); mmap.mmap(-1, 9);"
+        " mmap.mmap(create('a', OLD), 0, access=mmap.ACCESS_READ); create('b', NEW, sync=False)"
+    )
+    assert machine.cut() == {"a": OLD}
+
+
+def test_nothing_is_taken_from_a_server_that_the_filter_does_not_see(machine: Machine) -> None:
+    (machine.root / "a").write_bytes(NEW)
+    assert "no write" in machine.cache.obstacle
     assert machine.cut() == {"a": NEW}
 
 
