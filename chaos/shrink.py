@@ -1,7 +1,8 @@
 """``--shrink``: the search for the smallest set of faults with which a run still fails.
 
 It tries the faults that had begun by the failure, then no fault, then single suspects, and then ever smaller
-parts of the set (Zeller's delta debugging).
+parts of the set (Zeller's delta debugging).  At last, it leaves out each remaining fault and changes nothing
+else, because a fault may have stayed only for moving the others to a time at which they do harm.
 
 Real processes never run twice in the same way, so each set gets several runs, and the result says how many
 of them have failed.
@@ -17,7 +18,7 @@ import attrs
 
 from .checkers.judge import Verdict
 from .faults import Plan
-from .faults.schedule import FIRST_AT_SECONDS, LAST_END_SECONDS, PAUSES_SECONDS, Selection
+from .faults.schedule import FIRST_AT_SECONDS, LAST_END_SECONDS, PAUSES_SECONDS, SHORTEST_SECONDS, Selection
 from .history import COMMAND, Fault, History, Load, Shrunk
 from .repeats import find_doubts
 from .words import counted, listed
@@ -31,6 +32,8 @@ SUSPECTS = 3
 """How many faults are tried alone before the set is divided."""
 FINAL_RUNS = 4
 """How often the smallest set is run, to say how often it fails."""
+DELAY_SECONDS = 0.5
+"""A fault counts as delayed if it has begun so much later than planned."""
 AFTERWARDS_SECONDS = 10.0
 """How long the workloads of a shortened run go on after its last fault, or after the time of the failure."""
 
@@ -53,13 +56,15 @@ class Failure:
 
     ``kind`` is equal for failures of the same kind.  ``at`` is the time after the start of the clients.
     ``faults`` had begun by then.  They are in the order in which it seems best to try them.
-    ``played`` are all faults of the run, also later ones and those without a known effect.
+    ``played`` are all faults of the run, also later ones and those without a known effect.  ``start`` is
+    the start of the clients, on the clock of these records.
     """
 
     kind: str
     at: float
     faults: tuple[Fault, ...]
     played: tuple[Fault, ...]
+    start: float = 0.0
 
 
 def find_failure(history: History, verdict: Verdict, kind: str = "") -> Failure | None:
@@ -74,7 +79,8 @@ def find_failure(history: History, verdict: Verdict, kind: str = "") -> Failure 
         faults = [one for one in history.faults if one.number and one.begun <= at]
         moments = [doubt.calls[0].invoked for doubt in find_doubts(history) if len(doubt.revisions) > 1]
         faults.sort(key=lambda fault: min(_distance(fault, moment) for moment in moments or [at]))
-        return Failure(found, at - sum(load.begun for load in history.of(Load)), tuple(faults), played)
+        start = sum(load.begun for load in history.of(Load))
+        return Failure(found, at - start, tuple(faults), played, start)
     return None
 
 
@@ -130,6 +136,8 @@ class Search:
             shortened = self._trial(self.best.numbers)
             if shortened.duration < self.best.duration:
                 self._play(shortened)
+            while any(self._fails_without(number) for number in self.best.numbers):
+                pass
             while self._runs[self.best] < FINAL_RUNS:
                 self._play(self.best)
         except _OutOfRunsError:
@@ -146,7 +154,7 @@ class Search:
             ),
             failed=self._failed[self.best],
             runs=self._runs[self.best],
-            calm_runs=self._runs[self._trial(())],
+            calm_runs=sum(count for trial, count in self._runs.items() if not trial.only),
             total=self._total,
             command=command,
             report=report,
@@ -184,6 +192,20 @@ class Search:
             if self._play(min(early, original, key=self._runs.__getitem__)):
                 return True
         return False
+
+    def _fails_without(self, number: int) -> bool:
+        """Run the best trial without one fault.  The others begin when they have really begun in it."""
+        begun = {fault.number: fault.begun - self.failure.start for fault in self.failure.played}
+        latest = self.best.duration - LAST_END_SECONDS - SHORTEST_SECONDS
+        only = []
+        for other, at in self.best.only:
+            real = round(min(begun.get(other, 0.0), latest), 1)
+            if other != number:
+                only.append((other, real if real >= (at or 0.0) + DELAY_SECONDS else at))
+        trial = Trial(tuple(only), self.best.duration)
+        # A longer run with the same faults is as good.
+        covering = [one for one in self._runs if one.only == trial.only and one.duration >= trial.duration]
+        return any(self._play(trial) for _ in range(TRIES[0] - sum(self._runs[one] for one in covering)))
 
     def _play(self, trial: Trial) -> bool:
         if self._total >= self._most_runs:

@@ -18,19 +18,19 @@ KINDS = [FAULTS["kill"], FAULTS["pause"], FAULTS["partition"]]
 PLANS = dict(enumerate(make_schedule(1, 3, 60, KINDS), 1))
 
 
-def failure_with(numbers: tuple[int, ...]) -> Failure:
-    faults = tuple(Fault("kill", number, number, f"#{number}", number) for number in numbers)
-    return Failure("watch", 59.0, faults, faults)
+def failure_with(numbers: tuple[int, ...], at: float = 59.0) -> Failure:
+    faults = tuple(Fault("kill", 0.0, 0.0, f"#{number}", number) for number in numbers)
+    return Failure("watch", at, faults, faults)
 
 
-def shrink(fails: Callable[[Trial], bool], most_runs: int = 200) -> tuple[Trial, Shrunk]:
+def shrink(fails: Callable[[Trial], bool], most_runs: int = 200, at: float = 59.0) -> tuple[Trial, Shrunk]:
     def attempt(trial: Trial) -> Failure | None:
         assert select(1, 3, trial.duration, KINDS, parse_selection(format_selection(trial.only))).keys() == {
             *trial.numbers
         }
         return failure_with(trial.numbers) if fails(trial) else None
 
-    first = failure_with(tuple(PLANS))
+    first = failure_with(tuple(PLANS), at)
     search = Search(first, PLANS, 60, attempt, lambda: None, has_command=False, most_runs=most_runs)
     cut_short = "" if search.run() else "no more runs"
     return search.best, search.result("", "", cut_short)
@@ -55,6 +55,34 @@ def test_a_fault_that_must_be_late_stays_late() -> None:
     assert best.only == ((9, PLANS[9].at),)
 
 
+def test_a_fault_that_only_moves_another_to_the_right_time_is_not_named() -> None:
+    def fails(trial: Trial) -> bool:
+        """Fault 9 does harm neither at the start nor at its original time."""
+        return 2.0 < dict(trial.only).get(9, 0.0) < PLANS[9].at
+
+    best, _ = shrink(fails)
+    assert best.numbers == (9,)
+    assert fails(best)
+
+
+def test_a_fault_that_only_makes_the_run_longer_is_not_named() -> None:
+    best, _ = shrink(lambda trial: 1 in trial.numbers and trial.duration >= 20, at=3.0)
+    assert best.numbers == (1,)
+
+
+def test_a_fault_that_only_delays_another_is_not_named() -> None:
+    def attempt(trial: Trial) -> Failure | None:
+        """Fault 1 takes 30 s longer than planned, and fault 2 does harm only after 30 s."""
+        times = {number: at + 30 * (number > 1 and 1 in trial.numbers) for number, at in trial.only}
+        faults = tuple(Fault("kill", 100 + at, 101 + at, "", number) for number, at in times.items())
+        return Failure("status 1", 50.0, faults, faults, 100.0) if times.get(2, 0) > 30 else None
+
+    first = attempt(Trial(((1, PLANS[1].at), (2, PLANS[2].at)), 600))
+    search = Search(first, PLANS, 600, attempt, lambda: None, has_command=True)
+    assert search.run()
+    assert search.best.only == ((2, round(PLANS[2].at + 30, 1)),)
+
+
 def test_a_failure_that_comes_only_sometimes_is_counted() -> None:
     turns = itertools.cycle((False, True))
     best, shrunk = shrink(lambda trial: 5 in trial.numbers and next(turns))
@@ -74,7 +102,9 @@ def test_suspects_began_before_the_failure_and_the_one_at_a_repeated_write_is_fi
     faults = [Fault("kill", at, at + 0.4, "", number) for number, at in enumerate((0.4, 5.0, 9.5), 1)]
     calls = put_call(1, 0.5, UNKNOWN), put_call(2, 1.5, revision=3)
     history = application_run(*faults, *calls, Trouble(9.0, "status 1", True, COMMAND), changes=2)
-    assert find_failure(history, judge(history)) == Failure("status 1", 8.0, tuple(faults[:2]), tuple(faults))
+    assert find_failure(history, judge(history)) == Failure(
+        "status 1", 8.0, tuple(faults[:2]), tuple(faults), 1.0
+    )
     assert find_failure(history, judge(history), "status 2") is None
 
 
