@@ -15,7 +15,7 @@ Start reading with ``run``:
     The network between the members.  All their traffic passes through proxies of this tool.
 ``syscalls``
     Slow and failing disks.
-``power``, ``damage``, ``clocks/``
+``power``, ``file_calls``, ``damage``, ``clocks/``
     Power cuts, damaged files and wrong clocks.
 ``client``, ``session``, ``watching``
     Clients and watchers that record what they send and receive.
@@ -35,7 +35,7 @@ Start reading with ``run``:
     What these calls show: whether they met a fault, and which writes were sent again.
 ``shrink``
     The search for the smallest set of faults that still fails.
-``progress``, ``words``
+``progress``, ``words``, ``last_words``
     What a run prints.
 ``report``, ``overview``, ``timeline``, ``drawing``, ``lives``, ``shown``, ``recording``
     The HTML page with the result, and the film.
@@ -44,7 +44,7 @@ To extend it:
 
 * A fault is a class in ``faults/``.  Its method ``plan`` makes all random choices, so that the same seed
   always leads to the same faults.  Its method ``play`` starts the fault, waits, and ends it in a ``finally``
-  block.
+  block.  A row in ``faults/preview.py`` describes its plan.
 * A workload is an async function in ``workloads/``.  It takes a client session and a random number generator.
 * A check is a function that takes the history of a run and returns the errors that it finds.  Add it to the
   list in ``checkers/judge.py``.

@@ -28,13 +28,14 @@ from rusd.teaching import viewer
 from . import history, recording, report
 from .checkers.judge import Verdict, judge
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
+from .faults.preview import preview
 from .faults.schedule import format_selection, parse_selection
 from .progress import Progress
 from .repeats import find_doubts
 from .run import HISTORY, MEMBERS, NotStartedError, Settings, run
 from .server import NoServerError, find_server
 from .shrink import MOST_RUNS, Failure, Search, Trial, describe, find_failure
-from .words import counted, listed
+from .words import alike, counted, listed
 from .workloads import WORKLOADS
 
 PASSED, BROKEN, NOTHING = 0, 1, 2
@@ -130,8 +131,9 @@ def _parser() -> argparse.ArgumentParser:
 def _run(given: Sequence[str]) -> int:
     parser = _parser()
     options = parser.parse_args(given)
+    progress = Progress()
     if options.list_faults:
-        return _list()
+        return _list(progress)
     is_random = options.seed is None
     if is_random:
         options.seed = random.SystemRandom().randrange(1_000_000)
@@ -145,21 +147,20 @@ def _run(given: Sequence[str]) -> int:
     except (ValueError, NoServerError) as error:
         parser.error(str(error))
     if left_out and not possible:
-        print("NOT RUN: none of these faults is possible", *left_out, sep="\n  ", file=sys.stderr)
+        progress.say("\n  ".join(["NOT RUN: none of these faults is possible", *left_out]), is_error=True)
         return NOTHING
     if options.show_schedule:
         for line in left_out:
-            print(line, file=sys.stderr)
+            progress.say(line, is_error=True)
         if is_random:
-            print(f"seed={settings.seed}", file=sys.stderr)
-        for number, plan in plans.items():
-            print(f"{number}: {plan}")
+            progress.say(f"seed={settings.seed}", is_error=True)
+        for line in preview(plans, settings.nodes):
+            progress.say(line)
         return PASSED
     try:
         folder = _new_folder(options.report)
     except OSError as error:
         parser.error(f"--report needs a folder that can be written: {error}")
-    progress = Progress()
     progress.say(f"seed={settings.seed} server={settings.server.name} nodes={settings.nodes}")
     if options.report not in (None, folder):
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
@@ -171,7 +172,7 @@ def _run(given: Sequence[str]) -> int:
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs of this tool.  They must not lead to exit status 1, which means that the
         # cluster has broken a promise.
-        progress.say(f"NOT RUN: {_reason(error, progress)}", is_error=True)
+        progress.say(f"NOT RUN: {_indented(_reason(error, progress))}", is_error=True)
         return NOTHING
     finally:
         if options.report is None and not (folder / REPORT).exists():
@@ -375,7 +376,7 @@ def _check(given: Sequence[str]) -> int:
         verdict = judge(happened)
         _write_pages(happened, verdict, folder)
     except (OSError, UnicodeDecodeError, history.FormatError) as error:
-        print(f"NOT CHECKED: {error}", file=sys.stderr)
+        progress.say(f"NOT CHECKED: {error}", is_error=True)
         return NOTHING
     _tell_findings(happened, verdict, progress)
     return _tell_result(happened, verdict, folder, progress)
@@ -392,14 +393,21 @@ def _write_pages(happened: history.History, verdict: Verdict, folder: Path) -> N
 
 
 def _tell_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:
-    for violation in verdict.to_show[:SHOWN]:
-        at = "" if violation.at is None else f" at {violation.at:.3f} s"
-        progress.say(f"  {violation.rule}{at}: {violation.text}")
-    if len(verdict.violations) > SHOWN:
-        progress.say(f"  … and {len(verdict.violations) - SHOWN} more")
+    groups = alike(verdict.to_show, lambda violation: f"{violation.rule} {violation.text}")
+    for first, *others in groups[:SHOWN]:
+        at = "" if first.at is None else f" at {first.at:.3f} s"
+        more = f", and {len(others)} more like it" if others else ""
+        progress.say(f"  {first.rule}{at}{more}: {_indented(first.text)}")
+    if groups[SHOWN:]:
+        progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
     doubts = find_doubts(happened)[:SHOWN_DOUBTS] if verdict.violations else []
-    for noticed in (*verdict.troubles, *doubts):
-        progress.say(f"  noticed: {noticed}")
+    for noticed in (*verdict.refusals, *verdict.troubles, *doubts):
+        progress.say(f"  noticed: {_indented(str(noticed))}")
+
+
+def _indented(text: str) -> str:
+    """Indent all lines but the first, so that none from a member's log looks like a line of this tool."""
+    return text.replace("\n", "\n      ")
 
 
 def _tell_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> int:
@@ -438,13 +446,13 @@ def choose(text: str, known: Collection[str]) -> list[str]:
     return chosen
 
 
-def _list() -> int:
-    print("faults:")
+def _list(progress: Progress) -> int:
+    progress.say("faults:")
     for fault in FAULTS.values():
-        print(f"  {fault.name:12} {fault.summary}")
-    print("workloads:")
+        progress.say(f"  {fault.name:12} {fault.summary}")
+    progress.say("workloads:")
     for workload in WORKLOADS.values():
-        print(f"  {workload.name:12} {workload.summary}")
+        progress.say(f"  {workload.name:12} {workload.summary}")
     return PASSED
 
 

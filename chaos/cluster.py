@@ -26,6 +26,7 @@ from rusd.testing.process import Program, ServerProcess
 from .client import Address
 from .clocks import Clocks
 from .history import PAUSED, RUNNING, STOPPED
+from .last_words import find_cause
 from .links import Network
 from .power import Loss, PageCache
 from .proxy import APPLICATION, Directory, Proxy, open_listeners
@@ -37,6 +38,7 @@ START_SECONDS = 60.0
 """How long a member may take to answer after its first start."""
 STOP_SECONDS = 15.0
 POLL_SECONDS = 0.02
+EXIT_POLL_SECONDS = 0.05
 
 ClusterError = StartError
 """Raised if a member cannot be started."""
@@ -86,11 +88,19 @@ class Member(ServerProcess):
     clocks: Clocks | None = None
     gofail_port: int = 0
     """These three are for the :class:`Equipment`."""
+    log_start: int = 0
+    """The offset in its log at which its latest process began."""
 
     @property
     def peer_url(self) -> str:
         """The URL that the other members use."""
         return f"{self.scheme}://127.0.0.1:{self.proxy_port}"
+
+    def last_words(self) -> str:
+        """Return the error with which its latest process has ended, or else the end of its log."""
+        with self.log_path.open("rb") as log:
+            log.seek(self.log_start)
+            return find_cause(log.read().decode(errors="replace"))
 
 
 class Cluster:
@@ -110,6 +120,7 @@ class Cluster:
     ) -> None:
         self._equipment = equipment or Equipment()
         self._on_change = on_change
+        self._states: dict[int, str] = {}
         self.server = server
         self.security = security
         self.members = list(members)
@@ -158,6 +169,9 @@ class Cluster:
         member.wanted = True
         if member.running:
             return
+        self._notice_exit(member)
+        if (old_gate := self.gates.get(index)) is not None:
+            old_gate.close()
         variables = self._equip(member, crash_points)
         member.program = attrs.evolve(self.server, environment={**self.server.environment, **variables})
         member.token, member.existing = self._token, member.generation > 0
@@ -165,8 +179,9 @@ class Cluster:
         member.advertised_client_port = member.application_port
         gate = DiskGate(member.cache) if self._gate_nursery is not None else None
         more = [*self._more, *self.security.flags(member.certificate)]
+        member.log_start = member.log_path.stat().st_size if member.log_path.exists() else 0
         member.launch(more, None if gate is None else gate.prepare())
-        self._on_change(index, RUNNING)
+        self._change(index, RUNNING)
         if gate is not None and self._gate_nursery is not None:
             self.gates[index] = gate
             self._gate_nursery.start_soon(gate.serve)
@@ -202,14 +217,16 @@ class Cluster:
         if not member.running:
             return
         member.send_signal(number)
-        if not await _ends(member.process, STOP_SECONDS):
-            member.kill()
-        self._on_change(index, STOPPED)
+        # Without the shield, a cancelled fault would find the dying process running, and not start it again.
+        with trio.CancelScope(shield=number == signal.SIGKILL):
+            if not await _ends(member.process, STOP_SECONDS):
+                member.kill()
+        self._change(index, STOPPED)
 
     def can_lose_power(self, index: int) -> bool:
         """Return whether the unsynced data of a member is known."""
         cache = self.members[index].cache
-        return cache is not None and not cache.problem
+        return cache is not None and not cache.obstacle
 
     def cut_power(self, indexes: Sequence[int], rng: random.Random, survival: float) -> Loss:
         """Kill members at the same moment.  Each unsynced change survives with the probability ``survival``.
@@ -236,7 +253,7 @@ class Cluster:
     def _kill_now(self, index: int) -> None:
         self.members[index].wanted = False
         self.members[index].kill()
-        self._on_change(index, STOPPED)
+        self._change(index, STOPPED)
 
     def let_end(self, index: int) -> None:
         """Allow the member to exit, until it is launched again."""
@@ -246,7 +263,7 @@ class Cluster:
         """Return whether the current process of the member exits within ``seconds``."""
         ended = await _ends(self.members[index].process, seconds)
         if ended:
-            self._on_change(index, STOPPED)
+            self._change(index, STOPPED)
         return ended
 
     def pause(self, index: int) -> None:
@@ -254,14 +271,30 @@ class Cluster:
         member = self.members[index]
         if member.running:
             member.send_signal(signal.SIGSTOP)
-            self._on_change(index, PAUSED)
+            self._change(index, PAUSED)
 
     def resume(self, index: int) -> None:
         """Send SIGCONT."""
         member = self.members[index]
         if member.running and member.paused:
             member.send_signal(signal.SIGCONT)
-            self._on_change(index, RUNNING)
+            self._change(index, RUNNING)
+
+    async def notice_exits(self) -> None:
+        """Report each exit of a member at once, whether a fault has caused it or not, until cancelled."""
+        while True:
+            await trio.sleep(EXIT_POLL_SECONDS)
+            for member in self.members:
+                self._notice_exit(member)
+
+    def _notice_exit(self, member: Member) -> None:
+        if member.process is not None and not member.running:
+            self._change(member.index, STOPPED)
+
+    def _change(self, index: int, state: str) -> None:
+        if self._states.get(index) != state:
+            self._states[index] = state
+            self._on_change(index, state)
 
     def died(self) -> list[Member]:
         """Return the members that have exited without a fault."""
@@ -393,6 +426,7 @@ async def running(
                 )
         if gated or (equipment is not None and equipment.caches):
             cluster.hold_gates(nursery)
+        nursery.start_soon(cluster.notice_exits, name="notice exits")
         try:
             for member in members:
                 cluster.launch(member.index)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shutil
 import sys
 import time
@@ -15,9 +16,12 @@ from typing import TextIO
 
 import trio
 
+from rusd.base.printable import printable
+
 DRAW_SECONDS = 0.2
 BAR_CHARACTERS = 20
 _ERASE_LINE = "\r\x1b[K"
+_COLOURS = re.compile(r"\x1b\[[0-9;:]*m")
 
 
 class Progress:
@@ -78,9 +82,15 @@ class Progress:
             self.say(f"  {text}")
 
     def say(self, line: str, *, is_error: bool = False) -> None:
-        """Print a line that stays, on standard output or standard error."""
+        """Print a line that stays, on standard output or standard error.
+
+        It may come from a member or from the user's command.  So colours are removed, and other characters
+        that a terminal would obey are escaped, except for newlines and tabs.
+        """
         self.erase()
-        _write(sys.stderr if is_error else sys.stdout, line + "\n")
+        plain = _COLOURS.sub("", line + "\n").replace("\r\n", "\n")
+        text = re.sub(r"[^\n\t]+", lambda part: printable(part[0]), plain)
+        _write(sys.stderr if is_error else sys.stdout, text)
 
     def erase(self) -> None:
         """Remove the changing line from the terminal."""

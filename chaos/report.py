@@ -24,7 +24,7 @@ from .repeats import Doubt, find_doubts
 from .shown import Shown, requests_of
 from .shrink import describe
 from .timeline import note_on_left_out, thin_out, timeline
-from .words import counted, cut, listed
+from .words import alike, counted, cut, listed
 
 SHOWN_VIOLATIONS = 200
 SHOWN_DOUBTS = 50
@@ -174,7 +174,7 @@ class _Page:
             self._legend(),
             _folded(
                 "Violations",
-                [self._violation(one) for one in self._violations[:SHOWN_VIOLATIONS]],
+                [self._violation(one) for one in _one_of_each_first(self._violations)[:SHOWN_VIOLATIONS]],
                 len(self._violations),
             ),
             _folded(
@@ -204,7 +204,7 @@ class _Page:
             yield f"<p>Its success proves nothing, because {escape(verdict.untested)}.</p>"
         if not self._violations:
             return
-        first, findings = self._violations[0], []
+        first, findings, noticed = self._violations[0], [], ""
         if first.rule == COMMAND:
             lines = [one.text for one in self._history.of(Output) if one.text.strip()]
             yield _excerpt(lines[-LAST_LINES:]) if lines else "<p>It has printed nothing.</p>"
@@ -212,11 +212,12 @@ class _Page:
         elif first.rule in _MEANINGS:
             text = escape(_capital(cut(first.text, LONGEST_TEXT)))
             findings.append(f"<li><p>{text}.</p>{self._list(first.operations[:2], linked=True)}</li>")
-        elif verdict.troubles:
+        if first.rule != COMMAND and verdict.troubles:
             what, *log = verdict.troubles[-1].split("\n")
-            yield _excerpt([what, *list(dict.fromkeys(log))[-2:]])
+            excerpt = "\n".join([what, *log[-LAST_LINES:]])
+            noticed = f"<pre>{escape(excerpt)}</pre>"
         findings += [_shrunk(shrunk) for shrunk in self._history.of(Shrunk)]
-        yield f'<ul class="findings">{"".join(findings)}</ul>'
+        yield f'<ul class="findings">{"".join(findings)}</ul>{noticed}'
         yield f"<p>{' '.join(self._knowledge())}</p>"
 
     def _knowledge(self) -> Iterable[str]:
@@ -315,6 +316,13 @@ class _Page:
             f"<details><summary>Show {counted(len(chosen), 'call')}</summary>"
             f"{note_on_left_out(self._requests, chosen)}{calls}</details>"
         )
+
+
+def _one_of_each_first(violations: Sequence[Violation]) -> list[Violation]:
+    """Return ``violations`` with the repetitions last, because they would hide the other kinds."""
+    firsts = [same[0] for same in alike(violations, lambda one: f"{one.rule} {one.text}")]
+    chosen = set(map(id, firsts))
+    return [*firsts, *(one for one in violations if id(one) not in chosen)]
 
 
 def _fault_table(faults: Iterable[Fault]) -> str:

@@ -14,7 +14,7 @@ import random
 import shlex
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
@@ -26,11 +26,11 @@ from rusd.environment import Environment, real_environment
 from .application import Transcript, play_application
 from .calls import Taps
 from .client import Address, CallError, opened
-from .cluster import START_SECONDS, Cluster, running
+from .cluster import START_SECONDS, Cluster, Member, running
 from .faults import FAULTS, Fault, Plan, Stage, equipment_for
 from .faults.disk import gates_needed
 from .faults.schedule import Selection, make_schedule, select
-from .history import COMMAND, MISSED, STOPPED, Cut, End, History, Life, Load, Recorder, Run, Trouble
+from .history import COMMAND, MISSED, Cut, End, History, Life, Load, Recorder, Run, Trouble
 from .history import Fault as FaultRecord
 from .model import WHOLE, Range
 from .observe import compare_hashes, watch_self, watch_status
@@ -72,7 +72,8 @@ class Settings:
     protect the cluster as :mod:`chaos.security` describes.  ``serve_clients`` is for an
     application of the user.  It is the shell command ``application``, if that is given.  ``revival_seconds``
     is the time between two checks for members that have exited without a fault.  With ``only``, just these
-    faults of the seed happen.  The output of the application is printed if ``echo`` is true.
+    faults of the seed happen.  The output of the application is printed if ``echo`` is true.  The
+    workloads stop before the end of ``duration`` if ``until`` returns true for the history so far.
     """
 
     server: Server
@@ -93,6 +94,7 @@ class Settings:
     revival_seconds: float = 3.0
     only: Selection | None = None
     echo: bool = True
+    until: Callable[[History], bool] = lambda _history: False
 
     @property
     def schedule(self) -> tuple[Plan, ...]:
@@ -178,6 +180,12 @@ def _head(settings: Settings) -> Run:
     )
 
 
+def _exit_of(member: Member, circumstances: str = "") -> str:
+    status = member.process.returncode if member.process else 0
+    how = f"signal {-status}" if status < 0 else f"status {status}"
+    return f"n{member.index} exited{circumstances} ({how}): {member.last_words()}"
+
+
 class _Running:
     """The state of a run."""
 
@@ -195,8 +203,6 @@ class _Running:
         self._environment = environment
         self._progress = progress or Progress()
         self._is_over = trio.Event()
-        self._noticed: dict[int, object] = {}
-        """For each member, the last process whose unexpected exit was recorded."""
         self._silent: set[int] = set()
         """The members that have not answered yet in :meth:`_serving`."""
         self._stage = Stage(cluster, recorder, environment, gates=cluster.gates)
@@ -209,10 +215,12 @@ class _Running:
         """
         members = range(self._cluster.size)
         if not await self._serving(READY_SECONDS, patient=False):
-            stuck = self._cluster.died() or self._cluster.members
-            return f"the cluster did not start\n{stuck[0].log_tail(15)}"
+            if died := self._cluster.died():
+                return f"the cluster did not start, because {_exit_of(died[0])}"
+            silent = self._cluster.members[min(self._silent, default=0)]
+            return f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.last_words()}"
         if self._settings.auth and not await self._enable_access_control():
-            return f"access control could not be enabled\n{self._cluster.members[0].log_tail(15)}"
+            return f"access control could not be enabled on n0: {self._cluster.members[0].last_words()}"
         if self._settings.stale_reads:
             target = self._cluster.addresses[0]
             rng = random.Random(f"liar {self._settings.seed}")
@@ -267,7 +275,9 @@ class _Running:
                 if self._settings.serve_clients:
                     await self._serve_application()
                 else:
-                    await trio.sleep(self._settings.duration)
+                    with trio.move_on_after(self._settings.duration):
+                        while not self._settings.until(self._recorder.history):
+                            await trio.sleep(RETRY_SECONDS)
                 clients.cancel_scope.cancel()
             self._recorder.add(Load(begun, self._recorder.now(), command, len(self._settings.plans)))
             self._progress.begin("recovering")
@@ -355,23 +365,12 @@ class _Running:
     async def _revive(self) -> None:
         """Restart members that have exited without a fault, until cancelled."""
         while True:
-            with trio.move_on_after(self._settings.revival_seconds):
-                while True:
-                    self._notice_dead()
-                    await trio.sleep(RETRY_SECONDS)
+            await trio.sleep(self._settings.revival_seconds)
             self._launch_dead()
 
-    def _notice_dead(self) -> None:
-        """Record the exit of a member soon, because the pages would show it as running."""
-        for member in self._cluster.died():
-            if self._noticed.get(member.index) is not member.process:
-                self._noticed[member.index] = member.process
-                self._recorder.add(Life(member.index, self._recorder.now(), STOPPED))
-
     def _launch_dead(self) -> None:
-        self._notice_dead()
         for member in self._cluster.died():
-            self._trouble(f"n{member.index} exited without a fault:\n{member.log_tail(5)}")
+            self._trouble(_exit_of(member, " without a fault"))
             self._cluster.launch(member.index)
 
     # -- the end ------------------------------------------------------------------------------
@@ -383,8 +382,6 @@ class _Running:
             self._cluster.resume(index)
             self._cluster.launch(index)
         if not await self._serving(RECOVERY_SECONDS):
-            for member in self._cluster.died():
-                self._trouble(f"n{member.index} exits again after every start:\n{member.log_tail(5)}")
             silent = listed(f"n{member}" for member in sorted(self._silent))
             text = f"{silent} did not answer within {RECOVERY_SECONDS:g} s after the end of the faults"
             self._trouble(text, fatal=True)

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from .model import Result
+
+T = TypeVar("T")
+
+_NUMBER = re.compile(r"\b[0-9][0-9a-fx]*\b")
 
 
 def counted(number: int, noun: str) -> str:
@@ -21,6 +27,14 @@ def listed(words: Iterable[object]) -> str:
 def cut(text: str, most: int) -> str:
     """Return ``text`` with at most ``most`` characters."""
     return text if len(text) <= most else text[: most - 1] + "…"
+
+
+def alike(items: Iterable[T], text_of: Callable[[T], str]) -> list[list[T]]:
+    """Return groups of the items whose texts differ only in numbers.  A name such as ``n1`` is no number."""
+    groups: dict[str, list[T]] = {}
+    for item in items:
+        groups.setdefault(_NUMBER.sub("0", text_of(item)), []).append(item)
+    return list(groups.values())
 
 
 def describe_results(results: Iterable[Result], most: int = 8) -> str:

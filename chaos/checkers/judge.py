@@ -7,9 +7,9 @@ from collections import Counter
 
 import attrs
 
-from ..history import End, History, Load, Run, Trouble
+from ..history import IMPOSSIBLE, End, Fault, History, Load, Run, Trouble
 from ..usage import Usage, describe_outcomes, why_untested
-from ..words import counted
+from ..words import alike, counted
 from . import access, durability, election, hashes, lease, linearize, lock, log, replay, totals, watch
 from .verdict import Violation
 
@@ -20,6 +20,7 @@ class Verdict:
 
     ``faults`` are the names of those that have happened, and ``seconds`` is how long the clients really
     ran.  ``usage`` is that of an application.  ``untested`` says why a run without violations proves nothing.
+    ``refusals`` say which faults turned out to be impossible, and why.
     """
 
     run: Run | None
@@ -30,6 +31,7 @@ class Verdict:
     seconds: float = 0.0
     usage: Usage | None = None
     untested: str = ""
+    refusals: tuple[str, ...] = ()
 
     @property
     def passed(self) -> bool:
@@ -106,6 +108,9 @@ def judge(history: History) -> Verdict:
     violations += [Violation(trouble.rule, trouble.text, trouble.at) for trouble in troubles if trouble.fatal]
     if not history.of(End) and not any(trouble.fatal for trouble in troubles):
         violations.append(Violation("recovery", "the run was interrupted, so its history is incomplete"))
+    played = [fault for fault in history.of(Fault) if fault.number]
+    impossible = [f"{one.name} was {one.detail}" for one in played if one.detail.startswith(IMPOSSIBLE)]
+    untested = "none of the faults was possible" if impossible and len(impossible) == len(played) else ""
     return Verdict(
         run=runs[0] if runs else None,
         violations=tuple(violations),
@@ -114,13 +119,14 @@ def judge(history: History) -> Verdict:
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
-        untested="" if violations else why_untested(history),
+        untested="" if violations else why_untested(history) or untested,
+        refusals=_once_each(impossible),
     )
 
 
 def _once_each(texts: list[str]) -> tuple[str, ...]:
     """Return ``texts`` without repetitions, as from a member that exits after every start."""
-    return tuple(text if count == 1 else f"{count} times: {text}" for text, count in Counter(texts).items())
+    return tuple(f"{len(same)} times: {same[0]}" if same[1:] else same[0] for same in alike(texts, str))
 
 
 def _seconds(history: History) -> float:

@@ -69,6 +69,7 @@ class BadDisk:
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
+    death_seconds: float = DEATH_SECONDS
 
     def plan(self, rng: random.Random, nodes: int, at: float, seconds: float) -> Plan:
         return Plan(at, seconds, self.name, (rng.randrange(nodes),), rng.random() < 0.4)
@@ -85,7 +86,7 @@ class BadDisk:
             await trio.sleep(plan.seconds)
             gate.error = 0
             if gate.held > before:
-                ended = await stage.cluster.ends(member, DEATH_SECONDS)
+                ended = await stage.cluster.ends(member, self.death_seconds)
         finally:
             gate.error = 0
             stage.cluster.launch(member)

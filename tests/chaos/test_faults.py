@@ -16,8 +16,8 @@ from chaos import run
 from chaos.cluster import Cluster, ClusterError, Equipment, running
 from chaos.faults import FAULTS, Plan, Stage
 from chaos.faults.disk import BadDisk
-from chaos.history import MISSED, Fault, Recorder, Trouble
-from chaos.server import Server, find_server
+from chaos.history import MISSED, RUNNING, STOPPED, Fault, Recorder, Trouble
+from chaos.server import Server
 from chaos.syscalls import DiskGate, available
 from rusd.environment import real_environment
 
@@ -31,12 +31,12 @@ while True:
     try:
         os.fsync(file.fileno())
     except OSError:
-        time.sleep(1)
+        time.sleep(0.3)
         sys.exit(1)
 """
 
 
-IDLE = Server("idle", (sys.executable, "-S", "-c", "import signal; signal.pause()"), os.environ)
+IDLE = Server("idle", ("/bin/sh", "-c", "exec sleep 600"), os.environ)
 """It neither listens nor writes, so a fault can do nothing to it but kill it."""
 
 
@@ -51,13 +51,14 @@ async def new_process(cluster: Cluster, old: int) -> None:
         await trio.sleep(0.01)
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not available(), reason="no seccomp user notification here")
 async def test_who_takes_its_time_to_die_of_a_bad_disk_is_started_again_all_the_same(tmp_path: Path) -> None:
     server = Server("slow to die", (sys.executable, "-c", SLOW_TO_DIE), os.environ)
     with trio.fail_after(PATIENCE):
         async with running(server, 1, tmp_path, gated=True) as cluster:
             stage, old = stage_of(cluster), cluster.pids()[0]
-            fault, said = BadDisk("bad-disk", "", errno.EIO), MISSED
+            fault, said = BadDisk("bad-disk", "", errno.EIO, death_seconds=PATIENCE), MISSED
             while said.startswith(MISSED):  # it has to come as far as that
                 said = await fault.play(stage, Plan(0, 0.1, fault.name, (0,)))
             assert said == "n0: 1 sync failed with EIO, ended"
@@ -65,7 +66,7 @@ async def test_who_takes_its_time_to_die_of_a_bad_disk_is_started_again_all_the_
 
 
 async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path: Path) -> None:
-    server = find_server("rusd")
+    server = IDLE
     settings = run.Settings(
         server, 1, seed=1, duration=1.0, faults=(), workloads=(), folder=tmp_path, revival_seconds=0.01
     )
@@ -78,7 +79,7 @@ async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path:
             nursery.start_soon(playing._revive)
             await new_process(cluster, old)
             (trouble,) = recorder.history.of(Trouble)
-            assert trouble.text.startswith("n0 exited without a fault")
+            assert trouble.text.startswith("n0 exited without a fault (signal 9): ")
             assert not trouble.fatal
             cluster.let_end(0)
             os.kill(cluster.pids()[0], signal.SIGKILL)
@@ -87,6 +88,35 @@ async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path:
             playing._launch_dead()  # as it would, but this end was expected
             assert not cluster.pids()
             nursery.cancel_scope.cancel()
+
+
+async def test_an_exit_is_reported_at_once_also_if_a_fault_expects_it(tmp_path: Path) -> None:
+    sender, states = trio.open_memory_channel[str](10)
+    with trio.fail_after(PATIENCE):
+        async with running(IDLE, 1, tmp_path, on_change=lambda _, new: sender.send_nowait(new)) as cluster:
+            cluster.let_end(0)
+            os.kill(cluster.pids()[0], signal.SIGKILL)
+            assert [await states.receive(), await states.receive()] == [RUNNING, STOPPED]
+            await cluster.ends(0, 0)
+            cluster.launch(0)
+            assert states.receive_nowait() == RUNNING
+
+
+async def test_a_fault_that_is_cancelled_during_its_kill_starts_the_member_again(tmp_path: Path) -> None:
+    async with running(IDLE, 1, tmp_path) as cluster:
+        old = cluster.members[0].process
+        with trio.move_on_after(0):
+            await FAULTS["kill"].play(stage_of(cluster), Plan(0, 1, "kill", (0,)))
+        assert cluster.members[0].process is not old
+
+
+async def test_the_last_words_are_those_of_the_latest_process(tmp_path: Path) -> None:
+    with trio.fail_after(PATIENCE):
+        async with running(Server("sh", ("/bin/sh", "-c", "echo $$")), 1, tmp_path) as cluster:
+            await cluster.ends(0, PATIENCE)
+            cluster.launch(0)
+            await cluster.ends(0, PATIENCE)
+            assert cluster.members[0].last_words() == str(cluster.members[0].pid)
 
 
 @pytest.mark.parametrize(

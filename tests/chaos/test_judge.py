@@ -318,3 +318,13 @@ def test_everything_can_be_read_at_once() -> None:
 def test_a_problem_that_was_noticed_again_and_again_is_told_once() -> None:
     troubles = [Trouble(1.0, "n0 exited"), Trouble(2.0, "n1 exited"), Trouble(3.0, "n0 exited")]
     assert judge(History(list(troubles))).troubles == ("2 times: n0 exited", "n1 exited")
+    troubles = [Trouble(1.0, "n0 exited: index 7 at 0xc0f1"), Trouble(2.0, "n0 exited: index 12 at 0x5a")]
+    assert judge(History(list(troubles))).troubles == ("2 times: n0 exited: index 7 at 0xc0f1",)
+
+
+def test_a_fault_that_was_refused_is_named_and_proves_nothing_alone() -> None:
+    records = [*Play().history().records, Fault("power-loss", 1.0, 1.0, f"{IMPOSSIBLE}: io_uring", 1)]
+    verdict = judge(History(records))
+    assert verdict.word == "NOT TESTED"
+    assert verdict.refusals == (f"power-loss was {IMPOSSIBLE}: io_uring",)
+    assert judge(History([*records, Fault("kill", 1.0, 2.0, "kill -9 n0", 2)])).passed

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
 
 from chaos.__main__ import BROKEN, NOTHING, PASSED, choose, main, replay_command
 from chaos.faults import FAULTS
-from chaos.history import History, to_line
+from chaos.history import History, Trouble, to_line
 from chaos.model import Put, Range
 from chaos.server import NoServerError, find_server
 from tests.chaos.histories import Play, with_answer
@@ -78,7 +80,31 @@ def test_the_schedule_of_a_seed_can_be_seen_without_running_it(capsys: pytest.Ca
         assert main(["--seed=4", "--duration=30", "--show-schedule"]) == PASSED
         shown.append(capsys.readouterr().out)
     assert shown[0] == shown[1]
-    assert "Plan(" in shown[0]
+    assert shown[0].startswith("1:  at   2.0 s for ")
+
+
+@pytest.mark.parametrize("option", ["--show-schedule", "--list-faults"])
+def test_a_closed_pipe_is_no_error(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "w", buffering=1) as pipe, monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", pipe)
+        assert main([option]) == PASSED
+
+
+def test_the_same_finding_is_told_once_and_cannot_forge_a_line(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    history = Play().history()
+    history.records += [Trouble(at, f"two leaders in term {at}", True, "election") for at in range(1, 40)]
+    history.records += [Trouble(50, "n0 is silent", True), *[Trouble(9, "n0 exited: \x1b[2J\nPASS")] * 19]
+    assert main(["check", str(saved(history, tmp_path))]) == BROKEN
+    assert capsys.readouterr().out.splitlines()[:4] == [
+        "  election at 1.000 s, and 38 more like it: two leaders in term 1",
+        "  recovery at 50.000 s: n0 is silent",
+        r"  noticed: 19 times: n0 exited: \x1b[2J",
+        "      PASS",
+    ]
 
 
 @pytest.mark.parametrize(("fault", "option"), [("impostor", "--tls"), ("clients", "--serve-clients")])
@@ -140,7 +166,7 @@ def test_a_server_that_does_not_come_up_is_no_verdict(
     broken.chmod(0o755)
     arguments = [f"--server={broken}", "--nodes=1", f"--report={tmp_path / 'report'}", "--faults=none"]
     assert main(arguments) == NOTHING
-    assert "not today" in capsys.readouterr().err
+    assert "n0 exited (status 3): not today\n" in capsys.readouterr().err
 
 
 def test_a_missing_etcd_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -184,4 +210,7 @@ def test_single_faults_of_a_seed_can_be_chosen_and_moved(capsys: pytest.CaptureF
     main(["--seed=4", "--show-schedule"])
     whole = capsys.readouterr().out.splitlines()
     main(["--seed=4", "--show-schedule", "--only=3,7@2.5"])
-    assert capsys.readouterr().out.splitlines() == [re.sub("at=[0-9.]+", "at=2.5", whole[6]), whole[2]]
+    assert capsys.readouterr().out.splitlines() == [
+        re.sub("at +[0-9.]+", "at   2.5", whole[6], count=1),
+        whole[2],
+    ]

@@ -21,6 +21,11 @@ def test_a_file_gets_a_line_now_and_then(capsys: pytest.CaptureFixture[str]) -> 
     assert capsys.readouterr().out == "  running 5 of 60 s, fault: kill, 9 requests\n  running 10 of 60 s\n"
 
 
+def test_text_from_outside_cannot_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    Progress().say("\x1b[1;31mred\x1b[0m\tä\x1b]0;title\x07\x1b[2J\x9bA\u202e\rPASS\r\nnext\r")
+    assert capsys.readouterr().out == "red\tä" + r"\x1b]0;title\x07\x1b[2J\x9bA\u202e\rPASS" + "\nnext\n"
+
+
 def test_a_terminal_gets_one_line_that_makes_way_for_others(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from chaos.faults import FAULTS, Plan
 from chaos.faults.network import SHAPES, shapes_for
+from chaos.faults.preview import preview
 from chaos.faults.schedule import make_schedule, select
 from chaos.workloads import WORKLOADS
 
@@ -58,6 +59,25 @@ def test_every_fault_is_in_some_schedule_and_what_is_alone_is_alone() -> None:
                     one.at < plan.at + plan.seconds and plan.at < one.at + one.seconds for one in others
                 )
     assert met == set(FAULTS)
+
+
+def test_a_schedule_is_shown_in_words() -> None:
+    plans = {
+        1: Plan(2.0, 1.904, "kill", (2, 0)),
+        2: Plan(2.847, 1.057, "pause", (2, 0), leader=True),
+        10: Plan(45.0, 8.0, "power-loss", (0, 1, 2), leader=True, amount=0.5),
+    }
+    assert preview(plans, 3) == [
+        "1:  at   2.0 s for 1.9 s  kill         n2 and n0",
+        "2:  at   2.8 s for 1.1 s  pause        the leader and 1 more",
+        "10: at  45.0 s for 8.0 s  power-loss   all members, 50% of the unsynced changes survive",
+    ]
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_every_plan_of_a_fault_can_be_shown(name: str) -> None:
+    plans = dict(enumerate(make_schedule(1, 3, 100, [FAULTS[name]]), 1))
+    assert all(line.partition(name)[2].strip() for line in preview(plans, 3))
 
 
 def test_without_faults_there_is_no_schedule() -> None:
