@@ -6,6 +6,7 @@ so that requests overlap as much as a test likes.  Nothing here knows how the ch
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable
 
 import attrs
@@ -194,6 +195,7 @@ def plays(draw: st.DrawFn, most: int = 18) -> Play:
     return play
 
 
+@functools.cache
 def _requests(number: int) -> st.SearchStrategy[Request]:
     """Requests whose values nobody else writes."""
     keys, value = st.sampled_from(KEYS), f"v{number}"

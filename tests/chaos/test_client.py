@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
 import trio
 
-import rusd
 from chaos.client import Address, CallError, Client, Failed, Unclear, classify, opened
 from chaos.history import FAILED, OK, UNKNOWN, Recorder
 from chaos.model import (
@@ -29,9 +28,9 @@ from chaos.model import (
 from chaos.session import Session
 from rusd.environment import Environment
 from rusd.rpc.grpc import Code, StatusError
-from rusd.testing import MemoryTransport, local_config, make_environment
+from tests.chaos.served import PATIENCE, served, simulated
 
-PATIENCE = 120.0
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @pytest.mark.parametrize(
@@ -68,18 +67,14 @@ def test_only_what_etcd_says_instead_of_acting_is_a_refusal(
 
 
 @asynccontextmanager
-async def served() -> AsyncIterator[tuple[Environment, Client]]:
-    """A server in this event loop, on connections in memory, and a client of it."""
-    environment = make_environment(transport=MemoryTransport())
-    with trio.fail_after(PATIENCE):
-        async with rusd.serve(local_config(), environment) as server:
-            host, _, port = server.client_urls[0].removeprefix("http://").rpartition(":")
-            async with opened([Address(host, int(port))], 0, environment) as client:
-                yield environment, client
+async def connected() -> AsyncIterator[tuple[Environment, Client]]:
+    """A server and a client of it."""
+    async with served() as (environment, address), opened([address], 0, environment) as client:
+        yield environment, client
 
 
 async def test_every_request_is_answered_in_the_models_terms() -> None:
-    async with served() as (_, client):
+    async with connected() as (_, client):
         assert await client.send(Put("k", "v")) == Answer(2, results=(None,))
         found = KeyValue("k", "v", 2, 2, 1)
         assert await client.send(Range("k")) == Answer(2, results=((found,),))
@@ -109,42 +104,34 @@ async def test_every_request_is_answered_in_the_models_terms() -> None:
 
 
 async def test_a_refusal_is_certain_and_the_connection_stays() -> None:
-    async with served() as (_, client):
+    async with connected() as (_, client):
         with pytest.raises(Failed, match="lease not found"):
             await client.send(Put("k", "v", lease=9))
         assert (await client.send(Put("k", "v"))).revision == 2
 
 
 async def test_what_was_never_sent_is_certain() -> None:
-    environment = make_environment(transport=MemoryTransport())
-    async with opened([Address("127.0.0.1", 1)], 0, environment) as client:
+    async with opened([Address("127.0.0.1", 1)], 0, simulated()) as client:
         with pytest.raises(Failed, match="not sent"):
             await client.send(Put("k", "v"))
 
 
-Peer = Callable[[trio.SocketStream], Awaitable[None]]
+@pytest.mark.parametrize("hangs_up", [False, True], ids=["deaf", "rude"])
+async def test_what_was_sent_and_not_answered_is_unclear(hangs_up: bool) -> None:
+    environment = simulated()
+    listener = await environment.transport.listen("127.0.0.1", 0)
 
+    async def peer() -> None:
+        while True:
+            channel = await listener.accept()
+            if hangs_up:
+                await trio.sleep(0.1)
+                channel.close()
 
-async def deaf(stream: trio.SocketStream) -> None:
-    """Takes everything, answers nothing."""
-    while await stream.receive_some(65536):
-        pass
-
-
-async def rude(stream: trio.SocketStream) -> None:
-    """Hangs up after the first bytes."""
-    await stream.receive_some(65536)
-
-
-@pytest.mark.parametrize("peer", [deaf, rude])
-async def test_what_was_sent_and_not_answered_is_unclear(peer: Peer) -> None:
     with trio.fail_after(PATIENCE):
         async with trio.open_nursery() as nursery:
-            (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-            await nursery.start(trio.serve_listeners, peer, [listener])
-            port = listener.socket.getsockname()[1]
-            environment = rusd.environment.real_environment()
-            async with opened([Address("127.0.0.1", port)], 0, environment) as client:
+            nursery.start_soon(peer)
+            async with opened([Address(*listener.address)], 0, environment) as client:
                 for _ in range(2):  # the second time on a new connection
                     with pytest.raises(Unclear):
                         await client.send(Put("k", "v"), timeout=0.2)
@@ -152,7 +139,7 @@ async def test_what_was_sent_and_not_answered_is_unclear(peer: Peer) -> None:
 
 
 async def test_a_session_records_how_each_request_ended_and_moves_on() -> None:
-    async with served() as (environment, client):
+    async with connected() as (environment, client):
         recorder = Recorder(trio.current_time)
         session = Session(3, "test", client, recorder, lambda: 0.0)
         assert await session.do(Put("k", session.unique())) is not None

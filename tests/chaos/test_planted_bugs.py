@@ -46,11 +46,13 @@ def test_a_planted_bug_is_found_only_by_its_fault(
     assert status == (BROKEN if is_used else PASSED), capsys.readouterr().out
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fault", BUGS)
 def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     if fault == "power-loss" and not available():
         pytest.skip("no seccomp user notification here")
-    status, _ = played(tmp_path, "--nodes=1", "--duration=5", "--seed=4", "--rate=30", f"--faults={fault}")
+    arguments = ["--nodes=1", "--seed=4", "--rate=30", f"--faults={fault}"]
+    status, _ = played(tmp_path, *arguments, until=lambda so_far: bool(so_far.faults))
     said = capsys.readouterr().out
     assert status == PASSED, said
     assert f"faults={fault}" in said.splitlines()[-1]

@@ -1,4 +1,4 @@
-"""Whole runs on real processes: one rusd in the fast tier, a cluster of the real etcd in the long one."""
+"""Whole runs on real processes: one rusd in the full tests, a cluster of the real etcd in the long ones."""
 
 from __future__ import annotations
 
@@ -10,25 +10,44 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import patch
 
+import attrs
 import pytest
 import trio
 
 from chaos import history
 from chaos.__main__ import BROKEN, NOTHING, PASSED, main
 from chaos.cluster import running
+from chaos.faults import FAULTS
+from chaos.faults.schedule import make_schedule
 from chaos.history import FORBIDDEN, OK, UNKNOWN, Call, Hash, History, Operation, Shrunk
 from chaos.model import Compact, Delete, Put
+from chaos.run import run
 from chaos.server import find_server
 from chaos.workloads import WORKLOADS
 from tests.support.processes import started
 from tests.support.tools import etcd_binary
 
+PATIENCE = 90
 
-def played(folder: Path, *arguments: str) -> tuple[int, History]:
-    """A run by its command line, and its history."""
-    status = main([f"--report={folder}", *arguments])
+pytestmark = pytest.mark.full
+
+
+def played(
+    folder: Path, *arguments: str, until: Callable[[History], bool] | None = None
+) -> tuple[int, History]:
+    """A run by its command line, and its history.
+
+    With ``until``, the run lasts until its history has what the test needs, however slow the machine is.
+    """
+    if until is None:
+        status = main([f"--report={folder}", *arguments])
+    else:
+        with patch("chaos.__main__.run", lambda given, *more: run(attrs.evolve(given, until=until), *more)):
+            status = main([f"--report={folder}", f"--duration={PATIENCE}", *arguments])
     with (folder / "history.jsonl").open() as lines:
         return status, history.read(lines)
 
@@ -55,8 +74,11 @@ def members(pid: int) -> list[int]:
 def test_a_member_that_is_killed_under_load_comes_back_and_passes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    arguments = ["--nodes=1", "--duration=5", "--seed=4", "--faults=kill", "--rate=100"]
-    status, happened = played(tmp_path, *arguments)
+    def is_enough(so_far: History) -> bool:
+        return bool(so_far.faults) and len(so_far.of(Operation)) > 50
+
+    arguments = ["--nodes=1", "--seed=4", "--faults=kill", "--only=1@0.5", "--rate=100"]
+    status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     assert {fault.name for fault in happened.faults} == {"kill"}
     assert len(happened.of(Operation)) > 50
@@ -69,27 +91,43 @@ def test_a_member_that_is_killed_under_load_comes_back_and_passes(
 def test_a_member_that_is_killed_at_work_comes_back_and_passes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    arguments = ["--nodes=1", "--duration=8", "--seed=4", "--faults=crash", "--rate=50"]
-    status, happened = played(tmp_path, *arguments)
+    def asked(so_far: History) -> set[type]:
+        return {type(one.request) for one in so_far.of(Operation) if one.workload == "crash"}
+
+    def is_enough(so_far: History) -> bool:
+        return bool(so_far.faults) and Compact in asked(so_far)
+
+    # A slow machine can miss a fault, so there are more of the same shape.
+    plans = make_schedule(4, 1, 600, [FAULTS["crash"]])
+    numbers = [number for number, plan in enumerate(plans, 1) if plan.shape == "compact"][:8]
+    only = ",".join(f"{number}@{0.5 + 10 * turn}" for turn, number in enumerate(numbers))
+    arguments = ["--nodes=1", "--seed=4", "--faults=crash", f"--only={only}", "--rate=50"]
+    status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     (fault, *_) = happened.faults
     assert re.match("kills during compact: [1-9]", fault.detail)
-    asked = [one.request for one in happened.of(Operation) if one.workload == "crash"]
-    assert {type(request) for request in asked} == {Put, Delete, Compact}
+    assert asked(happened) == {Put, Delete, Compact}
 
 
 def test_clients_work_with_certificates_and_few_rights(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    arguments = ["--nodes=1", "--duration=2", "--seed=4", "--faults=none", "--tls", "--auth", "--rate=100"]
-    status, happened = played(tmp_path, *arguments)
+    def worked(so_far: History) -> set[str]:
+        return {one.workload for one in so_far.of(Operation) if one.outcome == OK}
+
+    def refusals(so_far: History) -> list[str]:
+        # The end of the run cuts calls off, and a change of the rights can overtake one.
+        forbidden = [one for one in so_far.of(Operation) if one.note == FORBIDDEN]
+        return [one.error for one in forbidden if one.outcome != UNKNOWN]
+
+    def is_enough(so_far: History) -> bool:
+        return worked(so_far) >= set(WORKLOADS) and any("denied" in error for error in refusals(so_far))
+
+    arguments = ["--nodes=1", "--seed=4", "--faults=none", "--tls", "--auth", "--rate=100"]
+    status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
-    worked = {one.workload for one in happened.of(Operation) if one.outcome == OK}
-    assert worked > set(WORKLOADS)
-    # The end of the run cuts calls off, and a change of the rights can overtake one.
-    refused = [
-        one.error for one in happened.of(Operation) if one.note == FORBIDDEN and one.outcome != UNKNOWN
-    ]
+    assert worked(happened) > set(WORKLOADS)
+    refused = refusals(happened)
     assert any("permission denied" in error for error in refused)
     assert all("permission denied" in error or "revision of auth store is old" in error for error in refused)
 
@@ -155,13 +193,15 @@ def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "chaos", "--nodes=1", "--faults=none"]
     with started(
         command, env={**os.environ, "TMPDIR": str(tmp_path)}, stderr=subprocess.PIPE, text=True
-    ) as run:
-        while not (pids := members(run.pid)):
-            assert run.poll() is None
+    ) as process:
+        deadline = time.monotonic() + PATIENCE
+        while not (pids := members(process.pid)):
+            assert process.poll() is None
+            assert time.monotonic() < deadline
             time.sleep(0.01)
-        run.send_signal(signal.SIGTERM)
-        assert "interrupted" in run.communicate(timeout=120)[1]
-    assert run.returncode == NOTHING
+        process.send_signal(signal.SIGTERM)
+        assert "interrupted" in process.communicate(timeout=PATIENCE)[1]
+    assert process.returncode == NOTHING
     assert all(gone(pid) for pid in pids)
     assert list(tmp_path.iterdir()) == []
 

@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-import rusd
-from chaos.client import Address, CallError, Client, Failed, opened
+from chaos.client import CallError, Client, Failed, opened
 from chaos.cluster import running
 from chaos.faults import FAULTS, Plan, Stage
 from chaos.history import Recorder, Trouble
@@ -17,37 +16,33 @@ from chaos.security import MEMBER, OTHER_ADDRESS, Certificates, Right, Security,
 from chaos.server import find_server
 from etcdpb import rpc_pb2
 from rusd.environment import real_environment
-from rusd.testing import MemoryTransport, local_config, make_environment
-
-PATIENCE = 120.0
+from tests.chaos.served import PATIENCE, served
 
 
+@pytest.mark.usefixtures("autojump_clock")
 async def test_a_user_has_only_its_rights_and_logs_in_again_when_its_token_is_refused() -> None:
-    environment = make_environment(transport=MemoryTransport())
     security = Security(has_users=True)
-    with trio.fail_after(PATIENCE):
-        async with rusd.serve(local_config(bcrypt_cost=4), environment) as server:
-            host, _, port = server.client_urls[0].removeprefix("http://").rpartition(":")
-            addresses = [Address(host, int(port))]
-            async with opened(addresses, 0, environment) as client:
-                await client.send(Put("other/a", "1"))
-                await security.enable(client, [User("alice", (Right("own/"), Right("other/", write=False)))])
-            async with (
-                opened(addresses, 0, environment, security.credentials()) as root,
-                opened(addresses, 0, environment, security.credentials("alice")) as alice,
-            ):
-                await alice.send(Put("own/a", "1"))
-                await alice.send(Range("other/a"))
-                for request in (Put("other/a", "2"), Delete("other/a"), Range("third")):
-                    with pytest.raises(Failed, match="permission denied"):
-                        await alice.send(request)
-                change = rpc_pb2.AuthUserChangePasswordRequest(name="alice", password="chaos")
-                await root.call(
-                    "/etcdserverpb.Auth/UserChangePassword", change, rpc_pb2.AuthUserChangePasswordResponse
-                )
-                with pytest.raises(Failed, match="invalid auth token"):
-                    await alice.send(Put("own/a", "2"))
-                await alice.send(Put("own/a", "3"))
+    async with served() as (environment, address):
+        addresses = [address]
+        async with opened(addresses, 0, environment) as client:
+            await client.send(Put("other/a", "1"))
+            await security.enable(client, [User("alice", (Right("own/"), Right("other/", write=False)))])
+        async with (
+            opened(addresses, 0, environment, security.credentials()) as root,
+            opened(addresses, 0, environment, security.credentials("alice")) as alice,
+        ):
+            await alice.send(Put("own/a", "1"))
+            await alice.send(Range("other/a"))
+            for request in (Put("other/a", "2"), Delete("other/a"), Range("third")):
+                with pytest.raises(Failed, match="permission denied"):
+                    await alice.send(request)
+            change = rpc_pb2.AuthUserChangePasswordRequest(name="alice", password="chaos")
+            await root.call(
+                "/etcdserverpb.Auth/UserChangePassword", change, rpc_pb2.AuthUserChangePasswordResponse
+            )
+            with pytest.raises(Failed, match="invalid auth token"):
+                await alice.send(Put("own/a", "2"))
+            await alice.send(Put("own/a", "3"))
 
 
 @pytest.mark.long

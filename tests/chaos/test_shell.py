@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import pytest
 
 SCRIPTS = Path(__file__).parents[2] / "chaos" / "shell"
 SECONDS = 120
+
+pytestmark = pytest.mark.full
 
 
 class Shell:
@@ -75,8 +78,10 @@ def test_members_start_die_and_come_back(shell: Shell) -> None:
 def test_members_are_told_their_part(shell: Shell) -> None:
     shell.run("cluster.sh", "start", "2")
     log = shell.folder / "n1" / "log"
-    while not log.read_text().endswith("\n"):
-        pass
+    deadline = time.monotonic() + SECONDS
+    while not (log.exists() and log.read_text().endswith("\n")):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
     words = log.read_text().split()
     assert "--name=n1" in words
     assert "--initial-cluster=n0=http://127.0.0.1:23791,n1=http://127.0.0.1:23793" in words

@@ -6,30 +6,29 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
+import pytest
 import trio
 
-import rusd
 from chaos.client import Address, Client, opened
 from chaos.history import Delivery, Recorder, Watch, WatchEnd
 from chaos.model import Compact, Put, Range
 from chaos.stale_reads import serve_stale_reads
 from chaos.watching import Watcher
 from rusd.environment import Environment
-from rusd.testing import MemoryTransport, local_config, make_environment
+from tests.chaos.served import served
 
-PATIENCE = 120.0
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @asynccontextmanager
-async def served() -> AsyncIterator[tuple[Environment, Address, Client, Client]]:
-    """A server in this event loop and two clients of it."""
-    environment = make_environment(transport=MemoryTransport())
-    with trio.fail_after(PATIENCE):
-        async with rusd.serve(local_config(), environment) as server:
-            host, _, port = server.client_urls[0].removeprefix("http://").rpartition(":")
-            address = Address(host, int(port))
-            async with opened([address], 0, environment) as one, opened([address], 0, environment) as other:
-                yield environment, address, one, other
+async def connected() -> AsyncIterator[tuple[Environment, Address, Client, Client]]:
+    """A server and two clients of it."""
+    async with (
+        served() as (environment, address),
+        opened([address], 0, environment) as one,
+        opened([address], 0, environment) as other,
+    ):
+        yield environment, address, one, other
 
 
 async def until(watcher: Watcher, revision: int) -> None:
@@ -42,7 +41,7 @@ async def until(watcher: Watcher, revision: int) -> None:
 
 
 async def test_a_watcher_resumes_where_it_stopped() -> None:
-    async with served() as (_, _, writer, client):
+    async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client)
         for value in ("1", "2"):
@@ -57,7 +56,7 @@ async def test_a_watcher_resumes_where_it_stopped() -> None:
 
 
 async def test_a_watcher_goes_on_after_a_compaction() -> None:
-    async with served() as (_, _, writer, client):
+    async with connected() as (_, _, writer, client):
         for number in range(5):
             await writer.send(Put("k", str(number)))
         await writer.send(Compact(5))
@@ -70,7 +69,7 @@ async def test_a_watcher_goes_on_after_a_compaction() -> None:
 
 
 async def test_a_watcher_that_naps_is_told_everything_after_it() -> None:
-    async with served() as (_, _, writer, client):
+    async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client, nap=0.2)
         await writer.send(Put("k", "1"))
@@ -81,7 +80,7 @@ async def test_a_watcher_that_naps_is_told_everything_after_it() -> None:
 
 
 async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted() -> None:
-    async with served() as (_, _, writer, client):
+    async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         await writer.send(Put("other", "x"))
         watcher = Watcher("w", recorder, client, key="k", end="", bookmarks=True)
@@ -95,7 +94,7 @@ async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted() -
 
 
 async def test_an_impatient_watcher_asks_before_it_is_told_anything() -> None:
-    async with served() as (_, _, writer, client):
+    async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         for value in ("1", "2"):
             await writer.send(Put("k", value))
@@ -110,7 +109,7 @@ async def test_an_impatient_watcher_asks_before_it_is_told_anything() -> None:
 
 
 async def test_the_liar_answers_from_memory_and_passes_everything_else_on() -> None:
-    async with served() as (environment, address, writer, _), trio.open_nursery() as nursery:
+    async with connected() as (environment, address, writer, _), trio.open_nursery() as nursery:
         port: int = await nursery.start(serve_stale_reads, environment, address, Random(1), 1.0)
         async with opened([Address("127.0.0.1", port)], 0, environment) as client:
             await client.send(Put("k", "old"))
