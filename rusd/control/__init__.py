@@ -5,7 +5,9 @@ faults       what a test has planned for a server's calls.  Start reading here
 calls        a call with its client and its keys
 selection    which calls a fault is for
 arguments    checks of what a test gives
-addresses    addresses that give clients a name
+addresses    addresses that give clients a name, with their ``connections``
+outages      times in which clients can't use the server
+logins       the tokens that clients have got, and users for tests
 holds        calls and events that stand still until their release
 handlers     the way of a unary call through its faults
 streams      the same for streams, and the events of watches

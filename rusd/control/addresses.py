@@ -1,41 +1,40 @@
 """Addresses that give clients a name.
 
-A client is known by the address that it connects to, which works with every library.  Each name has a
-listener of its own, whose connections join those of the server's first listener.  So they get the same TLS,
-limits and paths.  Their peer is like ``worker@127.0.0.1:40012``, and the JSON gateway passes that name on.
+A client is known by the address that it connects to, which works with every library.  Each address has a
+listener of its own (:mod:`rusd.control.connections`), which is closed while the client is refused.
 """
 
 from __future__ import annotations
 
-from collections import deque
+import errno
+import socket
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
-from urllib.parse import quote, unquote
 
 import attrs
 import trio
 
-from rusd.api.gateway.internal_calls import CLIENT_NAME
-from rusd.environment import Channel, Listener, Transport, join_address
+from rusd.control.arguments import checked_count
+from rusd.control.connections import OWN, Listeners, Origin, origin_of
+from rusd.environment import Listener, Transport, join_address
 from rusd.environment.ports import reserve_port
 
 if TYPE_CHECKING:
-    import socket
-
     from rusd.config import Url
     from rusd.rpc.grpc import Call
 
 LONGEST_NAME = 100
+MOST_ENDPOINTS = 9
 
 LOCALHOST = "127.0.0.1"
 _ALL_ADDRESSES = ("", "0.0.0.0", "::")  # noqa: S104
-_HEADER = CLIENT_NAME.encode()
+_HIGHEST_PORT = 65535
 
 
 def client_of(call: Call) -> str:
     """Return the name of the address at which ``call`` came in, or ""."""
-    name = call.peer.rpartition("@")[0] or (call.header(_HEADER) or b"").decode(errors="replace")
-    return unquote(name)
+    return origin_of(call).client
 
 
 @attrs.frozen
@@ -46,16 +45,30 @@ class _Place:
     host: str
     ip: str
     transport: Transport
-    listeners: _Listeners
+    listeners: Listeners
 
 
 class Addresses:
-    """The named addresses of one server, at most ``most``.  Their ports stay reserved while it is down."""
+    """The named addresses of one server, at most ``most``.  Their ports stay reserved while it is down.
 
-    def __init__(self, *, most: int = 1000) -> None:
+    ``is_refused`` and ``is_silent`` return whether a client has such an outage now.  The client "" stands for
+    the server's own address.
+    """
+
+    def __init__(
+        self,
+        *,
+        most: int = 1000,
+        is_refused: Callable[[str], bool] = lambda _client: False,
+        is_silent: Callable[[str], bool] = lambda _client: False,
+    ) -> None:
         self._most = most
-        self._reserved: dict[str, socket.socket] = {}
+        self._is_refused = is_refused
+        self._is_silent = is_silent
+        self._reserved: dict[str, list[socket.socket]] = {}
+        self._own_port: socket.socket | None = None  # reserved once the server's own listener was closed
         self._place: _Place | None = None
+        self._opening = trio.Lock()
 
     @property
     def names(self) -> list[str]:
@@ -67,112 +80,148 @@ class Addresses:
         ip, port = listener.address
         host = url.host if port and url.host not in _ALL_ADDRESSES else LOCALHOST
         scheme = "https" if url.is_tls else "http"
-        place = self._place = _Place(scheme, host, ip if port else host, transport, _Listeners(listener))
-        for name in self.names:
-            await self._listen(name, place)
-        return place.listeners
+        listeners = Listeners(listener, self._is_silent, self._free_own_port)
+        self._place = _Place(scheme, host, ip if port else host, transport, listeners)
+        self.apply_outages()
+        await self.listen()
+        return listeners
 
-    async def open(self, name: str) -> str:
-        """Return the URL for the client ``name``.  Raises :class:`ValueError` if there can be none."""
-        if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or not name.isprintable():
-            raise ValueError(
-                f'a client\'s name is text like "worker", of 1 to {LONGEST_NAME} characters: {name!r}'
-            )
-        place = self._place
-        if place is None:
+    async def open(self, name: str, port: int = 0, endpoints: int = 1) -> str:
+        """Give the client ``name`` so many ``endpoints``, the first at ``port``.  Return its first URL.
+
+        Raises :class:`ValueError` if there can be none.
+        """
+        _check(name, port, endpoints)
+        if self._place is None:
             raise ValueError("the server has not started yet")
         if name not in self._reserved:
-            if len(self._reserved) >= self._most:
-                raise ValueError(f"a server has at most {self._most} named addresses; use a name again")
-            try:
-                self._reserved[name] = reserve_port(place.ip)
-                await self._listen(name, place)
-            except OSError as error:
-                self.close(name)
-                raise ValueError(f"cannot open an address for {name!r}: {error}") from error
-        return f"{place.scheme}://{join_address(place.host, self._port(name))}"
+            await self._reserve(name, self._place.ip, port, endpoints)
+        ports = self._ports(name)
+        if port not in (0, ports[0]) or endpoints not in (1, len(ports)):
+            raise ValueError(
+                f"the client {name!r} keeps its address, {','.join(self.urls(name))}; for another port or "
+                "number of endpoints, use another name"
+            )
+        return self.urls(name)[0]
 
-    def replace(self, url: str, name: str) -> str:
-        """Return the address of ``name`` if ``url`` has the server's own port, or else ``url``."""
+    def urls(self, name: str) -> list[str]:
+        """Return the URL of each endpoint of the client ``name``."""
+        place = self._place
+        assert place is not None
+        return [f"{place.scheme}://{join_address(place.host, port)}" for port in self._ports(name)]
+
+    def replace(self, url: str, name: str, endpoint: int = 0) -> str:
+        """Return this ``endpoint`` of ``name`` if ``url`` has the server's own port, or else ``url``."""
         start, _, port = url.rpartition(":")
-        if self._place is None or name not in self._reserved or port != str(self._place.listeners.address[1]):
+        ports = self._ports(name)
+        if self._place is None or endpoint >= len(ports) or port != str(self._place.listeners.address[1]):
             return url
-        return f"{start}:{self._port(name)}"
+        return f"{start}:{ports[endpoint]}"
 
     def close(self, name: str) -> None:
-        """Free the port of ``name``, if it has one.  Open connections go on."""
-        if (reserved := self._reserved.pop(name, None)) is not None:
+        """Free the ports of ``name``, if it has any.  Open connections go on."""
+        for endpoint, reserved in enumerate(self._reserved.pop(name, ())):
             reserved.close()
             if self._place is not None:
-                self._place.listeners.remove(name)
+                self._place.listeners.remove(Origin(name, endpoint))
 
-    def _port(self, name: str) -> int:
-        return int(self._reserved[name].getsockname()[1])
-
-    async def _listen(self, name: str, place: _Place) -> None:
-        place.listeners.add(name, await place.transport.listen(place.ip, self._port(name), reuse_port=True))
-
-
-class _Listeners:
-    """A listener that has the address of ``first``, and also accepts the connections of named ones."""
-
-    def __init__(self, first: Listener) -> None:
-        self.address, self.name = first.address, first.name
-        self._listeners = {"": first}
-        self._accepted: deque[Channel] = deque()
-        self._waiting = trio.CancelScope()
-
-    def add(self, name: str, listener: Listener) -> None:
-        if not self._listeners:  # the server is down
-            listener.close()
+    def apply_outages(self) -> None:
+        """Close, cut and silence what the outages say.  After the end of one, also call :meth:`listen`."""
+        if self._place is None or self._place.listeners.is_closed:
             return
-        self._listeners[name] = listener
-        self._waiting.cancel()
+        listeners = self._place.listeners
+        for origin in self._origins():
+            if self._is_refused(origin.client):
+                listeners.remove(origin)
+        if self._is_refused(OWN.client) and self._own_port is None and listeners.address[1]:
+            with suppress(OSError):  # for example on a network in memory, whose ports stay free anyway
+                self._own_port = _reserve_fixed(*listeners.address, is_shared=True)
+        for connection in listeners.connections:
+            connection.set_silent(self._is_silent(connection.client))
+            if self._is_refused(connection.client):
+                connection.cut()
 
-    def remove(self, name: str) -> None:
-        if (listener := self._listeners.pop(name, None)) is not None:
-            listener.close()
+    async def listen(self) -> None:
+        """Listen at all addresses that are not refused.  Raises :class:`OSError`."""
+        async with self._opening:
+            while (place := self._place) is not None and (missing := self._missing(place)):
+                listener = await self._open_listener(place, missing[0])
+                if missing[0] in self._missing(place):  # the server or the address may have ended meanwhile
+                    place.listeners.add(missing[0], listener)
+                else:
+                    listener.close()
 
-    async def accept(self) -> Channel:
-        await trio.lowlevel.checkpoint()
-        while (channel := self.try_accept()) is None:
-            async with trio.open_nursery() as nursery:
-                self._waiting = nursery.cancel_scope
-                for name, listener in self._listeners.items():
-                    nursery.start_soon(self._accept_one, name, listener, name=f"accept at {listener.name}")
-        return channel
+    async def _reserve(self, name: str, ip: str, port: int, endpoints: int) -> None:
+        if len(self._reserved) >= self._most:
+            raise ValueError(f"a server has at most {self._most} named addresses; use a name again")
+        reserved = self._reserved[name] = []
+        try:
+            reserved.append(_reserve_fixed(ip, port) if port else reserve_port(ip))
+            reserved.extend(reserve_port(ip) for _ in range(1, endpoints))
+            await self.listen()
+        except OSError as error:
+            self.close(name)
+            if port and error.errno == errno.EADDRINUSE:
+                raise ValueError(
+                    f"the port {port} is in use; end the program that has it, or choose another port"
+                ) from error
+            raise ValueError(f"cannot open an address for {name!r}: {error}") from error
 
-    def try_accept(self) -> Channel | None:
-        if not self._listeners:
-            raise trio.ClosedResourceError
-        if self._accepted:
-            return self._accepted.popleft()
-        for name, listener in self._listeners.items():
-            if (channel := listener.try_accept()) is not None:
-                return _named(name, channel)
-        return None
+    async def _open_listener(self, place: _Place, origin: Origin) -> Listener:
+        if origin != OWN:
+            port = self._ports(origin.client)[origin.endpoint]
+            return await place.transport.listen(place.ip, port, reuse_port=True)
+        host, port = place.listeners.address
+        if not port:
+            return await place.transport.listen_unix(host)
+        return await place.transport.listen(host, port, reuse_port=True)
 
-    def close(self) -> None:
-        for name in list(self._listeners):
-            self.remove(name)
-        while self._accepted:
-            self._accepted.pop().close()
+    def _missing(self, place: _Place) -> list[Origin]:
+        """Return the addresses that need a listener."""
+        listeners = place.listeners
+        closed = [] if listeners.is_closed else [it for it in self._origins() if not listeners.listens_at(it)]
+        return [origin for origin in closed if not self._is_refused(origin.client)]
 
-    async def _accept_one(self, name: str, listener: Listener) -> None:
-        with suppress(OSError, trio.ClosedResourceError):  # try_accept raises them if they last
-            self._accepted.append(_named(name, await listener.accept()))
-        self._waiting.cancel()
+    def _origins(self) -> list[Origin]:
+        named = (Origin(name, index) for name, ports in self._reserved.items() for index in range(len(ports)))
+        return [OWN, *named]
+
+    def _ports(self, name: str) -> list[int]:
+        return [reserved.getsockname()[1] for reserved in self._reserved.get(name, ())]
+
+    def _free_own_port(self) -> None:
+        if self._own_port is not None:
+            self._own_port.close()
+            self._own_port = None
 
 
-def _named(name: str, channel: Channel) -> Channel:
-    return _NamedChannel(name, channel) if name else channel
+def _check(name: object, port: object, endpoints: object) -> None:
+    if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or not name.isprintable():
+        raise ValueError(
+            f'a client\'s name is text like "worker", of 1 to {LONGEST_NAME} characters: {name!r}'
+        )
+    if checked_count("port", port, least=0, advice=" (0 is any free one)") > _HIGHEST_PORT:
+        raise ValueError(f"port must be at most {_HIGHEST_PORT}: {port}")
+    if checked_count("endpoints", endpoints, least=1) > MOST_ENDPOINTS:
+        raise ValueError(f"endpoints must be at most {MOST_ENDPOINTS}: {endpoints}")
 
 
-class _NamedChannel:
-    """``channel``, with ``name`` before the address of its peer."""
+def _reserve_fixed(ip: str, port: int, *, is_shared: bool = False) -> socket.socket:
+    """Do what :func:`reserve_port` does for a given ``port``.  Raises :class:`OSError` if it is in use.
 
-    def __init__(self, name: str, channel: Channel) -> None:
-        self.peer = f"{quote(name, safe='')}@{channel.peer}"
-        self.fileno, self.close, self.stop_receiving = channel.fileno, channel.close, channel.stop_receiving
-        self.try_receive, self.try_send = channel.try_receive, channel.try_send
-        self.wait_readable, self.wait_writable = channel.wait_readable, channel.wait_writable
+    With ``is_shared``, the port may be reserved already, as that of a cluster's member is.
+    """
+    reserved = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
+    try:
+        # SO_REUSEADDR ignores the connections that an earlier server has left.  SO_REUSEPORT comes only after
+        # the bind, because it would also ignore a running server, and the two would share the clients.
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
+        reserved.bind((ip, port))
+        # Now the same bind by another process fails, also while no server listens here.
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_shared)
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    except OSError:
+        reserved.close()
+        raise
+    return reserved

@@ -19,10 +19,13 @@ from rusd.api.services import errors
 from rusd.control.addresses import Addresses, client_of
 from rusd.control.arguments import Text, check_flag, check_seconds, checked_count
 from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.connections import OWN, origin_of
 from rusd.control.errors import find_error
 from rusd.control.handlers import Unary
 from rusd.control.holds import Effect, EventHold, Hold, describe_failure, wait_settled
-from rusd.control.methods import WATCH
+from rusd.control.logins import Logins
+from rusd.control.methods import RENEWAL, WATCH
+from rusd.control.outages import NO_LEADER, REFUSED, SILENT, Outage
 from rusd.control.selection import Selection, select
 from rusd.control.streams import FaultyStream, FaultyWatchStream, Handler
 from rusd.control.timeline import Entry, Timeline
@@ -48,7 +51,7 @@ class Fault:
 
     ``left`` is how many calls it still meets, or ``None`` for any number.  With ``applied``, a call fails
     only after it was carried out.  With ``unanswered``, it is carried out too, and its client waits for an
-    answer that never comes.
+    answer that never comes.  A fault that belongs to an ``outage`` ends with it, and need not meet a call.
     """
 
     selection: Selection
@@ -60,6 +63,7 @@ class Fault:
     hold: Hold | None = None
     skipped: int = 0
     met: int = 0
+    outage: Outage | None = None
 
     @property
     def kind(self) -> Kind:
@@ -113,6 +117,10 @@ class Faults:
         self.timeline: Timeline = Timeline(clock) if shared is None else shared.timeline
         self.holds: dict[int, Hold | EventHold] = {}
         """The holds that are not released, by their ids."""
+        self.outages: dict[int, Outage] = {}
+        """The outages that have not ended, by their ids."""
+        self.logins: Logins = Logins() if shared is None else shared.logins
+        """The tokens that clients have got."""
         self._shared = shared
         self._name = name
         self._most_calls = most_calls
@@ -128,7 +136,9 @@ class Faults:
         self._sizes: deque[int] = deque()  # of the requests when they came, because handlers change them
         self._call_bytes = 0
         self._open_streams: dict[FaultyStream, None] = {}
-        self._addresses = Addresses()
+        self._addresses = Addresses(
+            is_refused=partial(self._has_outage, REFUSED), is_silent=partial(self._has_outage, SILENT)
+        )
         self._nursery: trio.Nursery | None = None
         if shared is not None:
             shared._members.append(self)
@@ -158,12 +168,20 @@ class Faults:
             keys for each in self._watch_streams() if client in (None, each.client) for keys in each.watches
         ]
 
+    def open_streams(self, method: str, client: str | None = None) -> int:
+        """Return how many streams of ``method`` are open, or how many of those of ``client``."""
+        return len(self._selected_streams(self._select(method, None, None, client, 0)))
+
+    def tokens(self, client: str | None = None) -> list[bytes]:
+        """Return the tokens that ``client`` has got by logging in, or those of all clients."""
+        return self.logins.tokens(self._select("*", None, None, client, 0).client)
+
     def unmet(self) -> list[str]:
         """Describe the errors that fewer calls have met than planned."""
         return [
             fault.describe_unmet()
             for fault in list(self._faults)
-            if fault.kind == "failure" and (fault.left or not fault.met)
+            if fault.kind == "failure" and fault.outage is None and (fault.left or not fault.met)
         ]
 
     def note(self, action: str) -> None:
@@ -180,9 +198,19 @@ class Faults:
 
     # -- names of clients
 
-    async def address_for(self, name: str) -> list[str]:
-        """Return the URL at which a client has ``name``; for a cluster, one for each member."""
-        return [await server._addresses.open(name) for server in self._members or [self]]
+    async def address_for(self, name: str, *, port: int = 0, endpoints: int = 1) -> list[str]:
+        """Return the URLs at which a client has ``name``; for a cluster, one for each member.
+
+        A single server can give it several ``endpoints``, and the first of them a fixed ``port``.
+        """
+        servers = self._members or [self]
+        if (port and len(servers) > 1) or (endpoints != 1 and len(self._all_addresses()) > 1):
+            raise ValueError(
+                "port and endpoints are for a single server; a cluster gives a free port at each member"
+            )
+        for server in servers:
+            await server._addresses.open(name, port, endpoints)
+        return [url for server in servers for url in server._addresses.urls(name)]
 
     def close_address(self, name: str) -> None:
         """Free the ports of the client ``name``."""
@@ -194,10 +222,10 @@ class Faults:
         for name in self._clients():
             self.close_address(name)
 
-    def url_for(self, client: str, url: str) -> str:
+    def url_for(self, client: str, url: str, endpoint: int = 0) -> str:
         """Return the URL at which ``client`` reaches the member that has ``url``."""
         for addresses in self._all_addresses():
-            url = addresses.replace(url, client)
+            url = addresses.replace(url, client, endpoint)
         return url
 
     def _clients(self) -> set[str]:
@@ -327,27 +355,124 @@ class Faults:
         selection = selection or select(WATCH)
         return sum(each.cancel_as_compacted(selection, compact_revision) for each in self._watch_streams())
 
-    def break_streams(self, method: str, error: StatusError) -> int:
-        """End all open streams of ``method`` with ``error``, and return their number."""
-        methods = select(method).methods
-        self.note(f'break the streams of {method} with "{error.message}"')
-        broken = [stream for stream in self._all_streams() if stream.name in methods]
+    def break_streams(
+        self, method: str, error: StatusError, *, client: str | None = None, endpoint: int | None = None
+    ) -> int:
+        """End the open streams of ``method`` with ``error``, and return their number.
+
+        ``client`` and ``endpoint`` select streams by the address at which they came in.
+        """
+        selection, where = self._select(method, None, None, client, 0), ""
+        if endpoint is not None:
+            where = f" at endpoint {checked_count('endpoint', endpoint, least=0)}"
+        self.note(f'break the streams of {selection}{where} with "{error.message}"')
+        broken = [each for each in self._selected_streams(selection) if endpoint in (None, each.endpoint)]
         for stream in broken:
             stream.end(error)
         return len(broken)
 
+    def break_renewals(self, error: str = "no leader", client: str | None = None) -> int:
+        """End the streams that renew leases with the error of this text.  Return their number."""
+        return self.break_streams(RENEWAL, find_error(error), client=client)
+
+    # -- outages
+
+    def begin_outage(self, kind: str = REFUSED, client: str | None = None) -> Outage:
+        """Begin an outage for ``client``, or for all clients.  See :mod:`rusd.control.outages` for the kinds.
+
+        It lasts until :meth:`end_outage`, also if the server restarts.
+        """
+        selection = self._select("*", None, None, client, 0)
+        outage = Outage(next(self._ids), kind, client)
+        self.note(f"begin the {outage}")
+        self.outages[outage.id] = outage
+        if kind == NO_LEADER:
+            # It comes first, so that the errors that the test has planned are left for later calls.
+            self._faults.insert(0, Fault(selection, None, error=errors.NO_LEADER(), outage=outage))
+            for stream in self._selected_streams(selection):
+                stream.end(errors.NO_LEADER())
+        elif kind == SILENT:
+            outage.hold = Hold(outage.id, selection, self.timeline, lambda _hold: None)
+            self._faults.append(Fault(selection, None, hold=outage.hold, outage=outage))
+            outage.events = EventHold(
+                outage.id, selection, self.timeline, lambda _hold: None, self._watch_streams
+            )
+        self._apply_outages()
+        return outage
+
+    async def end_outage(self, outage: Outage) -> None:
+        """End an outage unless it has ended.  Return when clients can connect, and held calls are done."""
+        self._end_outage(outage)
+        await self._listen_again()
+        if outage.hold is not None:
+            await wait_settled(outage.hold.released)
+
+    def refuse_connections(self, client: str | None = None) -> None:
+        """Close the connections of ``client``, and refuse new ones until :meth:`accept_connections`.
+
+        None stands for all clients, also those at the server's own address and those that get a name later.
+        """
+        self.begin_outage(REFUSED, client)
+
+    async def accept_connections(self, client: str | None = None) -> None:
+        """Accept the connections of ``client`` again, or those of all clients."""
+        self._select("*", None, None, client, 0)
+        for outage in [each for each in self.outages.values() if each.kind == REFUSED]:
+            if client is None or client == outage.client:
+                self._end_outage(outage)
+            elif outage.strikes(client):
+                self.note(f"end the {outage} for {client}")
+                outage.spared.add(client)
+        await self._listen_again()
+
+    def _end_outage(self, outage: Outage) -> None:
+        if self.outages.pop(outage.id, None) is None:
+            return
+        self.note(f"end the {outage}")
+        self._faults = [fault for fault in self._faults if fault.outage is not outage]
+        self._apply_outages()
+        for hold in (outage.events, outage.hold):
+            if hold is not None:
+                hold.release()
+
+    def _has_outage(self, kind: str, client: str) -> bool:
+        if self._shared is not None and self._shared._has_outage(kind, client):
+            return True
+        return any(outage.kind == kind and outage.strikes(client) for outage in self.outages.values())
+
+    def _apply_outages(self) -> None:
+        for server in self._members or [self]:
+            server._addresses.apply_outages()
+
+    async def _listen_again(self) -> None:
+        try:
+            with trio.CancelScope(shield=True):  # or clients would stay refused after the outage
+                for server in self._members or [self]:
+                    await server._addresses.listen()
+        except OSError as error:
+            raise ValueError(f"cannot accept connections again: {error}") from error
+
+    # -- ending faults
+
     def clear(self) -> None:
-        """Drop all faults, and release all holds."""
-        holds = list(self.holds.values())
+        """Drop all faults, release all holds, and end all outages.  :meth:`wait_released` completes this."""
+        outages, holds = list(self.outages.values()), list(self.holds.values())
+        for outage in outages:
+            self._end_outage(outage)
         for hold in holds:
             hold.release()
-        self._released = [entry for hold in holds if isinstance(hold, Hold) for entry in hold.released]
+        with_calls = [hold for hold in (*(each.hold for each in outages), *holds) if isinstance(hold, Hold)]
+        self._released = [entry for hold in with_calls for entry in hold.released]
         if self._faults:
             self.note("clear faults")
         self._faults.clear()
 
     async def wait_released(self) -> None:
-        """Wait until the calls that :meth:`clear` has released are carried out, or one stands still."""
+        """After :meth:`clear`, accept connections again, and wait until the released calls are carried out.
+
+        This gives up if one of them stands still.
+        """
+        await self._listen_again()
         await wait_settled(self._released)
 
     async def end_delays(self) -> None:
@@ -379,11 +504,21 @@ class Faults:
     def _all_streams(self) -> list[FaultyStream]:
         return [stream for server in self._members or [self] for stream in server._open_streams]
 
+    def _selected_streams(self, selection: Selection) -> list[FaultyStream]:
+        return [
+            stream
+            for stream in self._all_streams()
+            if stream.is_open
+            and stream.name in selection.methods
+            and selection.client in (None, stream.client)
+        ]
+
     def _watch_streams(self) -> list[FaultyWatchStream]:
         return [stream for stream in self._all_streams() if isinstance(stream, FaultyWatchStream)]
 
     def _event_holds(self) -> list[EventHold]:
-        own = [hold for hold in self.holds.values() if isinstance(hold, EventHold)]
+        holds = (*self.holds.values(), *(outage.events for outage in self.outages.values()))
+        own = [hold for hold in holds if isinstance(hold, EventHold)]
         return own if self._shared is None else self._shared._event_holds() + own
 
     # -- around the handlers
@@ -478,7 +613,8 @@ class Faults:
         if isinstance(request, Request):
             request = request.encoded  # SeenCall makes a message of it for the test
         size = len(request) if isinstance(request, bytes) else request.ByteSize()
-        seen = SeenCall(name, request, "" if call is None else client_of(call))
+        origin = OWN if call is None else origin_of(call)
+        seen = SeenCall(name, request, origin.client)
         entry = Entry(
             "call",
             seen.client,
@@ -488,6 +624,7 @@ class Faults:
             is_proxied=is_proxied,
             size=size,
             source=call,
+            endpoint=origin.endpoint,
         )
         self.timeline.add(entry)
         met: dict[Kind, Fault] = {}

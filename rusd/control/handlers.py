@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Protocol
@@ -11,6 +12,7 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.api.services.recipes import ON_WAIT, wait_for_answer
 from rusd.control.holds import Effect, HeldCall
+from rusd.control.logins import Logins
 from rusd.control.methods import QUEUEING
 from rusd.control.timeline import KEPT_BYTES, Entry, Timeline
 from rusd.rpc.grpc import AnswerParts, Call, Code, HandlerKind, LongAnswer, Method, PendingAnswer, StatusError
@@ -22,6 +24,7 @@ class Plan(Protocol):
     """What the handlers need of :class:`~rusd.control.faults.Faults`."""
 
     timeline: Timeline
+    logins: Logins
 
     @property
     def nursery(self) -> trio.Nursery:
@@ -35,7 +38,7 @@ class Plan(Protocol):
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Wait as long as ``effect`` says, and raise its error unless the call is to be carried out."""
 
-    def url_for(self, client: str, url: str) -> str:
+    def url_for(self, client: str, url: str, endpoint: int = 0) -> str:
         """Return the URL at which ``client`` reaches the member that has ``url``."""
 
 
@@ -149,6 +152,8 @@ class Unary:
                 answer = await self._ask(call, request)
             if self._lists_members(entry):
                 answer = self._with_own_addresses(entry.client, answer)
+            elif self._name == "Auth/Authenticate":
+                self._plan.logins.add(entry.client, answer)
             self._timeline.answer(entry, answer)
             if effect.error is not None:
                 raise effect.error.again()
@@ -167,10 +172,24 @@ class Unary:
         return bool(entry.client) and self._name == "Cluster/MemberList"
 
     def _with_own_addresses(self, client: str, answer: bytes) -> bytes:
-        """Keep a client at its own addresses, because some move on to those of the members, like Patroni."""
+        """Keep a client at its own addresses, because some move on to those of the members, like Patroni.
+
+        A client with several endpoints at one server sees a member for each of them.
+        """
         response = rpc_pb2.MemberListResponse.FromString(answer)
-        for member in response.members:
-            member.clientURLs[:] = [self._plan.url_for(client, url) for url in member.clientURLs]
+        for member in list(response.members):
+            urls = list(member.clientURLs)
+            member.clientURLs[:] = [self._plan.url_for(client, url) for url in urls]
+            for endpoint in itertools.count(1):
+                own = [new for url in urls if (new := self._plan.url_for(client, url, endpoint)) != url]
+                if not own:
+                    break
+                response.members.add(
+                    ID=member.ID ^ endpoint,
+                    name=f"{member.name}-{endpoint}",
+                    peerURLs=[f"http://member-{endpoint}.invalid:2380"],
+                    clientURLs=own,
+                )
         return response.SerializeToString()
 
     async def _read_at(self, revision: int, entry: Entry, call: Call) -> bytes:

@@ -19,6 +19,7 @@ METHODS: Mapping[str, MethodDescriptor] = {
 """All methods, for example as ``KV/Put``."""
 
 WATCH = "Watch/Watch"
+RENEWAL = "Lease/LeaseKeepAlive"
 
 QUEUEING = frozenset(("Lock/Lock", "Election/Campaign"))
 """The methods whose one answer may wait for other clients."""

@@ -25,6 +25,7 @@ from rusd.control.data import Checkpoint, Data
 from rusd.control.errors import find_error
 from rusd.control.faults import Faults, SeenCall
 from rusd.control.holds import WAIT_SECONDS
+from rusd.control.outages import REFUSED
 from rusd.control.requests import error_response, run_command
 from rusd.control.server import Commands
 from rusd.rpc.net import HttpRequest, HttpResponse
@@ -44,6 +45,7 @@ def commands_of(control: Commands) -> dict[str, Command]:
         "/clear-faults": partial(_clear_faults, control),
         "/clear-calls": control.faults.forget_calls,
         "/break-watches": control.break_watches,
+        "/expire-logins": control.expire_logins,
         "/lose-leader": control.lose_leader,
         "/advance": control.advance,
         "/compact": control.compact,
@@ -81,6 +83,7 @@ class Routes:
         self._checkpoints: OrderedDict[int, Checkpoint] = OrderedDict()
         self._last_checkpoint = 0
         self._last_hold = 0
+        self._last_outage = 0
         self._commands: Mapping[str, Command] = {
             "/fail": self._fail,
             "/delay": faults.delay,
@@ -89,6 +92,9 @@ class Routes:
             "/hold-events": self._hold_events,
             "/wait": self._wait,
             "/release": self._release,
+            "/outage": self._outage,
+            "/end-outage": self._end_outage,
+            "/break-renewals": faults.break_renewals,
             "/address-for": self._address_for,
             "/calls-matching": self._calls_matching,
             "/put": self._put,
@@ -180,8 +186,18 @@ class Routes:
             f"there is no hold {hold}; those from /hold and /hold-events that are not released are: {known}"
         )
 
-    async def _address_for(self, name: str) -> dict[str, object]:
-        urls = await self._faults.address_for(name)
+    def _outage(self, kind: str = REFUSED, client: str | None = None) -> int:
+        self._last_outage = self._faults.begin_outage(kind, client).id
+        return self._last_outage
+
+    async def _end_outage(self, outage: int) -> None:
+        if outage in self._faults.outages:
+            await self._faults.end_outage(self._faults.outages[outage])
+        elif not 0 < outage <= self._last_outage:  # otherwise it has ended before
+            raise ValueError(f"there is no outage {outage}: give the result of /outage")
+
+    async def _address_for(self, name: str, port: int = 0, endpoints: int = 1) -> dict[str, object]:
+        urls = await self._faults.address_for(name, port=port, endpoints=endpoints)
         first = urlsplit(urls[0])
         return {
             "host": first.hostname,

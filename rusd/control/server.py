@@ -1,15 +1,18 @@
-"""What can be done to a running server: time, history, quota, leadership and watches."""
+"""What can be done to a running server: time, history, quota, leadership, watches and logins."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
+import attrs
 import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services import Context, Services
-from rusd.control.arguments import Text, check_revision, check_seconds
+from rusd.control import logins
+from rusd.control.arguments import Text, WrongTypeError, check_revision, check_seconds
 from rusd.control.clock import LeaseClock, check_step
 from rusd.control.data import Backend, Data
 from rusd.control.faults import Faults
@@ -17,13 +20,18 @@ from rusd.control.server_backend import ServerBackend, translated_refusals
 from rusd.member.replica import LeaderChangedError
 from rusd.member.replica.future import Future
 from rusd.store.auth.store import ROOT
-from rusd.store.auth.tokens import Identity
+from rusd.store.auth.tokens import Identity, SimpleTokens
 from rusd.store.lease import LeaseNotFoundError
 from rusd.store.mvcc import CompactedError
 from rusd.store.state import RequestKind
 
+if TYPE_CHECKING:
+    from rusd.environment.memory import MemoryDisk
+
 _REVOKED_TOGETHER = 64
 """So many revocations share a sync of the log."""
+
+NO_BACKUPS = "only rusd.testing.Etcd can be restored from a backup, and not a cluster or a real etcd"
 
 
 class _Components(Protocol):
@@ -40,6 +48,23 @@ class RunningServer(Protocol):
     @property
     def components(self) -> _Components:
         """The parts of the server."""
+
+
+@attrs.frozen(repr=False, eq=False)
+class Backup:
+    """The files of a server, for :meth:`Control.restore_backup`.  It can be used many times."""
+
+    disk: MemoryDisk
+
+
+class Storage(Protocol):
+    """The disk of a server that can start again with another one."""
+
+    def copy_disk(self) -> MemoryDisk:
+        """Return a copy of the server's disk."""
+
+    async def restart_with(self, disk: MemoryDisk) -> None:
+        """End the server, and return when a new one serves clients from a copy of ``disk``."""
 
 
 class Commands(Protocol):
@@ -70,15 +95,21 @@ class Commands(Protocol):
         client: str | None = None,
     ) -> int: ...
 
+    async def expire_logins(self, client: str | None = None) -> int: ...
+
 
 class Control:
     """Controls ``server``, whose environment has ``faults`` in its hooks and ``lease_clock``.
 
     All methods must be called in the server's event loop.  They raise :class:`ValueError` with etcd's error
-    if the server refuses, for example because it has had no leader for some seconds.
+    if the server refuses, for example because it has had no leader for some seconds.  Backups need a
+    ``storage``.
     """
 
-    def __init__(self, server: RunningServer, faults: Faults, lease_clock: LeaseClock) -> None:
+    def __init__(
+        self, server: RunningServer, faults: Faults, lease_clock: LeaseClock, storage: Storage | None = None
+    ) -> None:
+        self._storage = storage
         self.faults = faults
         self._lease_clock = lease_clock
         self._server = server
@@ -197,6 +228,57 @@ class Control:
     ) -> int:
         """End the streams that have a selected watch, see :meth:`rusd.control.Faults.break_watches`."""
         return await self.faults.break_watches(error, self.compact, key=key, prefix=prefix, client=client)
+
+    async def expire_logins(self, client: str | None = None) -> int:
+        """Let the tokens of ``client`` expire, or those of all clients.  Return how many were valid.
+
+        As in etcd, open watches go on, and a new login works.
+        """
+        tokens = self.faults.tokens(client)
+        self.faults.note(logins.describe_expiry(client))
+        return len(self.drop_tokens(tokens))
+
+    def drop_tokens(self, tokens: Sequence[bytes]) -> set[bytes]:
+        """Do the same as a step of a cluster's action.  Return those of ``tokens`` that were valid."""
+        known = self._context.access.tokens
+        if isinstance(known, SimpleTokens):
+            return {token for token in tokens if known.drop(token)}
+        if tokens:
+            raise ValueError("a server can't take back JSON Web Tokens; start it without --auth-token=jwt")
+        return set()
+
+    async def add_user(self, name: str, password: str) -> None:
+        """Add a user with the role root, see :func:`rusd.control.logins.add_user`."""
+        await logins.add_user(await self.find_backend(), name, password)
+
+    async def enable_auth(self, root_password: str) -> None:
+        """Add the user root and enable access control, unless it is enabled."""
+        if not self._context.machine.auth.enabled:
+            await logins.enable_auth(await self.find_backend(), root_password)
+
+    async def back_up(self) -> Backup:
+        """Return a backup with all that the server has acknowledged: keys, history, leases and users."""
+        await trio.lowlevel.checkpoint()
+        backup = Backup(self._needed_storage().copy_disk())
+        self.faults.note("back up")
+        return backup
+
+    async def restore_backup(self, backup: Backup) -> None:
+        """Restart the server with the state of ``backup``, so that its revision goes back.
+
+        As after any restart, connections, logins and calls in progress are gone, and leases have their full
+        TTL.  Addresses and faults stay.  Call :meth:`find_backend` again, for the new server's state.
+        """
+        storage = self._needed_storage()
+        if not isinstance(backup, Backup):
+            raise WrongTypeError(f"restore_backup() needs the result of back_up(), not {backup!r}")
+        self.faults.note("restore a backup")
+        await storage.restart_with(backup.disk)
+
+    def _needed_storage(self) -> Storage:
+        if self._storage is None:
+            raise ValueError(NO_BACKUPS)
+        return self._storage
 
     async def _wait_for_leader(self) -> None:
         """Return when there is a leader, and this member has applied what was committed before."""

@@ -29,6 +29,7 @@ _KINDS: Mapping[type[Message], RequestKind] = {
     rpc_pb2.LeaseRevokeRequest: RequestKind.LEASE_REVOKE,
     rpc_pb2.AlarmRequest: RequestKind.ALARM,
     rpc_pb2.AuthUserAddRequest: RequestKind.USER_ADD,
+    rpc_pb2.AuthUserChangePasswordRequest: RequestKind.USER_CHANGE_PASSWORD,
     rpc_pb2.AuthRoleAddRequest: RequestKind.ROLE_ADD,
     rpc_pb2.AuthUserGrantRoleRequest: RequestKind.USER_GRANT_ROLE,
     rpc_pb2.AuthEnableRequest: RequestKind.AUTH_ENABLE,

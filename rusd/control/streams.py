@@ -19,9 +19,10 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.base.tasks.signal import Signal
 from rusd.control.calls import KeyRange
+from rusd.control.connections import origin_of
 from rusd.control.handlers import Plan, detached
 from rusd.control.holds import Effect, EventHold, HeldCall
-from rusd.control.methods import WATCH
+from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.selection import Selection
 from rusd.control.timeline import Entry
 from rusd.rpc.grpc import Call, EndOfRequests, Requests, Responses, StatusError
@@ -29,8 +30,6 @@ from rusd.rpc.grpc.framing import Payload
 from rusd.store.watch.stream import NO_WATCH_ID
 
 Handler = Callable[[Call, Requests, Responses], Awaitable[None]]
-
-_RENEWAL = "Lease/LeaseKeepAlive"
 
 _OVERHEAD_BYTES = 200
 """About what Python needs to keep one response, so that many tiny ones reach the limit too."""
@@ -45,6 +44,7 @@ class FaultyStream:
         self._plan = plan
         self._timeline = plan.timeline
         self.name = name
+        self.client, self.endpoint = origin_of(call)
         self._handler = handler
         self._call = call
         self._requests = requests
@@ -69,6 +69,11 @@ class FaultyStream:
                 self._timeline.finish(entry, self._error)
         if self._error is not None:
             raise self._error.again()
+
+    @property
+    def is_open(self) -> bool:
+        """Whether neither :meth:`end` nor the client has ended the stream."""
+        return self._error is None and not self._call.cancelled
 
     def end(self, error: StatusError) -> None:
         """End the stream with ``error``."""
@@ -116,9 +121,7 @@ class FaultyStream:
         try:
             return await held.wait_turn(planned)
         except trio.Cancelled:
-            if (
-                self.name == _RENEWAL
-            ):  # of all messages of streams, only this has an effect without its client
+            if self.name == RENEWAL:  # the only message of a stream that has an effect without its client
                 self._plan.nursery.start_soon(self._renew_alone, held, planned, request, name="held renewal")
                 held.client_left()
             else:

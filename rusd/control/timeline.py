@@ -36,6 +36,7 @@ class Entry:
     """One line of a timeline.  ``time`` is in seconds since the timeline began.
 
     ``client``    the name of the client that has called, has got the event, or was granted the lease
+    ``endpoint``  at which of the client's addresses the call came in, from 0; for an event, its watch
     ``member``    the name of the member, in a cluster
     ``call``      the call; for an event, the request that has created the watch
     ``text``      what the test did, for an action
@@ -66,6 +67,7 @@ class Entry:
     size: int = attrs.field(default=0, repr=False)
     payload: bytes | None = attrs.field(default=None, repr=False)
     source: Call | None = attrs.field(default=None, repr=False)  # until the call is done
+    endpoint: int = attrs.field(default=0, kw_only=True)
     _gave_up: bool = False
     _revision: int = 0
     _settled: trio.Event | None = attrs.field(default=None, repr=False)
@@ -259,6 +261,7 @@ class Timeline:
                 watch.client,
                 watch.member,
                 watch.call,
+                endpoint=watch.endpoint,
                 faults=faults,
                 cut_bytes=cut_bytes,
                 size=len(payload),

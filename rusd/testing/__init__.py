@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from rusd.control.data import Checkpoint
     from rusd.control.timeline import Timeline
     from rusd.environment.memory_network import MemoryTransport
-    from rusd.testing.aiming import Address, Held
+    from rusd.testing.aiming import Address, Held, Outage
     from rusd.testing.clock import ManualClock, TrioClock
     from rusd.testing.cluster import Cluster
     from rusd.testing.disk import FaultDisk, MemoryDisk
@@ -53,6 +53,7 @@ __all__ = [
     "Member",
     "MemoryDisk",
     "MemoryTransport",
+    "Outage",
     "Timeline",
     "TrioClock",
     "local_config",
@@ -75,6 +76,7 @@ _MODULES = {
     "Member": "rusd.testing.member",
     "MemoryDisk": "rusd.testing.disk",
     "MemoryTransport": "rusd.environment.memory_network",
+    "Outage": "rusd.testing.aiming",
     "Timeline": "rusd.control.timeline",
     "TrioClock": "rusd.testing.clock",
     "local_config": "rusd.testing.kit",

@@ -1,8 +1,8 @@
-"""What a test gets to aim its faults: the address of a client with a name, and a hold."""
+"""What a test gets to aim its faults: the address of a client with a name, a hold, and an outage."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Self
 from urllib.parse import urlsplit
@@ -22,7 +22,7 @@ class Address:
         self.name = name
         """The name, which selects this client's calls as ``client``."""
         self.urls = list(urls)
-        """One address for each member."""
+        """One address for each member, or for each endpoint at a single server."""
         self.endpoints = [urlsplit(url).netloc for url in urls]
         """The same without the scheme."""
         self.url = self.urls[0]
@@ -33,8 +33,8 @@ class Address:
         """The host of the address."""
         self.port = urlsplit(self.url).port or 0
         """The port of the address."""
-        self.env = {**env, "ETCDCTL_ENDPOINTS": ",".join(urls)}
-        """Environment variables with which ``etcdctl`` is this client."""
+        self.env = {**env, "ETCDCTL_ENDPOINTS": ",".join(urls), "RUSD_ENDPOINT": ",".join(self.endpoints)}
+        """Environment variables with which ``etcdctl`` is this client.  ``RUSD_ENDPOINT`` has no scheme."""
 
     def __repr__(self) -> str:
         return f"<address for {self.name!r}: {', '.join(self.urls)}>"
@@ -86,3 +86,22 @@ class Held:
     async def _release(self, timeout: float) -> None:
         self._hold.release()
         await self._hold.wait_released(timeout)
+
+
+class Outage:
+    """An outage that lasts until :meth:`end`, or until the end of a ``with`` block."""
+
+    def __init__(self, loop: EventLoop, end: Callable[[], Awaitable[None]]) -> None:
+        self._loop = loop
+        self._end = end
+
+    def end(self) -> None:
+        """Serve the clients again.  When this returns, they can connect, and their calls have gone on."""
+        with suppress(RuntimeError):  # the server has ended, and with it the outage
+            self._loop.run(self._end)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_details: object) -> None:
+        self.end()

@@ -14,6 +14,7 @@ from rusd.control import find_error
 from rusd.control.arguments import Text, check_seconds
 from rusd.control.clock import check_step
 from rusd.control.data import Backend
+from rusd.control.logins import describe_expiry
 from rusd.control.server import check_leaderless_time
 from rusd.environment.memory_network import MemoryTransport
 from rusd.testing.aiming import Address
@@ -174,6 +175,17 @@ class Cluster(WithBlock, WithData, WithCredentials):
         )
         breaking = partial(self._faults.break_watches, key=key, prefix=prefix, client=name, members=faults)
         return self._loop.run(breaking, error, partial(_compact, members))
+
+    def expire_logins(self, *, client: str | Address | None = None) -> int:
+        """Let tokens expire on all members, as :meth:`Member.expire_logins` does on one.  Count them."""
+        return self._loop.run(self._expire_logins, client.name if isinstance(client, Address) else client)
+
+    async def _expire_logins(self, client: str | None) -> int:
+        tokens = self._faults.tokens(client)
+        for member in await self._wait_for_agreement():
+            await member.data.get(b"\0")  # a read waits until the member has applied the logins
+        self._faults.note(describe_expiry(client))
+        return len({token for member in self._running() for token in member.control.drop_tokens(tokens)})
 
     # -- members
 

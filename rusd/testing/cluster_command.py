@@ -101,6 +101,7 @@ def _commands(target: Cluster | Member) -> dict[str, Command]:
         target.clear_faults,
         target.clear_calls,
         target.break_watches,
+        target.expire_logins,
         target.lose_leader,
         target.advance,
         target.compact,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import secrets
 import shutil
 import tempfile
@@ -10,9 +9,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from etcdpb import rpc_pb2
 from rusd.control.data import Backend
-from rusd.store.auth.passwords import LOWEST_COST
+from rusd.control.logins import enable_auth
 from rusd.store.auth.store import ROOT
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
@@ -70,18 +68,8 @@ class Credentials:
 
     async def enable(self, backend: Backend) -> None:
         """Add the user to a new server and enable access control, if there is a user."""
-        if self.password is None:
-            return
-        import bcrypt
-
-        hashed = bcrypt.hashpw(self.password.encode(), bcrypt.gensalt(LOWEST_COST, b"2a"))
-        # rusd's log takes the hash, and etcd's API the password.
-        user = rpc_pb2.AuthUserAddRequest(
-            name=ROOT, password=self.password, hashedPassword=base64.b64encode(hashed).decode()
-        )
-        role = rpc_pb2.AuthRoleAddRequest(name=ROOT)
-        grant = rpc_pb2.AuthUserGrantRoleRequest(user=ROOT, role=ROOT)
-        await backend.change([user, role, grant, rpc_pb2.AuthEnableRequest()])
+        if self.password is not None:
+            await enable_auth(backend, self.password)
 
 
 class WithCredentials:

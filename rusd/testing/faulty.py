@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from difflib import get_close_matches
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -14,7 +15,7 @@ from rusd.config import Config
 from rusd.control import Control, Faults, SeenCall, Timeline, find_error
 from rusd.control.arguments import Text
 from rusd.environment import RealClock
-from rusd.testing.aiming import Address, Held
+from rusd.testing.aiming import Address, Held, Outage
 from rusd.testing.event_loop import EventLoop
 
 if TYPE_CHECKING:
@@ -69,12 +70,14 @@ class Faulty:
         """Environment variables with which ``etcdctl`` finds the server."""
         raise NotImplementedError
 
-    def address_for(self, name: str) -> Address:
+    def address_for(self, name: str, *, port: int = 0, endpoints: int = 1) -> Address:
         """Return an address of its own for a client.  The calls that come in there are those of ``name``.
 
-        A name keeps its address, also when the server restarts.
+        A name keeps its address, also when the server restarts.  On a single server, ``port`` fixes the port,
+        and raises :class:`ValueError` if it is in use.  With ``endpoints=3``, the client gets three ports,
+        and sees a member for each of them.
         """
-        return Address(name, self._loop.run(self._open_address, name), self.env)
+        return Address(name, self._loop.run(self._open_address, name, port, endpoints), self.env)
 
     def calls_matching(
         self,
@@ -173,11 +176,30 @@ class Faulty:
         hold = self._loop.call(lambda: self._faults.hold_events(key=key, prefix=prefix, client=name))
         return Held(self._loop, hold)
 
+    def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
+        """Let ``client``, or all clients, be unable to use the server until the end of a ``with`` block.
+
+        "refused"    connections are closed, and new ones are refused
+        "no leader"  streams end and calls fail with this error
+        "silent"     connections stay open, but nothing answers.  The calls are carried out afterwards
+
+        Leases get older meanwhile, and the test's own methods such as ``put`` and ``advance`` work.
+        """
+        outage = self._loop.call(partial(self._faults.begin_outage, kind, _name_of(client)))
+        return Outage(self._loop, partial(self._faults.end_outage, outage))
+
+    def break_renewals(self, error: str = "no leader", *, client: str | Address | None = None) -> int:
+        """End the streams that renew leases with one of etcd's errors.  Return their number.
+
+        The leases stay until they expire, so a client that opens a new stream keeps them.
+        """
+        return self._loop.call(partial(self._faults.break_renewals, error, _name_of(client)))
+
     def clear_faults(self) -> None:
-        """Drop all planned errors, delays and dropped answers, and release everything that is held."""
-        has_holds = bool(self._faults.holds)
+        """Drop all planned errors, delays and dropped answers, release all holds, and end all outages."""
+        must_wait = bool(self._faults.holds or self._faults.outages)
         self._loop.call(self._faults.clear)
-        if has_holds:
+        if must_wait:
             self._loop.run(self._faults.wait_released)
 
     def clear_calls(self) -> None:
@@ -192,11 +214,11 @@ class Faulty:
         if unmet := self._faults.unmet():
             raise UnmetFaultError("; ".join(unmet))
 
-    async def _open_address(self, name: str) -> list[str]:
+    async def _open_address(self, name: str, port: int = 0, endpoints: int = 1) -> list[str]:
         if not self._has_addresses:
             self._has_addresses = True
             await self._loop.nursery.start(self._keep_addresses, name="named addresses")
-        return await self._faults.address_for(name)
+        return await self._faults.address_for(name, port=port, endpoints=endpoints)
 
     async def _keep_addresses(self, task_status: trio.TaskStatus[None]) -> None:
         """Free the ports of named addresses when the event loop ends."""
@@ -291,6 +313,13 @@ class FaultyServer(Faulty):
         if they had missed changes, and returns their number.  Events that are held for a watch end with it.
         """
         return self._run(self.control.break_watches, error, key, prefix, _name_of(client))
+
+    def expire_logins(self, *, client: str | Address | None = None) -> int:
+        """Let the tokens that ``client`` has got expire, or those of all clients.  Return their number.
+
+        Calls and new watches with these tokens fail with "invalid auth token", and a new login works.
+        """
+        return self._run(self.control.expire_logins, _name_of(client))
 
     def lose_leader(self, seconds: float = 3.0) -> None:
         """Let the server be without a leader for ``seconds``.  This returns at once.

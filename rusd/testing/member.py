@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import trio
 
@@ -25,6 +25,9 @@ from rusd.testing.machine import Machine
 from rusd.testing.member_environment import PausableClock, Pause
 from rusd.testing.threads import EndingThreads
 from rusd.testing.with_data import WithData
+
+if TYPE_CHECKING:
+    from rusd.server.components import Components
 
 T = TypeVar("T")
 
@@ -89,7 +92,8 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         self._hooks = ControlHooks(self._faults)
         self._disk: MemoryDisk | None = None
         self._log = RecentLines()
-        self._control: Control | None = None
+        self._restarting = trio.Lock()
+        self._control = Control(self, self._faults, self.lease_clock, None if self._is_in_cluster else self)
         self._url = ""
         self._crashes = Crashes(loop, self._halt)
 
@@ -126,17 +130,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         at once if the member of a cluster may not reach a leader.
         """
         if self._restart_in_cluster is None:
-            self._loop.run(self._restart_alone)
+            self._loop.call(lambda: self._faults.note("restart"))
+            self._loop.run(self.restart_with, None)
         else:
             self._restart_in_cluster()
-
-    async def _restart_alone(self) -> None:
-        assert self.server is not None
-        self._faults.note("restart")
-        config = self.server.components.inputs.config  # with real ports in place of port 0
-        self.configure(**{name: getattr(config, name) for name in _ADDRESSES})
-        await self.stop()
-        await self.start()
 
     def clear_faults(self) -> None:
         super().clear_faults()
@@ -155,6 +152,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     async def _find_backend(self) -> Backend:
         self._check_not_paused()
+        if self._restarting.locked():
+            async with self._restarting:
+                pass
         return await self.control.find_backend()
 
     def _check_not_paused(self) -> None:
@@ -175,10 +175,32 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def control(self) -> Control:
-        """Controls the running server."""
-        if not self.is_serving or self._control is None:
+        """Controls the running server, and after a restart the next one."""
+        if not self.is_serving and not self._restarting.locked():
             raise RuntimeError("the server is not running")
         return self._control
+
+    @property
+    def components(self) -> Components:
+        """The parts of the latest server."""
+        if self.server is None:
+            raise RuntimeError("the server is not running")
+        return self.server.components
+
+    def copy_disk(self) -> MemoryDisk:
+        """Return a copy of the disk, as a killed server would leave it."""
+        assert self._disk is not None
+        return self._disk.copy()
+
+    async def restart_with(self, disk: MemoryDisk | None) -> None:
+        """Restart a server that is in no cluster, with a copy of ``disk`` or else with its own."""
+        async with self._restarting:
+            config = self.components.inputs.config  # with real ports in place of port 0
+            self.configure(**{name: getattr(config, name) for name in _ADDRESSES})
+            with trio.CancelScope(shield=True):  # or a cancelled caller would leave the server down
+                await self.stop()
+            self._disk = self._disk if disk is None else disk
+            await self.start()
 
     @property
     def is_paused(self) -> bool:
@@ -209,9 +231,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def _replica(self) -> Replica:
-        if self.server is None:
-            raise RuntimeError("the server is not running")
-        return self.server.components.replication.replica
+        return self.components.replication.replica
 
     def plan_crash(self, point: str, skip: int, power_loss: bool) -> None:
         """See :meth:`rusd.testing.Cluster.crash_at`."""
@@ -262,7 +282,6 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         self.launch(self._loop.nursery, local_config(**(LOGGING | self._settings)), environment, self._disk)
 
     async def _while_serving(self, server: rusd.Server) -> None:
-        self._control = Control(server, self._faults, self.lease_clock)
         if not self._url:
             self._url = server.client_urls[0]
             self._log.clear()

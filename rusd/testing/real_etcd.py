@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 import attrs
 
@@ -21,8 +20,6 @@ from rusd.testing.ports import reserve_port
 from rusd.testing.proxy.grpc_proxy import Proxy, ProxyControl
 from rusd.testing.remote_backend import RemoteBackend
 from rusd.testing.with_block import WithBlock
-
-T = TypeVar("T")
 
 
 class RealEtcd(Explorable, WithCredentials, WithBlock):
@@ -72,11 +69,6 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
         self._loop.call(lambda: self._faults.note("restart"))
         self._process.restart()
 
-    def _run(self, command: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        if self._backend is not None:
-            self._loop.run(self._backend.refresh_login)
-        return super()._run(command, *arguments)
-
     async def _find_backend(self) -> Backend:
         assert self._backend is not None, "the event loop runs only after the start"
         return self._backend
@@ -94,14 +86,13 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
         environment = attrs.evolve(real_environment(log_sink=RecentLines()), hooks=ControlHooks(self._faults))
         log = make_logger(environment.log_sink, environment.clock)
         upstream = parse_url(self._process.url)
-        proxy = Proxy([upstream], environment, log, self._loop.nursery)
+        proxy = Proxy([upstream], environment, log, self._loop.nursery, follows_root=True)
         self._control = ProxyControl(self._faults, proxy)
         host, port = self._port.getsockname()
         listener = await environment.transport.listen(host, port, reuse_port=True)
         await self._loop.nursery.start(proxy.serve, listener)
         self._backend = RemoteBackend(proxy, self.user, self.password)
         await self._credentials.enable(self._backend)
-        await self._backend.refresh_login()
 
     def _close(self) -> None:
         self._process.__exit__(None, None, None)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from google.protobuf.message import Message
 
@@ -13,9 +13,12 @@ from rusd.api.services import errors
 from rusd.control.data import Item, TooLargeError
 from rusd.control.methods import path_of
 from rusd.rpc.grpc import StatusError
+from rusd.testing.proxy.logins import NEEDS_LOGIN
 
 if TYPE_CHECKING:
     from rusd.testing.proxy.grpc_proxy import Proxy
+
+T = TypeVar("T")
 
 COMMAND_SECONDS = 10.0
 """How long etcd may take for a command of the control API."""
@@ -27,6 +30,7 @@ _METHODS: Mapping[type[Message], str] = {
     rpc_pb2.LeaseRevokeRequest: "Lease/LeaseRevoke",
     rpc_pb2.AlarmRequest: "Maintenance/Alarm",
     rpc_pb2.AuthUserAddRequest: "Auth/UserAdd",
+    rpc_pb2.AuthUserChangePasswordRequest: "Auth/UserChangePassword",
     rpc_pb2.AuthRoleAddRequest: "Auth/RoleAdd",
     rpc_pb2.AuthUserGrantRoleRequest: "Auth/UserGrantRole",
     rpc_pb2.AuthEnableRequest: "Auth/AuthEnable",
@@ -35,7 +39,6 @@ _HARMLESS = (
     ("Lease/LeaseGrant", errors.LEASE_EXISTS.text),
     ("Lease/LeaseRevoke", errors.LEASE_NOT_FOUND.text),
 )
-_NEEDS_LOGIN = (errors.USER_EMPTY.text, errors.INVALID_TOKEN.text, errors.OLD_AUTH_REVISION.text)
 _TOO_LARGE = (
     errors.REQUEST_TOO_LARGE.text,
     errors.TOO_MANY_OPS.text,
@@ -48,15 +51,16 @@ class RemoteBackend:
 
     def __init__(self, proxy: Proxy, user: str | None = None, password: str | None = None) -> None:
         self._proxy = proxy
-        self._login = rpc_pb2.AuthenticateRequest(name=user or "", password=password or "")
+        if user:
+            proxy.login = rpc_pb2.AuthenticateRequest(name=user, password=password or "")
 
     async def find(self) -> Self:
         """Return this backend, for :class:`~rusd.control.data.Data`."""
         return self
 
     async def refresh_login(self) -> None:
-        """Get a new token if etcd wants one, because commands such as a compaction use it too."""
-        if self._login.name:
+        """Get a new token if etcd wants one.  Each command does this by itself."""
+        if self._proxy.login.name:
             await self.read(b"\0", b"")
 
     async def read(self, key: bytes, range_end: bytes) -> Sequence[Item]:
@@ -71,7 +75,7 @@ class RemoteBackend:
         return ttls
 
     async def renew(self, lease_id: int) -> bool:
-        return bool(await self._logged_in(partial(self._keep_alive, lease_id)))
+        return bool(await translated(self._proxy.logged_in(partial(self._keep_alive, lease_id))))
 
     async def full_members(self) -> list[int]:
         answer = await self._ask("Maintenance/Alarm", rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET))
@@ -99,27 +103,17 @@ class RemoteBackend:
             return rpc_pb2.LeaseKeepAliveResponse.FromString(await stream.receive() or b"").TTL
 
     async def _ask(self, method: str, request: Message) -> Any:
-        return await self._logged_in(partial(self._proxy.ask, method, request))
+        return await translated(self._proxy.ask(method, request))
 
-    async def _logged_in(self, call: Callable[[], Awaitable[Any]]) -> Any:
-        """Return the result of ``call``.  If etcd wants a login, log in and call it again."""
-        try:
-            try:
-                return await call()
-            except StatusError as error:
-                if error.message not in _NEEDS_LOGIN:
-                    raise
-            await self._log_in()
-            return await call()
-        except StatusError as error:
-            raise (TooLargeError if error.message.startswith(_TOO_LARGE) else ValueError)(
-                error.message
+
+async def translated(call: Awaitable[T]) -> T:
+    """Return the result of one of the proxy's own calls.  Raises etcd's refusal as :class:`ValueError`."""
+    try:
+        return await call
+    except StatusError as error:
+        if error.message in NEEDS_LOGIN:
+            raise ValueError(
+                "etcd has access control: give rusd fault-proxy --user, or RealEtcd auth=True"
             ) from error
-
-    async def _log_in(self) -> None:
-        """Get a token for all of the proxy's own calls.  Raises :class:`StatusError`."""
-        if not self._login.name:
-            raise ValueError("etcd has access control: give rusd fault-proxy --user, or RealEtcd auth=True")
-        self._proxy.metadata = []
-        token = (await self._proxy.ask("Auth/Authenticate", self._login)).token
-        self._proxy.metadata = [("token", token.encode())]
+        kind = TooLargeError if error.message.startswith(_TOO_LARGE) else ValueError
+        raise kind(error.message) from error

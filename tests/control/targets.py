@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import inspect
 import json
 import queue
 import urllib.error
@@ -70,6 +71,16 @@ def started(target: str) -> Iterator[Any]:
         else:
             with Proxied(etcd.url) as proxy:
                 yield proxy
+
+
+def in_loop(target: Any, function: Any, *arguments: object) -> Any:
+    """Call a function or a coroutine function in the event loop of ``target``, as the explorer does."""
+
+    async def call() -> Any:
+        result = function(*arguments)
+        return await result if inspect.isawaitable(result) else result
+
+    return target._loop.run(call)
 
 
 class JsonClient:

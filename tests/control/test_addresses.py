@@ -14,6 +14,7 @@ import pytest
 from chaos.certificates import Authority
 from etcdpb import rpc_pb2
 from rusd.testing import Cluster, Etcd
+from rusd.testing.ports import free_port
 from tests.control.targets import JsonClient
 from tests.testing.clients import SECONDS, Client
 
@@ -22,7 +23,7 @@ def test_an_address_has_all_forms_and_stays_with_its_name() -> None:
     with Etcd() as etcd:
         worker = etcd.address_for("worker")
         assert worker.url == f"http://{worker.endpoint}" == f"http://{worker.host}:{worker.port}"
-        assert worker.env == {"ETCDCTL_ENDPOINTS": worker.url}
+        assert worker.env == {"ETCDCTL_ENDPOINTS": worker.url, "RUSD_ENDPOINT": worker.endpoint}
         assert etcd.address_for("worker").port == worker.port != etcd.port
         for endpoint in (worker.endpoint, etcd.endpoint):
             JsonClient(endpoint).get(b"k")
@@ -84,3 +85,62 @@ def test_names_reach_calls_through_tls(tmp_path: Path) -> None:
             request = rpc_pb2.RangeRequest(key=b"k").SerializeToString()
             channel.unary_unary("/etcdserverpb.KV/Range")(request, timeout=SECONDS)
         assert etcd.calls_matching(client="worker") == ["KV/Range"] * 2
+
+
+def test_a_fixed_port_is_refused_while_it_is_in_use_and_is_free_at_once_afterwards() -> None:
+    port = free_port()
+    for _ in range(2):
+        with Etcd() as etcd, Etcd() as second:
+            assert etcd.address_for("worker", port=port).port == port == etcd.address_for("worker").port
+            JsonClient(f"127.0.0.1:{port}").get(b"k")  # the server closes first, so the connection lingers
+            with pytest.raises(ValueError, match=f"the port {port} is in use"):
+                second.address_for("worker", port=port)
+            with etcd.outage(client="worker"), pytest.raises(ValueError, match="is in use"):
+                second.address_for("worker", port=port)
+            assert second.address_for("worker").port != port
+
+
+def test_a_fixed_port_is_not_shared_with_a_program_that_allows_it() -> None:
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as program, Etcd() as etcd:
+        with pytest.raises(ValueError, match="is in use"):
+            etcd.address_for("worker", port=program.getsockname()[1])
+        with pytest.raises(ValueError, match="is in use"):
+            etcd.address_for("worker", port=etcd.port)
+
+
+@pytest.mark.parametrize("kind", [Client, JsonClient])
+def test_the_endpoints_of_a_client_share_its_name_and_look_like_members(kind: Any) -> None:
+    with Etcd() as etcd:
+        worker = etcd.address_for("worker#1", endpoints=3)
+        assert worker.env["ETCDCTL_ENDPOINTS"].split(",") == worker.urls
+        assert worker.env["RUSD_ENDPOINT"].split(",") == worker.endpoints
+        etcd.restart()
+        etcd.clear_calls()
+        for index in (2, 0, 1):
+            with kind(worker.endpoints[index]) as client:
+                client.get(b"k")
+        assert [(entry.client, entry.endpoint) for entry in etcd.timeline] == [
+            ("worker#1", index) for index in (2, 0, 1)
+        ]
+        with Client(worker.endpoints[1]) as client:
+            request = rpc_pb2.MemberListRequest()
+            members = client.call("Cluster/MemberList", request, rpc_pb2.MemberListResponse).members
+        assert [list(member.clientURLs) for member in members] == [[url] for url in worker.urls]
+        assert len({member.ID for member in members}) == len({member.name for member in members}) == 3
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "text"),
+    [
+        ("new", {"port": 65536}, "at most 65535"),
+        ("new", {"port": "2379"}, "must be an integer"),
+        ("new", {"endpoints": 0}, "at least 1"),
+        ("new", {"endpoints": 10}, "at most 9"),
+        ("old", {"endpoints": 3}, "keeps its address"),
+    ],
+)
+def test_wrong_ports_and_endpoints_are_refused(name: str, options: Any, text: str) -> None:
+    with Etcd() as etcd:
+        etcd.address_for("old")
+        with pytest.raises(ValueError, match=text):
+            etcd.address_for(name, **options)

@@ -209,6 +209,11 @@ class SimpleTokens:
     async def issue(self, login: Login) -> str:
         return _simple_token(login)
 
+    def drop(self, token: bytes) -> bool:
+        """Refuse ``token`` from now on, as if it had expired.  Return whether it was valid."""
+        found = self._tokens.pop(token, None)
+        return found is not None and found.account.is_valid and self._now() <= found.expiry
+
     def drop_user(self, user: str) -> None:
         account = self._accounts.pop(user, None)
         if account is not None:

@@ -10,7 +10,7 @@ import argparse
 import signal
 import sys
 from collections.abc import Sequence
-from functools import partial, wraps
+from functools import partial
 from typing import NoReturn
 
 import attrs
@@ -20,7 +20,7 @@ from rusd.base.logs import Logger, make_logger
 from rusd.config import Url, parse_url
 from rusd.control.api import ControlPort
 from rusd.control.data import Data
-from rusd.control.routes import Command, Routes, commands_of
+from rusd.control.routes import Routes, commands_of
 from rusd.environment import Environment, real_environment
 from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
@@ -82,8 +82,6 @@ async def _serve(
         backend = RemoteBackend(proxy, user, password)
         data = Data(backend.find, control.faults)
         commands = commands_of(ProxyControl(control.faults, proxy)) | {"/restart": _refuse_restart}
-        for path in ("/compact", "/fill-quota", "/break-watches"):
-            commands[path] = _logged_in(backend, commands[path])
         try:
             await nursery.start(control.serve_control, Routes(control.faults, data, commands))
         except OSError as error:
@@ -94,17 +92,6 @@ async def _serve(
             content = {"client_urls": [url], "control_url": control.url, "control_token": control.token}
             write_ready_file(options.ready_file, content)
         await end_with_parent(options.ready_file, options.end_with_parent)
-
-
-def _logged_in(backend: RemoteBackend, command: Command) -> Command:
-    """Return ``command`` with a login before it, if etcd wants one."""
-
-    @wraps(command)
-    async def logged_in(**arguments: object) -> object:
-        await backend.refresh_login()
-        return await command(**arguments)
-
-    return logged_in
 
 
 def _refuse_restart() -> None:

@@ -13,9 +13,9 @@ shares with etcd and the clients, about 4,000 calls per second pass through it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 import trio
@@ -31,10 +31,13 @@ from rusd.base.logs import Logger
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.tasks.timeouts import finish_by
 from rusd.config import Url
+from rusd.control import logins
 from rusd.control.arguments import Text, check_revision
+from rusd.control.calls import SeenCall
 from rusd.control.data import Data
 from rusd.control.faults import ControlHooks, Faults
-from rusd.control.methods import METHODS, is_stream, path_of, response_type
+from rusd.control.methods import METHODS, WATCH, is_stream, path_of, response_type
+from rusd.control.server import NO_BACKUPS, Backup
 from rusd.environment import Environment, Listener
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.rpc.net import (
@@ -51,10 +54,14 @@ from rusd.rpc.net import (
 from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.rpc.net.http import WebSocketResponse
 from rusd.rpc.net.tls import TlsDialer
+from rusd.store.auth.store import ROOT
 from rusd.testing.proxy.http_proxy import HttpForwarder
 from rusd.testing.proxy.leases import LeaseEnds
+from rusd.testing.proxy.logins import NEEDS_LOGIN, WITH_PASSWORDS, login_of_root, without_expired
 from rusd.testing.proxy.stale_reads import StaleReads
-from rusd.testing.remote_backend import COMMAND_SECONDS, RemoteBackend
+from rusd.testing.remote_backend import COMMAND_SECONDS, RemoteBackend, translated
+
+T = TypeVar("T")
 
 CONNECT_SECONDS = 5.0
 CHECK_SECONDS = 1.0
@@ -75,6 +82,9 @@ class Proxy:
 
     All calls share one connection, whose tasks run in ``nursery``.  When it is lost, the next call makes a
     new one, or fails with UNAVAILABLE.  ``dialer`` is for upstreams with TLS.
+
+    With ``follows_root``, the proxy's own calls use the password that clients give to the user root.  That is
+    for an etcd that belongs to a test.
     """
 
     def __init__(
@@ -84,6 +94,8 @@ class Proxy:
         log: Logger,
         nursery: trio.Nursery,
         dialer: TlsDialer | None = None,
+        *,
+        follows_root: bool = False,
     ) -> None:
         self._upstreams = deque(upstreams)
         self._environment = environment
@@ -91,23 +103,30 @@ class Proxy:
         self._log = log
         self._nursery = nursery
         self._dialer = dialer
+        self._follows_root = follows_root
+        hooks = environment.hooks
+        self._logins = hooks.faults.logins if isinstance(hooks, ControlHooks) else logins.Logins()
         self._client: Client | None = None
         self._connecting = trio.Lock()
         on_end = environment.hooks.observe_leases() or (lambda _lease, _revision: None)
         self._lease_ends = LeaseEnds(self._clock, self.ask, on_end)
         self.metadata: Sequence[tuple[str, bytes]] = []
         """What :meth:`ask` sends with each call, for example a token."""
+        self.login = rpc_pb2.AuthenticateRequest()
+        """With which :meth:`ask` gets a token if etcd wants one."""
         self.stale_reads = StaleReads(environment.random)
         """Gives reads earlier answers, once it is switched on."""
 
     def registry(self) -> Registry:
         """Return all methods of etcd, with handlers that pass calls on."""
         registry = Registry()
-        special = {
+        special: dict[str, Callable[[Call, bytes], Awaitable[bytes]]] = {
             "KV/Range": self._pass_read_on,
             "Lease/LeaseGrant": self._pass_grant_on,
             "Lease/LeaseRevoke": self._pass_revocation_on,
         }
+        if self._follows_root:
+            special |= {name: partial(self._pass_password_on, name) for name in WITH_PASSWORDS}
         for name in METHODS:
             if is_stream(name):
                 registry.stream(path_of(name), None, self._pass_stream_on)
@@ -140,10 +159,23 @@ class Proxy:
 
     async def ask(self, name: str, request: Message) -> Any:
         """Call the unary method ``name`` and return the answer.  Raises :class:`StatusError`."""
+        return await self.logged_in(lambda: self.ask_as(self.metadata, name, request))
+
+    async def logged_in(self, call: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of ``call``.  If etcd wants a login and there is one, log in and try again."""
+        try:
+            return await call()
+        except StatusError as error:
+            if error.message not in NEEDS_LOGIN or not self.login.name:
+                raise
+        token = (await self.ask_as([], "Auth/Authenticate", self.login)).token
+        self.metadata = [("token", token.encode())]
+        return await call()
+
+    async def ask_as(self, metadata: Sequence[tuple[str, bytes]], name: str, request: Message) -> Any:
+        """Do what :meth:`ask` does, with this ``metadata`` and without logging in."""
         client = await self.connected()
-        payload = await client.unary(
-            path_of(name), request.SerializeToString(), self.metadata, COMMAND_SECONDS
-        )
+        payload = await client.unary(path_of(name), request.SerializeToString(), metadata, COMMAND_SECONDS)
         if name == "Lease/LeaseGrant":  # by a restore
             self._lease_ends.granted(payload)
         return response_type(name).FromString(payload)
@@ -158,7 +190,7 @@ class Proxy:
 
     async def _pass_on(self, call: Call, request: bytes) -> bytes:
         client = await self.connected()
-        return await client.unary(call.path, request, _metadata(call), self._seconds_left(call))
+        return await client.unary(call.path, request, self._metadata(call), self._seconds_left(call))
 
     async def _pass_read_on(self, call: Call, request: bytes) -> bytes:
         # A stale read goes to etcd too, because only etcd knows whether the user may still read these keys.
@@ -174,10 +206,48 @@ class Proxy:
         self._lease_ends.revoked(request, answer)
         return answer
 
+    async def _pass_password_on(self, name: str, call: Call, request: bytes) -> bytes:
+        answer = await self._pass_on(call, request)
+        self.login = login_of_root(name, request) or self.login
+        return answer
+
     async def _pass_stream_on(self, call: Call, requests: Requests, responses: Responses) -> None:
+        """Pass the messages of both sides on until etcd ends the call."""
+        client, metadata = await self.connected(), self._metadata(call)
+        async with (
+            client.stream(call.path, metadata, self._seconds_left(call)) as upstream,
+            trio.open_nursery() as nursery,
+        ):
+            is_refused = partial(self._refuse_if_expired, call, metadata, responses)
+            nursery.start_soon(_forward, requests, upstream, is_refused)
+            while (payload := await upstream.receive()) is not None:
+                await responses.send(payload)
+            nursery.cancel_scope.cancel()
+
+    async def _refuse_if_expired(
+        self, call: Call, opened_with: list[tuple[str, bytes]], responses: Responses, request: bytes
+    ) -> bool:
+        """Return whether ``request`` was refused, because the token of its stream has expired since it began.
+
+        etcd still accepts the token on that stream.  So it is asked on a new one, which has an unknown token.
+        """
+        metadata = without_expired(opened_with, self._logins)
+        is_watch = call.path == path_of(WATCH)
+        if metadata == opened_with or (is_watch and not SeenCall(WATCH, request).access.reads):
+            return False
         client = await self.connected()
-        async with client.stream(call.path, _metadata(call), self._seconds_left(call)) as upstream:
-            await _exchange(requests, upstream, responses)
+        async with client.stream(call.path, metadata, COMMAND_SECONDS) as stream:
+            await stream.send(request)
+            answer = await stream.receive()  # raises the refusal of a renewal
+        if not is_watch or answer is None or not rpc_pb2.WatchResponse.FromString(answer).canceled:
+            return False
+        await responses.send(answer)
+        return True
+
+    def _metadata(self, call: Call) -> list[tuple[str, bytes]]:
+        """Return the client's metadata for etcd."""
+        pairs = (pair for pair in call.metadata.pairs() if pair[0] not in _OF_THE_CONNECTION)
+        return without_expired(pairs, self._logins)
 
     async def _route(self, gateway: HttpHandler, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         """Give a request to ``gateway``, or to etcd if it is no call."""
@@ -244,8 +314,9 @@ class ProxyControl:
     def __init__(self, faults: Faults, proxy: Proxy) -> None:
         self.faults = faults
         self.proxy = proxy
-        self.data = Data(RemoteBackend(proxy).find, faults)
-        """etcd's keys and leases, without a login."""
+        self._backend = RemoteBackend(proxy)
+        self.data = Data(self._backend.find, faults)
+        """etcd's keys and leases."""
 
     def stale_reads(self, share: float = 1.0, serializable: bool = False) -> None:
         """Give reads earlier answers until :meth:`clear_faults`, see :meth:`StaleReads.begin`."""
@@ -277,10 +348,10 @@ class ProxyControl:
         revision = revision or (await self._read_header()).revision
         self.faults.note(f"compact before revision {revision}")
         try:
-            await self.proxy.ask("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
-        except StatusError as error:
-            if error.message != errors.COMPACTED.text:
-                raise ValueError(error.message) from error
+            await self.ask("KV/Compact", rpc_pb2.CompactionRequest(revision=revision))
+        except ValueError as error:
+            if str(error) != errors.COMPACTED.text:
+                raise
         return revision
 
     async def fill_quota(self) -> None:
@@ -303,6 +374,37 @@ class ProxyControl:
         """End the streams that have a selected watch, see :meth:`rusd.control.Faults.break_watches`."""
         return await self.faults.break_watches(error, self.compact, key=key, prefix=prefix, client=client)
 
+    async def expire_logins(self, client: str | None = None) -> int:
+        """Let the tokens of ``client`` expire, or those of all clients.  Return how many had not before."""
+        tokens = self.faults.tokens(client)
+        self.faults.note(logins.describe_expiry(client))
+        return self.faults.logins.mark_expired(tokens)
+
+    async def add_user(self, name: str, password: str) -> None:
+        """Add a user with the role root, see :func:`rusd.control.logins.add_user`."""
+        await logins.add_user(self._backend, name, password)
+        if name == self.proxy.login.name:
+            self.proxy.login.password = password
+
+    async def enable_auth(self, root_password: str) -> None:
+        """Add the user root and enable access control, unless it is enabled."""
+        try:  # etcd 3.4 has no AuthStatus
+            await self.proxy.ask_as([], "Auth/Authenticate", rpc_pb2.AuthenticateRequest())
+        except StatusError as error:
+            if error.message == errors.AUTH_NOT_ENABLED.text:
+                self.proxy.login = rpc_pb2.AuthenticateRequest(name=ROOT, password=root_password)
+                await logins.enable_auth(self._backend, root_password)
+            elif error.message != errors.LOGIN_FAILED.text:
+                raise ValueError(error.message) from error
+
+    async def back_up(self) -> Backup:
+        """Refuse, because the proxy has no access to etcd's files."""
+        raise ValueError(NO_BACKUPS)
+
+    async def restore_backup(self, backup: Backup) -> None:
+        """Refuse for the same reason."""
+        raise ValueError(NO_BACKUPS)
+
     async def _read_header(self) -> rpc_pb2.ResponseHeader:
         """Return the header of a linearizable read, which has the current revision."""
         answer = await self.ask("KV/Range", rpc_pb2.RangeRequest(key=b"\0"))
@@ -311,29 +413,16 @@ class ProxyControl:
 
     async def ask(self, name: str, request: Message) -> Any:
         """Call a unary method of etcd, without faults, and return the answer."""
-        try:
-            return await self.proxy.ask(name, request)
-        except StatusError as error:
-            raise ValueError(error.message) from error
+        return await translated(self.proxy.ask(name, request))
 
 
-async def _exchange(requests: Requests, upstream: ClientStream, responses: Responses) -> None:
-    """Pass the messages of both sides on until etcd ends the call."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_forward, requests, upstream)
-        while (payload := await upstream.receive()) is not None:
-            await responses.send(payload)
-        nursery.cancel_scope.cancel()
-
-
-async def _forward(requests: Requests, upstream: ClientStream) -> None:
+async def _forward(
+    requests: Requests, upstream: ClientStream, is_refused: Callable[[bytes], Awaitable[bool]]
+) -> None:
     try:
         while True:
-            await upstream.send(await requests.receive())
+            request = await requests.receive()
+            if not await is_refused(request):
+                await upstream.send(request)
     except EndOfRequests:
         upstream.end()
-
-
-def _metadata(call: Call) -> list[tuple[str, bytes]]:
-    """Return the client's metadata for etcd."""
-    return [(name, value) for name, value in call.metadata.pairs() if name not in _OF_THE_CONNECTION]

@@ -1,0 +1,180 @@
+"""The listeners and connections of a server's clients, which an outage can cut or silence.
+
+All listeners appear to the server as one, so their connections get the same TLS, limits and paths.  The peer
+of a client with a name is like ``worker@127.0.0.1:40012``, or ``worker#1@127.0.0.1:40012`` at its second
+endpoint.  The JSON gateway passes the part before the ``@`` on.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, NamedTuple
+from urllib.parse import quote, unquote
+
+import trio
+
+from rusd.api.gateway.internal_calls import CLIENT_NAME
+from rusd.environment import Channel, Listener
+
+if TYPE_CHECKING:
+    from rusd.rpc.grpc import Call
+
+_HEADER = CLIENT_NAME.encode()
+
+
+class Origin(NamedTuple):
+    """The address at which a connection came in: the number ``endpoint`` of those of ``client``."""
+
+    client: str = ""
+    endpoint: int = 0
+
+    def __str__(self) -> str:
+        return quote(self.client, safe="") + (f"#{self.endpoint}" if self.endpoint else "")
+
+
+OWN = Origin()
+"""The server's own address."""
+
+
+def origin_of(call: Call) -> Origin:
+    """Return the address at which ``call`` came in."""
+    text = call.peer.rpartition("@")[0] or (call.header(_HEADER) or b"").decode(errors="replace")
+    client, _, number = text.partition("#")
+    is_number = number.isdecimal() and len(number) < 10  # any client can send the header
+    return Origin(unquote(client), int(number) if is_number else 0)
+
+
+class Listeners:
+    """A listener with the address of ``first``, which also accepts the connections of further ones.
+
+    ``is_silent`` returns whether a client gets no byte now.  ``on_close`` is called when the server ends.
+    """
+
+    def __init__(
+        self, first: Listener, is_silent: Callable[[str], bool], on_close: Callable[[], None]
+    ) -> None:
+        self.address, self.name = first.address, first.name
+        self.is_closed = False
+        self.connections: set[Connection] = set()
+        """The connections that are open."""
+        self._is_silent = is_silent
+        self._on_close = on_close
+        self._listeners = {OWN: first}
+        self._accepted: deque[Channel] = deque()
+        self._waiting = trio.CancelScope()
+
+    def listens_at(self, origin: Origin) -> bool:
+        """Return whether connections to this address are accepted."""
+        return origin in self._listeners
+
+    def add(self, origin: Origin, listener: Listener) -> None:
+        """Accept the connections of ``listener`` too."""
+        self._listeners[origin] = listener
+        self._waiting.cancel()
+
+    def remove(self, origin: Origin) -> None:
+        """Close the listener of this address, if it has one.  Its connections go on."""
+        if (listener := self._listeners.pop(origin, None)) is not None:
+            listener.close()
+
+    async def accept(self) -> Channel:
+        await trio.lowlevel.checkpoint()
+        while (channel := self.try_accept()) is None:
+            async with trio.open_nursery() as nursery:
+                self._waiting = nursery.cancel_scope
+                for origin, listener in self._listeners.items():
+                    nursery.start_soon(self._accept_one, origin, listener, name=f"accept at {listener.name}")
+                await trio.sleep_forever()  # because an outage may have closed all listeners
+        return channel
+
+    def try_accept(self) -> Channel | None:
+        if self.is_closed:
+            raise trio.ClosedResourceError
+        if self._accepted:
+            return self._accepted.popleft()
+        for origin, listener in self._listeners.items():
+            if (channel := listener.try_accept()) is not None:
+                return self._connection(origin, channel)
+        return None
+
+    def close(self) -> None:
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self._waiting.cancel()
+        for origin in list(self._listeners):
+            self.remove(origin)
+        while self._accepted:
+            self._accepted.pop().close()
+        self._on_close()
+
+    async def _accept_one(self, origin: Origin, listener: Listener) -> None:
+        with suppress(OSError, trio.ClosedResourceError):  # try_accept raises them if they last
+            self._accepted.append(self._connection(origin, await listener.accept()))
+        self._waiting.cancel()
+
+    def _connection(self, origin: Origin, channel: Channel) -> Connection:
+        connection = Connection(origin, channel, self.connections.discard)
+        connection.set_silent(self._is_silent(origin.client))
+        self.connections.add(connection)
+        return connection
+
+
+class Connection:
+    """``channel``, which came in at ``origin``.  ``on_close`` is called when the server closes it."""
+
+    def __init__(self, origin: Origin, channel: Channel, on_close: Callable[[Connection], None]) -> None:
+        self.client = origin.client
+        self.peer = f"{origin}@{channel.peer}" if origin.client else channel.peer
+        self.fileno, self.stop_receiving = channel.fileno, channel.stop_receiving
+        self.wait_readable = channel.wait_readable
+        self._channel = channel
+        self._on_close = on_close
+        self._is_cut = False
+        self._is_silent = False
+        self._writers: set[trio.CancelScope] = set()
+
+    def cut(self) -> None:
+        """Let no more bytes pass, and let the server close the connection.
+
+        Only the server may close it, because it must first take the socket out of its poller.
+        """
+        self._is_cut = True
+        self._channel.stop_receiving()
+        self._wake_writers()
+
+    def set_silent(self, is_silent: bool) -> None:
+        """Send nothing from now on, not even the answer to a ping, or end this."""
+        self._is_silent = is_silent
+        self._wake_writers()
+
+    def try_receive(self, limit: int) -> bytes | None:
+        return b"" if self._is_cut else self._channel.try_receive(limit)
+
+    def try_send(self, data: bytes) -> int:
+        if self._is_cut:
+            raise ConnectionResetError
+        return 0 if self._is_silent else self._channel.try_send(data)
+
+    async def wait_writable(self) -> None:
+        if self._is_cut:
+            raise ConnectionResetError
+        with trio.CancelScope() as scope:
+            self._writers.add(scope)
+            try:
+                if self._is_silent:
+                    await trio.sleep_forever()
+                await self._channel.wait_writable()
+            finally:
+                self._writers.remove(scope)
+
+    def close(self) -> None:
+        self._on_close(self)
+        self.set_silent(False)
+        self._channel.close()
+
+    def _wake_writers(self) -> None:
+        for scope in self._writers:
+            scope.cancel()

@@ -1,0 +1,93 @@
+"""Access control for tests: the tokens that clients have got, and users that are cheap to make."""
+
+from __future__ import annotations
+
+import base64
+import secrets
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+from google.protobuf.message import Message
+
+from etcdpb import rpc_pb2
+from rusd.api.services import errors
+from rusd.control.arguments import WrongTypeError
+from rusd.control.calls import show
+from rusd.store.auth.passwords import LOWEST_COST
+from rusd.store.auth.store import ROOT
+
+if TYPE_CHECKING:
+    from rusd.control.data import Backend
+
+_LONGEST_PASSWORD_BYTES = 72  # bcrypt's limit
+
+
+class Logins:
+    """The latest ``most`` tokens that were given to clients, and which of them a test has let expire."""
+
+    def __init__(self, most: int = 100_000) -> None:
+        self._most = most
+        self._clients: OrderedDict[bytes, str] = OrderedDict()
+        self._expired: set[bytes] = set()
+
+    def add(self, client: str, answer: bytes) -> None:
+        """Note the ``answer`` to a login of ``client``."""
+        token = rpc_pb2.AuthenticateResponse.FromString(answer).token.encode()
+        self._clients[token] = client
+        self._expired.discard(token)  # JSON Web Tokens of the same user and second are equal
+        if len(self._clients) > self._most:
+            self._expired.discard(self._clients.popitem(last=False)[0])
+
+    def tokens(self, client: str | None) -> list[bytes]:
+        """Return the tokens of ``client``, or with None those of all clients."""
+        return [token for token, owner in self._clients.items() if client in (None, owner)]
+
+    def mark_expired(self, tokens: list[bytes]) -> int:
+        """Note that ``tokens`` have expired, for an etcd that can't be told so.  Count those that had not."""
+        before = len(self._expired)
+        self._expired.update(tokens)
+        return len(self._expired) - before
+
+    def is_expired(self, token: bytes) -> bool:
+        """Return whether ``token`` was given to :meth:`mark_expired`."""
+        return token in self._expired
+
+
+def describe_expiry(client: str | None) -> str:
+    """Return the line of the timeline for letting logins expire."""
+    return "expire logins" + ("" if client is None else f" of {show(client.encode())}")
+
+
+async def add_user(backend: Backend, name: str, password: str) -> None:
+    """Add a user with the role root, whose login takes about 1 ms.  A user that exists gets this password."""
+    hashed = _hash(password)
+    if not isinstance(name, str):
+        raise WrongTypeError(f"the name of a user must be text, not {name!r}")
+    # etcd hashes the password of a new user itself, at its own cost.  It takes a hash only as a change.
+    user = rpc_pb2.AuthUserAddRequest(name=name, password=secrets.token_hex(12), hashedPassword=hashed)
+    await _change_unless(backend, user, errors.USER_EXISTS.text)
+    await _change_unless(backend, rpc_pb2.AuthRoleAddRequest(name=ROOT), errors.ROLE_EXISTS.text)
+    change = rpc_pb2.AuthUserChangePasswordRequest(name=name, hashedPassword=hashed)
+    await backend.change([rpc_pb2.AuthUserGrantRoleRequest(user=name, role=ROOT), change])
+
+
+async def enable_auth(backend: Backend, root_password: str) -> None:
+    """Add the user root, and enable access control."""
+    await add_user(backend, ROOT, root_password)
+    await backend.change([rpc_pb2.AuthEnableRequest()])
+
+
+async def _change_unless(backend: Backend, request: Message, harmless: str) -> None:
+    try:
+        await backend.change([request])
+    except ValueError as error:
+        if str(error) != harmless:
+            raise
+
+
+def _hash(password: object) -> str:
+    if not isinstance(password, str) or not 0 < len(password.encode()) <= _LONGEST_PASSWORD_BYTES:
+        raise ValueError(f"a password is text of 1 to {_LONGEST_PASSWORD_BYTES} bytes")
+    import bcrypt
+
+    return base64.b64encode(bcrypt.hashpw(password.encode(), bcrypt.gensalt(LOWEST_COST, b"2a"))).decode()

@@ -1,0 +1,173 @@
+"""Times in which clients can't use the server, and streams that break."""
+
+from __future__ import annotations
+
+import http.client
+import queue
+import select
+import socket
+from contextlib import closing, contextmanager
+
+import grpc
+import pytest
+
+from etcdpb import rpc_pb2
+from rusd.control import find_error
+from rusd.testing import Cluster, Etcd
+from tests.control.targets import JsonClient, Watches, in_loop, refusal
+from tests.testing.clients import SECONDS, Client
+
+
+@contextmanager
+def renewing(endpoint):
+    """Yield a stream that has renewed a lease once."""
+    requests = queue.Queue()
+    with Client(endpoint) as client:
+        requests.put(rpc_pb2.LeaseKeepAliveRequest(ID=client.grant(60)))
+        stream = client.keep_alive(iter(requests.get, None))
+        try:
+            assert next(stream).TTL == 60
+            yield stream
+        finally:
+            requests.put(None)
+
+
+def is_refused(endpoint):
+    host, port = endpoint.split(":")
+    try:
+        socket.create_connection((host, int(port)), SECONDS).close()
+    except ConnectionRefusedError:
+        return True
+    return False
+
+
+def test_a_refused_client_loses_its_connections_and_others_go_on(target, other):
+    address = target.address_for("worker")
+    watch = {"create_request": {"key": b"a"}}
+    with (
+        Client(address.endpoint) as client,
+        Watches(client, b"a/") as watches,
+        JsonClient(address.endpoints[-1]).open("watch", watch) as events,
+        closing(http.client.HTTPConnection(address.endpoint, timeout=SECONDS)) as idle,
+    ):
+        assert b"created" in events.readline()
+        idle.request("GET", "/version")
+        idle.getresponse().read()
+        with target.outage(client=address):
+            with pytest.raises(grpc.RpcError) as raised:
+                watches.next()
+            assert raised.value.code() == grpc.StatusCode.UNAVAILABLE
+            with pytest.raises(http.client.IncompleteRead):
+                events.read()
+            assert idle.sock.recv(1) == b""
+            assert all(map(is_refused, address.endpoints))
+            other.put(b"k", b"v")
+    assert JsonClient(address.endpoint).get(b"k") == b"v"
+
+
+def test_a_refused_client_loses_the_connection_of_a_held_call(target, pool):
+    client = JsonClient(target.address_for("worker").endpoint)
+    with target.hold("KV/Put") as held:
+        call = pool.submit(client.put, b"k", b"v")
+        held.wait()
+        with target.outage(client="worker"), pytest.raises(ConnectionError):
+            call.result(SECONDS)
+
+
+@pytest.mark.parametrize("make", [Etcd, lambda: Cluster(1)], ids=["server", "cluster"])
+def test_an_outage_for_all_has_the_own_address_and_later_names_and_survives_a_restart(make):
+    with make() as target:
+        own = target.endpoint if isinstance(target, Etcd) else target[0].endpoint
+        for restarts in (False, True):
+            target.outage()
+            endpoints = [own, target.address_for(f"later {restarts}").endpoint]
+            target.put("k", "v")
+            if restarts:
+                target.restart()
+            assert all(map(is_refused, endpoints))
+            target.clear_faults()
+            assert [JsonClient(endpoint).get(b"k") for endpoint in endpoints] == [b"v", b"v"]
+        target.restart()
+        assert JsonClient(own).get(b"k") == b"v"
+
+
+def test_outages_that_overlap_end_one_by_one():
+    with Etcd() as etcd:
+        endpoints = [etcd.endpoint, etcd.address_for("a").endpoint, etcd.address_for("b").endpoint]
+        with etcd.outage(client="a"):
+            etcd.outage().end()
+            assert list(map(is_refused, endpoints)) == [False, True, False]
+        in_loop(etcd, etcd.faults.refuse_connections)
+        in_loop(etcd, etcd.faults.accept_connections, "a")
+        assert list(map(is_refused, endpoints)) == [True, False, True]
+        in_loop(etcd, etcd.faults.accept_connections)
+        assert not any(map(is_refused, endpoints))
+
+
+def test_without_a_leader_streams_end_and_calls_fail_before_planned_errors(target, worker, other):
+    target.fail("KV/Put", "request timed out", client="worker")
+    with renewing(target.address_for("worker").endpoint) as stream, Watches(other, b"a/") as watches:
+        with target.outage("no leader", client="worker"):
+            assert refusal(next, stream) == refusal(worker.put, b"k", b"v") == "etcdserver: no leader"
+            other.put(b"a/1", b"v")
+            assert watches.keys(1) == [b"a/1"]
+        assert refusal(worker.put, b"k", b"v") == "etcdserver: request timed out"
+    target.outage("no leader")
+    target.check_faults()
+
+
+def test_a_silent_server_keeps_connections_and_answers_afterwards(target, other):
+    address = target.address_for("worker")
+    with (
+        Client(address.endpoint) as client,
+        Watches(client, b"a/") as watches,
+        closing(http.client.HTTPConnection(address.endpoint, timeout=SECONDS)) as plain,
+    ):
+        with target.outage("silent", client="worker"):
+            plain.request("GET", "/version")
+            put = client.begin("KV/Put", rpc_pb2.PutRequest(key=b"a/2"), rpc_pb2.PutResponse)
+            assert in_loop(target, target.timeline.wait_until, lambda: "KV/Put" in target.calls, SECONDS)
+            other.put(b"a/1", b"v")
+            assert target.items() == {b"a/1": b"v"}
+            assert not select.select([plain.sock], [], [], 0)[0]
+            assert not put.done()
+            assert not [entry for entry in target.timeline if entry.kind == "event"]
+        assert target.get("a/2") == b""
+        assert put.result().header.revision
+        assert watches.keys(2) == [b"a/1", b"a/2"]
+        assert plain.getresponse().status == 200
+
+
+def test_wrong_outages_are_refused(target):
+    with pytest.raises(ValueError, match="'refused' or 'no leader' or 'silent', not 'down'"):
+        target.outage("down")
+    with pytest.raises(ValueError, match="no client has the name 'typo'"):
+        target.outage(client="typo")
+
+
+def test_renewals_break_for_one_client_and_its_watches_go_on(target, other):
+    endpoint = target.address_for("worker").endpoint
+    with (
+        renewing(endpoint) as stream,
+        renewing(target.address_for("other").endpoint) as others,
+        Client(endpoint) as client,
+        Watches(client, b"a/") as watches,
+    ):
+        assert target.break_renewals("leader changed", client="worker") == 1
+        assert refusal(next, stream) == "etcdserver: leader changed"
+        assert target.break_renewals() == 1
+        assert refusal(next, others) == "etcdserver: no leader"
+        other.put(b"a/1", b"v")
+        assert watches.keys(1) == [b"a/1"]
+
+
+def test_streams_are_counted_and_broken_by_client_and_endpoint():
+    with Etcd() as etcd:
+        faults, endpoints = etcd.faults, etcd.address_for("worker", endpoints=2).endpoints
+        with renewing(endpoints[0]), renewing(endpoints[1]) as second, renewing(etcd.endpoint):
+            assert [faults.open_streams("Lease/*", client) for client in (None, "worker")] == [3, 2]
+            assert faults.open_streams("Watch/Watch") == 0
+            error = find_error("no leader")
+            assert in_loop(etcd, lambda: faults.break_streams("*", error, client="worker", endpoint=1)) == 1
+            assert faults.open_streams("*", "worker") == 1
+            assert refusal(next, second) == "etcdserver: no leader"
