@@ -81,13 +81,58 @@ func (etcd *Etcd) BreakWatches(text string, options ...Option) (count int) {
 	return count
 }
 
+// The kinds of an [Outage].
+const (
+	Refused  = "refused"   // connections are closed, and new ones are refused
+	NoLeader = "no leader" // streams end and calls fail with this error
+	Silent   = "silent"    // connections stay open, but nothing answers; the calls are carried out afterwards
+)
+
+// An Outage keeps clients from using the server until it is ended, at the latest when the test ends.
+type Outage struct {
+	etcd *Etcd
+	id   int
+}
+
+// Outage begins an outage of the kind [Refused], [NoLeader] or [Silent] for all clients. Option: [Client].
+// Leases get older meanwhile, and methods such as [Etcd.Put] and [Etcd.Advance] work.
+func (etcd *Etcd) Outage(kind string, options ...Option) *Outage {
+	etcd.t.Helper()
+	outage := &Outage{etcd: etcd}
+	etcd.command("outage", &outage.id, arguments{"kind": kind}, options...)
+	// Registered here, so that it runs before an earlier cleanup that needs the server.
+	etcd.t.Cleanup(func() { etcd.request(http.MethodPost, "end-outage", arguments{"outage": outage.id}) })
+	return outage
+}
+
+// End returns when clients can connect again, and their calls have gone on. A second call does nothing.
+func (outage *Outage) End() {
+	outage.etcd.t.Helper()
+	outage.etcd.command("end-outage", nil, arguments{"outage": outage.id})
+}
+
+// BreakRenewals ends the streams that renew leases with an error such as "no leader", and returns their number.
+// The leases stay until they expire. Option: [Client].
+func (etcd *Etcd) BreakRenewals(text string, options ...Option) (count int) {
+	etcd.t.Helper()
+	etcd.command("break-renewals", &count, arguments{"error": text}, options...)
+	return count
+}
+
+// ExpireLogins lets the tokens that clients have got so far expire, and returns their number. Option: [Client].
+func (etcd *Etcd) ExpireLogins(options ...Option) (count int) {
+	etcd.t.Helper()
+	etcd.command("expire-logins", &count, nil, options...)
+	return count
+}
+
 // StaleReads makes a fault proxy repeat earlier answers to this share of the reads. Option: [Serializable].
 func (etcd *Etcd) StaleReads(share float64, options ...Option) {
 	etcd.t.Helper()
 	etcd.command("stale-reads", nil, arguments{"share": share}, options...)
 }
 
-// ClearFaults forgets the planned faults, and releases all holds.
+// ClearFaults forgets the planned faults, releases all holds, and ends all outages.
 func (etcd *Etcd) ClearFaults() {
 	etcd.t.Helper()
 	etcd.command("clear-faults", nil, nil)

@@ -84,6 +84,7 @@ func TestAServer(t *testing.T) {
 	// The parts share the server, because each start takes a second. They use it only with the outer t.
 	for _, part := range []func(*testing.T, *rusdtest.Etcd){
 		faultsAreAimed, aHeldCallWaits, eventsWait, dataIsRestored, timePassesOnDemand, writesFailAndSurvive,
+		outagesEnd, renewalsBreak,
 	} {
 		part(t, etcd)
 		etcd.ClearFaults()
@@ -123,6 +124,33 @@ func aHeldCallWaits(t *testing.T, etcd *rusdtest.Etcd) {
 	held.Release()
 	wantItems(t, etcd, map[string]string{"a": "late"})
 	wantText(t, <-answer, "header")
+}
+
+func outagesEnd(t *testing.T, etcd *rusdtest.Etcd) {
+	worker := etcd.AddressFor("worker")
+	for kind, text := range map[string]string{rusdtest.Refused: "connection refused", rusdtest.NoLeader: "no leader"} {
+		http.DefaultClient.CloseIdleConnections()
+		outage := etcd.Outage(kind, rusdtest.Client("worker"))
+		wantText(t, put(worker.URL, "a", "1"), text)
+		wantText(t, put(etcd.URL, "a", "1"), "header")
+		outage.End()
+		wantText(t, put(worker.URL, "a", "1"), "header")
+	}
+	outage := etcd.Outage(rusdtest.Silent)
+	wantText(t, post(&http.Client{Timeout: 50 * time.Millisecond}, etcd.URL+"/v3/kv/range", nil), "Timeout")
+	outage.End()
+	outage.End()
+}
+
+func renewalsBreak(t *testing.T, etcd *rusdtest.Etcd) {
+	held := etcd.Hold("Lease/LeaseKeepAlive")
+	answer := make(chan string, 1)
+	go func() { answer <- post(http.DefaultClient, etcd.URL+"/v3/lease/keepalive", map[string]any{"ID": 1}) }()
+	held.Wait(rusdtest.Timeout(time.Minute))
+	if count := etcd.BreakRenewals("leader changed"); count != 1 {
+		t.Fatalf("%d streams were broken, want 1", count)
+	}
+	wantText(t, <-answer, "leader changed")
 }
 
 func eventsWait(t *testing.T, etcd *rusdtest.Etcd) {
@@ -206,6 +234,9 @@ func TestAClusterWithTLSAndAUser(t *testing.T) {
 	client := &http.Client{Transport: &http.Transport{TLSClientConfig: member.TLSConfig()}}
 	login := map[string]any{"name": member.User, "password": member.Password}
 	wantText(t, post(client, member.URL+"/v3/auth/authenticate", login), "token")
+	if count := cluster.ExpireLogins(); count != 1 {
+		t.Fatalf("%d logins have expired, want 1", count)
+	}
 
 	for _, fault := range []struct{ begin, end func(int) }{
 		{cluster.Kill, func(member int) { cluster.Restart(member) }},

@@ -143,6 +143,17 @@ def test_keys_are_text_or_base64_and_can_be_restored(api: Api) -> None:
     assert api("/calls") == (200, [])
 
 
+def test_an_outage_lasts_until_it_is_ended(api: Api, client: Client) -> None:
+    outage = api("/outage", {"kind": "no leader"})[1]["result"]
+    with pytest.raises(grpc.RpcError, match="no leader"):
+        client.get(b"absent")
+    assert api("/end-outage", {"outage": outage}) == api("/end-outage", {"outage": outage}) == (200, {})
+    assert client.get(b"absent") is None
+    assert "there is no outage" in api("/end-outage", {"outage": outage + 1})[1]
+    assert "the kind of an outage" in api("/outage", {"kind": "down"})[1]
+    assert api("/break-renewals", {}) == api("/expire-logins", {}) == (200, {"result": 0})
+
+
 def test_a_call_of_a_named_client_is_held_and_released(api: Api) -> None:
     address = api("/address-for", {"name": "worker"})[1]["result"]
     assert address["env"] == {"ETCDCTL_ENDPOINTS": f"http://{address['host']}:{address['port']}"}
