@@ -97,7 +97,7 @@ class JsonClient:
 
     def open(self, path: str, body: dict[str, Any]) -> Any:
         data = json.dumps(body, default=lambda value: base64.b64encode(value).decode())
-        return urllib.request.urlopen(self._url + path, data.encode(), SECONDS, timeout=60)
+        return urllib.request.urlopen(self._url + path, data.encode(), SECONDS)
 
     def put(self, key: bytes, value: bytes) -> None:
         self.open("kv/put", {"key": key, "value": value}).close()

@@ -78,7 +78,7 @@ def test_names_reach_calls_through_tls(tmp_path: Path) -> None:
         worker = etcd.address_for("worker")
         context = ssl.create_default_context(cafile=authority.cert)
         urllib.request.urlopen(
-            f"{worker.url}/v3/kv/range", b'{"key":"aw=="}', SECONDS, context=context, timeout=60
+            f"{worker.url}/v3/kv/range", b'{"key":"aw=="}', SECONDS, context=context
         ).close()
         credentials = grpc.ssl_channel_credentials(authority.cert.read_bytes())
         with grpc.secure_channel(worker.endpoint, credentials, [("grpc.enable_http_proxy", 0)]) as channel:

@@ -175,7 +175,7 @@ def test_http_requests_get_the_answers_of_etcd(etcd: Etcd, proxy: Running) -> No
     with urllib.request.urlopen(f"{url}/health", timeout=PATIENCE) as answer:
         assert json.load(answer) == {"health": "true", "reason": ""}
     put = json.dumps({"key": "aA==", "value": "MQ=="}).encode()
-    urllib.request.urlopen(f"{url}/v3/kv/put", put, PATIENCE, timeout=60).close()
+    urllib.request.urlopen(f"{url}/v3/kv/put", put, PATIENCE).close()
     assert etcd.calls == ["KV/Put"]
     with pytest.raises(urllib.error.HTTPError, match="404") as refusal:
         urllib.request.urlopen(f"{url}/nothing", timeout=PATIENCE)
