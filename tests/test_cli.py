@@ -643,11 +643,12 @@ def test_on_a_terminal_a_start_ends_with_where_the_server_listens_and_how_to_com
     with open(terminal) as screen, subprocess.Popen(command, stderr=device, env=environment()) as process:
         os.close(device)
         try:
-            line = next(line for line in screen if line.strip() and not line.startswith("{"))
+            messages = (json.loads(line)["msg"] for line in screen)  # programs read terminals too
+            line = next(message for message in messages if message.startswith("rusd listens"))
             process.terminate()  # its lines in the log come after the advice, if there is any
-            advice = next(screen)
+            advice = next(messages)
         finally:
             process.kill()
-    assert re.fullmatch(r"rusd listens on (\S+)\. .* etcdctl --endpoints=\1 put greeting hello\n", line)
+    assert re.fullmatch(r"rusd listens on (\S+)\. .* etcdctl --endpoints=\1 put greeting hello", line)
     is_pure = "pure Python" in run("--version").stdout
     assert ("scripts/build makes it about twice as fast" in advice) == is_pure

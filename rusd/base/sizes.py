@@ -46,7 +46,7 @@ class Sizes:
     chunk_records: int = 1000
     """How many small records a chunk of a snapshot has.  Encoding them takes one or two milliseconds."""
     compaction_records: int = 256
-    """How many records a physical compaction removes in one turn."""
+    """How many records a compaction removes in one turn if a defragmentation waits for it."""
     hash_records: int = 1000
     """How many records are hashed in one turn."""
 

@@ -16,14 +16,16 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 from difflib import get_close_matches
+from functools import partial
 from typing import NoReturn
 
 import attrs
+import trio
 
 from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
 
 POINTS: Mapping[str, str] = {
-    "raftBeforeSave": "before a batch is written to the log",
+    "raftBeforeSave": "before a batch is written to the log, and at each heartbeat",
     "walBeforeSync": "after the batch is written, before the sync",
     "walAfterSync": "after the sync",
     "raftAfterSave": "after the batch is written and synced",
@@ -32,13 +34,19 @@ POINTS: Mapping[str, str] = {
     "raftAfterLeaderSend": "after the leader has sent messages",
     "raftBeforeFollowerSend": "before another member sends messages",
     "raftAfterFollowerSend": "after another member has sent messages",
+    "raftDropHeartbeat": "when messages of another member arrive; with return, they are lost",
     "beforeApplyOneEntryNormal": "before a request is applied",
     "afterApplyOneEntryNormal": "after a request is applied",
     "beforeApplyOneConfChange": "before a change of the members is applied",
     "afterApplyOneConfChange": "after a change of the members is applied",
-    "beforeSendWatchResponse": "before the events of applied entries are sent",
-    "beforeAnswer": "before the answers to applied requests are sent",
+    "beforeSendWatchResponse": "before a response with events is sent",
+    "beforeAnswer": "before the answer to an applied request is sent",
     "afterAnswer": "after these answers were sent by gRPC; the JSON gateway passes them on later",
+    "beforeRangeStreamChunk": "before each chunk of a streamed range",
+    "beforeServeHTTPLeaseRenew": "when the leader gets a renewal from another member",
+    "beforeCheckpointInLeaseRenew": "before the leader renews a lease",
+    "beforeLookupWhenLeaseTimeToLive": "before the leader looks up the time of a lease for its own client",
+    "beforeLookupWhenForwardLeaseTimeToLive": "before it does so for another member",
     "beforePublishing": "at the start, before the member publishes its name and URLs",
     "snapshotBeforeWrite": "before the member writes a snapshot of its own",
     "snapshotAfterChunk": "after each chunk of its own or a received snapshot",
@@ -48,25 +56,35 @@ POINTS: Mapping[str, str] = {
     "raftBeforeWALSaveSnaphot": "before the snapshot is noted in the log",
     "snapshotBeforeRelease": "before older snapshots and entries are deleted",
     "raftAfterWALRelease": "after that",
+    "defragOpenFileError": "when a defragmentation begins; with return, it fails",
     "defragBeforeCopy": "before a defragmentation writes its snapshot",
+    "defragdbFail": "at the same place; with return, it fails",
     "defragBeforeRename": "before that file gets its name",
     "snapshotBeforeSend": "before the leader sends a snapshot",
     "snapshotAfterSend": "after the leader has sent a snapshot",
     "snapDBRenameBeforeDirSync": "before the directory with a received snapshot is synced",
+    "snapDBDirSyncError": "at the same place; with return, the sync fails",
     "raftBeforeSaveSnap": "before a received snapshot replaces the log",
     "raftAfterSaveSnap": "after that",
     "raftBeforeApplySnap": "before Raft learns that the received snapshot is durable",
-    "raftAfterApplySnap": "after that",
+    "raftAfterApplySnap": "at the same place",
     "applyBeforeOpenSnapshot": "before a received snapshot replaces the state",
     "applyAfterOpenSnapshot": "after that",
     "compactBeforeCommitScheduledCompact": "before a compaction is applied",
     "compactAfterCommitScheduledCompact": "after that, before old revisions are removed",
-    "compactBeforeCommitBatch": "before each batch of old revisions is removed",
+    "compactAfterAcquiredBatchTxLock": "before each batch of old revisions is removed",
+    "compactBeforeCommitBatch": "at the same place",
     "compactAfterCommitBatch": "after each batch",
     "compactBeforeSetFinishedCompact": "after the last batch",
     "compactAfterSetFinishedCompact": "after the compaction has ended",
 }
 """The place of each crash point, by its name."""
+
+_FAILING = frozenset({"raftDropHeartbeat", "defragOpenFileError", "defragdbFail", "snapDBDirSyncError"})
+"""The points at which the term ``return`` raises an :class:`OSError`.  At the others it does nothing."""
+
+_AFTER_SYNC = ("raftAfterSave", "raftBeforeAdvance")
+"""Heartbeats pass these points too, but ``crash_at`` and ``sleep_at`` wait for a batch there."""
 
 PANIC_STATUS = 2
 """The exit status of a process that dies at a crash point, as after a panic in Go."""
@@ -88,60 +106,80 @@ class _Term:
     seconds: float
     share: float
     times: int | None
+    value: str = ""
 
 
 @attrs.define
 class Setting:
-    """What happens at a crash point.  ``count`` is how often one of the terms of ``text`` was chosen."""
+    """What happens at a crash point.  ``count`` is how often one of the terms of ``text`` was chosen.
+
+    ``is_gofail`` is false for a setting of ``crash_at`` or ``sleep_at``.
+    """
 
     text: str
     terms: list[_Term]
     count: int = 0
+    is_gofail: bool = True
+    is_due: bool = True  # false while it waits for the next sync
 
 
 class CrashPoints:
     """The settings of the crash points of one member.  All methods can be called from any thread.
 
     ``die(point)`` and ``sleep(seconds)`` are called in the thread that has reached the point.  By default,
-    they end the process and block that thread.
+    they end the process and block that thread.  :meth:`reach` returns the result of ``sleep``.  If there is a
+    ``pause``, it is called instead of ``sleep`` for the points of :meth:`sleep_at`.
     """
 
     def __init__(
-        self, die: Callable[[str], None] | None = None, sleep: Callable[[float], None] = time.sleep
+        self,
+        die: Callable[[str], None] | None = None,
+        sleep: Callable[[float], float | None] = time.sleep,
+        pause: Callable[[float], None] | None = None,
     ) -> None:
         self._die = die or _end_process
         self._sleep = sleep
+        self._pause = pause or sleep
         self._random = random.Random()
         self._settings: dict[str, Setting] = {}
         self.lock = threading.RLock()
         """No action begins while another thread holds this."""
 
-    def reach(self, point: str) -> None:
-        """Do what was set for ``point``.  This is the ``crash_point`` of the member's environment."""
+    def reach(self, point: str) -> float | None:
+        """Do what was set for ``point``.  This is the ``crash_point`` of the member's environment.
+
+        Raises :class:`OSError` if the work at the point should fail.
+        """
+        if point == "walAfterSync":
+            for waiting in filter(None, map(self._settings.get, _AFTER_SYNC)):
+                waiting.is_due = True
         if point not in self._settings:
-            return
+            return None
         with self.lock:
-            term = self._choose(point)
-        if term is None:
-            return
+            setting = self._settings.get(point)
+            if setting is None or (term := self._choose(point, setting)) is None:
+                return None
+        if term.action == "sleep":
+            return self._sleep(term.seconds) if setting.is_gofail else self._pause(term.seconds)
         if term.action == "panic":
             self._die(point)
-        elif term.action == "sleep":
-            self._sleep(term.seconds)
         elif term.action == "print":
-            _say(f"failpoint print: {point}")
+            _say(f"failpoint print: {point}", descriptor=1)  # as in gofail, so that it stays out of the log
+        elif term.action == "return" and point in _FAILING:
+            raise OSError(term.value or f"failpoint return: {point}")
+        return None
 
     def crash_at(self, point: str, skip: int = 0) -> None:
         """Die at ``point``, after passing it ``skip`` times.  Raises :class:`ValueError`."""
-        self.enable({point: f"{_skipping(skip)}1*panic"})
+        self._plan(point, f"{_skipping(skip)}1*panic")
 
     def sleep_at(self, point: str, seconds: float, skip: int = 0, times: int | None = 1) -> None:
-        """Sleep at ``point``, ``times`` times or with None always.  Raises :class:`ValueError`."""
+        """Pause the member at ``point``, ``times`` times or with None always.  Raises :class:`ValueError`."""
         if times is not None and (type(times) is not int or times < 1):
             raise ValueError(f"times must be at least 1, or None for always: {times!r}")
         _check_sleep(seconds)
         count = "" if times is None else f"{times}*"
-        self.enable({point: f'{_skipping(skip)}{count}sleep("{abs(seconds):.6f}s")'})
+        self._plan(point, f'{_skipping(skip)}{count}sleep("{abs(seconds):.6f}s")')
 
     def enable(self, terms: Mapping[str, str]) -> None:
         """Set gofail's terms for each of these points.  Raises :class:`ValueError`, and sets none then."""
@@ -163,10 +201,15 @@ class CrashPoints:
         """Return the setting of ``point``, or None if there is none."""
         return self._settings.get(point)
 
-    def _choose(self, point: str) -> _Term | None:
-        setting = self._settings.get(point)
-        if setting is None:
+    def _plan(self, point: str, text: str) -> None:
+        setting = attrs.evolve(_parse(text), is_gofail=False, is_due=check_point(point) not in _AFTER_SYNC)
+        with self.lock:
+            self._settings[point] = setting
+
+    def _choose(self, point: str, setting: Setting) -> _Term | None:
+        if not setting.is_due:
             return None
+        setting.is_due = setting.is_gofail or point not in _AFTER_SYNC
         for term in setting.terms:
             if term.times != 0 and self._random.random() < term.share:
                 if term.times is not None:
@@ -174,6 +217,25 @@ class CrashPoints:
                 setting.count += 1
                 return term
         return None
+
+
+def points_of_process() -> CrashPoints:
+    """Return the crash points of a server that has this process to itself.  Call this in its event loop."""
+    return CrashPoints(sleep=_sleep_alone, pause=partial(_pause_process, trio.lowlevel.current_trio_token()))
+
+
+def _sleep_alone(seconds: float) -> float | None:
+    """Block a worker thread.  In the event loop, leave the sleep to the work that has reached the point."""
+    if trio.lowlevel.in_trio_task():
+        return seconds
+    time.sleep(seconds)
+    return None
+
+
+def _pause_process(loop: trio.lowlevel.TrioToken, seconds: float) -> None:
+    if not trio.lowlevel.in_trio_task():
+        loop.run_sync_soon(time.sleep, seconds)
+    time.sleep(seconds)
 
 
 def crash_points() -> dict[str, str]:
@@ -206,12 +268,13 @@ def _parse(text: str) -> Setting:
         match = _TERM.match(text, at)
         if match is None:
             raise ValueError(
-                f'cannot read {text!r}: expected panic, sleep(MILLISECONDS), sleep("1.5s"), print or off, '
-                "each with an optional 50.0% or 3* before it, and joined by ->"
+                f'cannot read {text!r}: expected panic, sleep(MILLISECONDS), sleep("1.5s"), print, '
+                "return or off, each with an optional 50.0% or 3* before it, and joined by ->"
             )
         seconds = _seconds(match["value"] or "") if match["action"] == "sleep" else 0.0
         times = None if match["times"] is None else int(match["times"])
-        terms.append(_Term(match["action"], seconds, float(match["percent"] or 100) / 100, times))
+        share, value = float(match["percent"] or 100) / 100, (match["value"] or "").strip('"')
+        terms.append(_Term(match["action"], seconds, share, times, value))
         at = match.end()
     return Setting(text, terms)
 
@@ -241,6 +304,6 @@ def _end_process(point: str) -> NoReturn:
     os._exit(PANIC_STATUS)  # without any clean-up, as in a crash
 
 
-def _say(line: str) -> None:
+def _say(line: str, descriptor: int = 2) -> None:
     with contextlib.suppress(OSError):
-        os.write(2, f"{line}\n".encode())
+        os.write(descriptor, f"{line}\n".encode())

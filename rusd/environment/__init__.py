@@ -165,7 +165,8 @@ class Environment:
     ``arguments`` is for the embedding program's own command line.  rusd never reads or shows it.
 
     ``crash_point`` is called with the name of each crash point that the server reaches, also in threads
-    (:mod:`rusd.control.crash_points`).
+    (:mod:`rusd.control.crash_points`).  In the event loop, it may return a number of seconds.  Then the work
+    that has reached the point sleeps for so long, and all other work goes on.
     """
 
     clock: Clock
@@ -183,14 +184,13 @@ class Environment:
     command_line: Sequence[str] = ()
     arguments: Sequence[str] = ()
     service_records: ServiceRecords = attrs.field(factory=DnsServiceRecords)
-    crash_point: Callable[[str], None] | None = None
+    crash_point: Callable[[str], float | None] | None = None
     release_memory: Callable[[], None] | None = None
     log_write_wait: float | None = None
 
-    def reach(self, point: str) -> None:
+    def reach(self, point: str) -> float | None:
         """Call ``crash_point``, if there is one.  Code that runs for each request checks that itself."""
-        if self.crash_point is not None:
-            self.crash_point(point)
+        return None if self.crash_point is None else self.crash_point(point)
 
 
 def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> Environment:

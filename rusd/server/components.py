@@ -14,7 +14,7 @@ entries.  So they are connected to it once they exist (:meth:`Replica.connect
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -44,7 +44,8 @@ from rusd.base.tasks.long_work import LongWork
 from rusd.base.values import frozen
 from rusd.member.formats import FormatAgreement
 from rusd.member.peers import DataLoss, Identity, PeerTransport, Timing, peer_limits
-from rusd.member.replica import Core, Replica, Snapshotter, SnapshotTransfers
+from rusd.member.replica import Core, Machine, Replica, Snapshotter, SnapshotTransfers
+from rusd.member.replica.lanes import Lanes
 from rusd.rpc.grpc import Budget, CallFilter, Registry, SlowCalls
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler
 from rusd.rpc.net import Server as NetServer
@@ -57,7 +58,7 @@ from rusd.server.background.corruption_check import CorruptionChecker
 from rusd.server.background.leader_watch import LeaderWatch
 from rusd.server.background.leases import LeaseExpiry
 from rusd.server.background.voter_promotion import VoterPromotion
-from rusd.server.crash_points import MachineWithCrashPoints, send_with_crash_point
+from rusd.server.crash_points import MachineWithCrashPoints
 from rusd.server.listeners import StartError
 from rusd.server.logins import Logins
 from rusd.server.observer import ApplyFollower, ServerObserver
@@ -217,10 +218,7 @@ def build(inputs: Inputs) -> Components:
     follower = ApplyFollower(
         context, services.watch, replication.flusher, replication.snapshotter, background.lease_expiry
     )
-    after_apply: Callable[[], None] = follower.entries_applied
-    if reach := inputs.environment.crash_point:
-        after_apply = partial(send_with_crash_point, services.watch, reach, after_apply)
-    replication.replica.connect(after_apply=after_apply)
+    replication.replica.connect(after_apply=follower.entries_applied)
     return Components(
         inputs=inputs,
         replication=replication,
@@ -247,10 +245,15 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         member.wal.format_version,
         on_raised=lambda version: log.info("raised the format; older releases are refused", format=version),
     )
-    reach = environment.crash_point
+    applied_machine: Machine = timed_machine
+    lanes = None
+    if environment.crash_point is not None:
+        lanes = Lanes(environment.crash_point, environment.clock)
+        applying = lanes.applying
+        applied_machine = MachineWithCrashPoints(timed_machine, applying.reach, lambda: applying.is_asleep)
     core = Core(
         member.node,
-        timed_machine if reach is None else MachineWithCrashPoints(timed_machine, reach),
+        applied_machine,
         member=member.member_id,
         boot=environment.random.getrandbits(32),
         election_timeout=inputs.election_timeout,
@@ -266,6 +269,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         request_timeout=inputs.request_timeout,
         before_answers=flusher.expect,
         member_urls=lambda: {member.id: member.peer_urls for member in machine.members.all()},
+        lanes=lanes,
     )
     # One poller reads from all connections, so that the replica handles what came from clients and peers
     # in one pass as one batch.
@@ -430,6 +434,8 @@ def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: Ser
         ),
         request_timeout=inputs.request_timeout,
         call_filter=call_filter,
+        wait_for_compactions=observer.compactor.wait,
+        crash_point=environment.crash_point,
     )
 
 

@@ -1,63 +1,67 @@
-"""The crash points around the state machine.  A plain server is built without these wrappers."""
+"""The crash points around the state machine.  A plain server is built without this wrapper."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import TYPE_CHECKING
 
-from rusd.base.steps import Steps, Turn, is_steps
+from rusd.base.steps import Steps, Turn, is_steps, start
 from rusd.store.state import RequestKind
 
 if TYPE_CHECKING:
-    from rusd.api.services.watch import WatchService
     from rusd.member.replica import Machine
     from rusd.store.auth.tokens import Identity
     from rusd.store.state.proposal import AnyRequest
 
 
 class MachineWithCrashPoints:
-    """A :class:`~rusd.member.replica.Machine` that calls ``reach`` before and after ``machine`` applies."""
+    """A :class:`~rusd.member.replica.Machine` that calls ``reach`` before and after ``machine`` applies.
 
-    def __init__(self, machine: Machine, reach: Callable[[str], None]) -> None:
+    While ``is_asleep()`` is true after a point, the entry stays incomplete, like one that takes many steps.
+    """
+
+    def __init__(
+        self, machine: Machine, reach: Callable[[str], None], is_asleep: Callable[[], bool] = lambda: False
+    ) -> None:
         self._machine = machine
         self._reach = reach
+        self._is_asleep = is_asleep
 
     def apply(
         self, kind: RequestKind, request: AnyRequest, turn: Turn, identity: Identity | None = None
     ) -> object:
-        self._reach("beforeApplyOneEntryNormal")
-        if kind == RequestKind.COMPACT:
-            self._reach("compactBeforeCommitScheduledCompact")
-        result = self._machine.apply(kind, request, turn, identity)
-        if is_steps(result):
-            return self._apply_rest(kind, result)
-        self._applied(kind)
-        return result
+        return start(self._request_steps(kind, request, turn, identity))
 
     def check_configuration(self, data: bytes) -> None:
         self._machine.check_configuration(data)
 
     def apply_configuration(self, data: bytes) -> object:
-        self._reach("beforeApplyOneConfChange")
-        result = self._machine.apply_configuration(data)
-        self._reach("afterApplyOneConfChange")
-        return result
+        return start(self._configuration_steps(data))
 
-    def _apply_rest(self, kind: RequestKind, steps: Steps[object]) -> Steps[object]:
-        result = yield from steps
-        self._applied(kind)
-        return result
-
-    def _applied(self, kind: RequestKind) -> None:
+    def _request_steps(
+        self, kind: RequestKind, request: AnyRequest, turn: Turn, identity: Identity | None
+    ) -> Steps[object]:
+        yield from self._pass("beforeApplyOneEntryNormal")
         if kind == RequestKind.COMPACT:
-            self._reach("compactAfterCommitScheduledCompact")
-        self._reach("afterApplyOneEntryNormal")
+            yield from self._pass("compactBeforeCommitScheduledCompact")
+        result = self._machine.apply(kind, request, turn, identity)
+        if is_steps(result):
+            with closing(result) as steps:
+                yield  # the first step has used up the turn
+                result = yield from steps
+        if kind == RequestKind.COMPACT:
+            yield from self._pass("compactAfterCommitScheduledCompact")
+        yield from self._pass("afterApplyOneEntryNormal")
+        return result
 
+    def _configuration_steps(self, data: bytes) -> Steps[object]:
+        yield from self._pass("beforeApplyOneConfChange")
+        result = self._machine.apply_configuration(data)
+        yield from self._pass("afterApplyOneConfChange")
+        return result
 
-def send_with_crash_point(
-    watch: WatchService, reach: Callable[[str], None], send: Callable[[], None]
-) -> None:
-    """Call ``send``, which sends events and answers after entries were applied."""
-    if watch.queue:
-        reach("beforeSendWatchResponse")
-    send()
+    def _pass(self, point: str) -> Steps[None]:
+        self._reach(point)
+        while self._is_asleep():
+            yield

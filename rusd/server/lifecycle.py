@@ -77,7 +77,7 @@ class Lifecycle:
         if self._replica.is_sole_leader:
             await version_monitor.update()
         nursery.start_soon(version_monitor.run, name="cluster version")
-        self._components.inputs.environment.reach("beforePublishing")
+        await self._components.context.pass_point("beforePublishing")
         await self._publish()
         await self._serve_clients(nursery)
 

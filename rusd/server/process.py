@@ -16,6 +16,7 @@ import shlex
 import signal
 import socket
 import sys
+import warnings
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from importlib import import_module
@@ -86,6 +87,7 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
         command_line=command_line,
     )
     log = make_logger(log_outputs, environment.clock, level=config.log_level, format=config.log_format)
+    _log_complaints_of_python(log)
     log.info("Running: ", args=command_line, build=build_name())
     for notice in parsed.notices:
         notice.write(log)
@@ -115,6 +117,16 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
         log.fatal("discovery failed", error=str(cause))
         sys.exit(1)
     _end(received)
+
+
+def _log_complaints_of_python(log: Logger) -> None:
+    """Log what Python would print between the lines of the log, where programs expect only JSON."""
+    warnings.showwarning = lambda message, category, filename, lineno, *_: log.warn(
+        "warning of Python", warning=f"{category.__name__}: {message}", place=f"{filename}:{lineno}"
+    )
+    sys.unraisablehook = lambda ignored: log.warn(
+        "Python has ignored an error", error=repr(ignored.exc_value)
+    )
 
 
 async def _main(config: Config, environment: Environment, log: Logger) -> int:
@@ -160,7 +172,7 @@ async def _serve_until_signal(config: Config, environment: Environment, log: Log
         with trio.open_signal_receiver(*_SIGNAL_NAMES) as signals:
             _announce(config, running.server, log, control)
             if sys.stderr.isatty():
-                _greet(running.server.client_urls, config)
+                _greet(running.server.client_urls, config, log)
             helpers.start_soon(
                 end_with_parent, config.ready_file, config.end_with_parent, name="end with the parent process"
             )
@@ -181,11 +193,17 @@ def _open_crash_points(config: Config, log: Logger) -> CrashPoints | None:
     address, listed = os.environ.get("GOFAIL_HTTP"), os.environ.get("GOFAIL_FAILPOINTS", "")
     if not (address or listed or config.control):
         return None
-    from rusd.control.crash_points import CrashPoints, parse_list
+    from rusd.control.crash_points import check_point, parse_list, points_of_process
 
-    points = CrashPoints()
+    points = points_of_process()
     try:
-        points.enable(parse_list(listed))
+        for point, terms in parse_list(listed).items():
+            try:
+                check_point(point)
+            except ValueError as unknown:  # a script for etcd may name points in its database
+                log.warn("ignored an unknown name in GOFAIL_FAILPOINTS", error=str(unknown))
+            else:
+                points.enable({point: terms})
     except ValueError as error:
         raise StartError(f"GOFAIL_FAILPOINTS: {error}") from error
     if listed:
@@ -288,11 +306,11 @@ def _announce(config: Config, server: Server, log: Logger, control: ControlPort 
             log.info("successfully notified init daemon")
 
 
-def _greet(client_urls: Sequence[str], config: Config) -> None:
-    """Write the lines for a person at a terminal."""
-    advice = "" if build_name() == "compiled" else f"{ADVICE_TO_COMPILE}\n"
-    with contextlib.suppress(OSError):  # the terminal is gone
-        sys.stderr.write(f"\n{welcome(client_urls, config)}\n{advice}")
+def _greet(client_urls: Sequence[str], config: Config, log: Logger) -> None:
+    """Log the lines for a person at a terminal.  A program may read the terminal too, and expect JSON."""
+    log.info(welcome(client_urls, config))
+    if build_name() != "compiled":
+        log.info(ADVICE_TO_COMPILE)
 
 
 def welcome(client_urls: Sequence[str], config: Config) -> str:

@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import http.client
 import re
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import attrs
 import pytest
+import trio
 
 import rusd
 from chaos.faults import crash_point
-from rusd.control.crash_points import PANIC_STATUS, POINTS, CrashPoints, parse_list
+from rusd.control.crash_points import PANIC_STATUS, POINTS, CrashPoints, parse_list, points_of_process
 from rusd.control.gofail import serve_gofail
 from rusd.testing.ports import free_port
 from rusd.testing.process import ServerProcess, this_rusd
@@ -78,10 +80,9 @@ def test_wrong_names_and_lists_are_explained() -> None:
 
 def test_the_server_reaches_exactly_the_documented_points() -> None:
     root = Path(__file__).parents[2]
-    source = "".join(
-        path.read_text() for part in ("member", "server") for path in (root / "rusd" / part).rglob("*.py")
-    )
-    calls = re.findall(r"(?:reach|_crash_point)\((\".*)\)", source)
+    parts = ("member", "server", "api")
+    source = "".join(path.read_text() for part in parts for path in (root / "rusd" / part).rglob("*.py"))
+    calls = re.findall(r"(?:(?:reach|_point|_pass)\(|yield |iter\(\[)(\"[a-z]+[A-Z].*)", source)
     assert {name for call in calls for name in re.findall(r'"(\w+)"', call)} == set(POINTS)
     assert set(POINTS) <= set(re.findall(r"`(\w+)`", (root / "docs/testing/crash-points.md").read_text()))
     assert {name for names in crash_point.POINTS.values() for name in names} <= set(POINTS)
@@ -135,12 +136,23 @@ def test_a_process_answers_and_then_dies_at_its_point(tmp_path: Path) -> None:
         server.kill()
 
 
-@pytest.mark.parametrize(
-    ("listed", "said"),
-    [("beforePublishing=panic", "panic: beforePublishing"), ("x=panic", "no crash point 'x'")],
-)
-def test_points_can_be_set_for_the_start(listed: str, said: str, tmp_path: Path) -> None:
-    server = process_with(tmp_path, GOFAIL_FAILPOINTS=listed)
+def test_points_can_be_set_for_the_start_and_unknown_ones_are_ignored(tmp_path: Path) -> None:
+    server = process_with(tmp_path, GOFAIL_FAILPOINTS="beforeCommit=panic;beforePublishing=panic")
     server.launch()
-    with pytest.raises(rusd.StartError, match=said):
+    with pytest.raises(rusd.StartError, match="panic: beforePublishing"):
         server.wait_until(lambda: False, 120)
+    assert re.search(r'"level":"warn".*no crash point \'beforeCommit\'', server.log_tail(1000))
+
+
+async def test_in_a_process_gofail_delays_one_work_and_sleep_at_blocks_the_event_loop(monkeypatch) -> None:
+    blocked = []
+    monkeypatch.setattr(time, "sleep", lambda _: blocked.append(trio.lowlevel.in_trio_run()))
+    points = points_of_process()
+    points.enable({POINT: "sleep(5)"})
+    assert (points.reach(POINT), blocked) == (0.005, [])
+    await trio.to_thread.run_sync(points.reach, POINT)
+    assert blocked == [False]
+    points.sleep_at(POINT, 1, times=None)
+    assert (points.reach(POINT), blocked) == (None, [False, True])
+    await trio.to_thread.run_sync(points.reach, POINT)
+    assert sorted(blocked[2:]) == [False, True]

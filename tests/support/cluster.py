@@ -16,6 +16,7 @@ import trio
 
 import rusd
 from rusd.control import LeaseClock
+from rusd.control.crash_points import CrashPoints
 from rusd.environment import Environment, Hooks
 from rusd.member.replica import Replica
 from rusd.member.storage import WalFailedError
@@ -98,6 +99,7 @@ class Machine(BareMachine, Calls):
         self._memory = MemoryDisk()
         self.disk = FaultDisk(self._memory)
         self.syncs_in_thread = False
+        self.points: CrashPoints | None = None
         self.thread_seconds: Callable[[], float] = lambda: 0.0
         self.client = None
         self._network = network
@@ -182,6 +184,8 @@ class Machine(BareMachine, Calls):
             log_sink=self.sink,
             threads=InlineThreads(self._thread_seconds),
         )
+        if self.points is not None:
+            environment = attrs.evolve(environment, crash_point=self.points.reach)
         if self._frozen_time:
             environment = attrs.evolve(environment, lease_clock=lease_clock)
         return clock, lease_clock, environment
@@ -213,6 +217,7 @@ class Cluster(Machines[Machine]):
         super().__init__(network)
         self._nursery = nursery
         self._settings = settings
+        self.points: dict[str, CrashPoints] = {}
         self._frozen_time = frozen_time
         self._random = random.Random(seed)
 
@@ -228,6 +233,7 @@ class Cluster(Machines[Machine]):
         machine = self.machines[name] = Machine(
             name, port, self.network, seed, scheme, frozen_time=self._frozen_time
         )
+        machine.points = self.points.get(name)
         return machine
 
     async def found(self, *names: str) -> None:
@@ -325,16 +331,18 @@ async def running_cluster(
     network: MemoryTransport | None = None,
     seed: int = 0,
     frozen_time: bool = False,
+    points: dict[str, CrashPoints] | None = None,
     **settings: Any,
 ) -> AsyncIterator[Cluster]:
     """Run a cluster whose founders have these ``names``.
 
     ``settings`` are fields of :class:`~rusd.Config` for all servers.  ``frozen_time`` is explained at
-    :class:`Machine`.
+    :class:`Machine`.  ``points`` are the crash points of machines, by their names.
     """
     with trio.fail_after(NEVER):
         async with trio.open_nursery() as nursery:
             cluster = Cluster(nursery, settings, network or MemoryTransport(), seed, frozen_time=frozen_time)
+            cluster.points = points or {}
             await cluster.found(*names)
             yield cluster
             nursery.cancel_scope.cancel()

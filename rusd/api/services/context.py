@@ -11,6 +11,7 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.base.steps import Steps, Turn
+from rusd.base.tasks.lane import pass_point
 from rusd.base.tasks.timeouts import finish_by
 from rusd.base.values import frozen
 from rusd.base.wire import varint
@@ -93,7 +94,8 @@ class ReplicaAnswer(PendingAnswer):
 class Context:
     """The parts that a service works with.
 
-    ``request_timeout`` is in seconds.
+    ``request_timeout`` is in seconds.  ``wait_for_compactions`` returns when all compactions so far have
+    ended.  It is None if no task carries them out.  ``crash_point`` is that of the environment.
     """
 
     def __init__(
@@ -116,6 +118,8 @@ class Context:
         leader: Leader,
         request_timeout: float,
         call_filter: CallFilter,
+        wait_for_compactions: Callable[[], Awaitable[None]] | None = None,
+        crash_point: Callable[[str], float | None] | None = None,
     ) -> None:
         self.replica = replica
         self.machine = machine
@@ -135,6 +139,13 @@ class Context:
         self.leader = leader
         self.request_timeout = request_timeout
         self.call_filter = call_filter
+        self.wait_for_compactions = wait_for_compactions
+        self.crash_point = crash_point
+
+    async def pass_point(self, point: str) -> None:
+        """Reach a crash point, at which only the calling task may sleep."""
+        if self.crash_point is not None:
+            await pass_point(self.crash_point, self.clock, point)
 
     def propose(
         self, call: Call, kind: RequestKind, request: AnyRequest, finish: Callable[[Any], Answer]

@@ -57,7 +57,7 @@ from rusd.store.mvcc.requests import (
 from rusd.store.state import RequestKind
 
 PINNED_PAUSE_SECONDS = 0.01
-"""How long a physical compaction waits before it checks again whether a snapshot still needs the history."""
+"""How long a compaction waits before it checks again whether a snapshot still needs the history."""
 
 FIRST_CHUNK_KEYS = 10
 """How many keys the first chunk of a streamed range has."""
@@ -172,6 +172,7 @@ class KVService:
             if not request.serializable:
                 await self._context.replica.wait_linearizable()
             since = self._check_range(call, request)
+            await self._context.pass_point("beforeRangeStreamChunk")
             if request.count_only:
                 await self._stream_count(request, responses)
             elif request.sort_target == SORT_BY_KEY:
@@ -209,6 +210,7 @@ class KVService:
                 return
             if len(records) >= chunks.size:
                 await chunks.send(records)
+                await self._context.pass_point("beforeRangeStreamChunk")
                 records = []
 
     async def _stream_sorted(self, request: RangeRequest, responses: Responses) -> None:
@@ -225,6 +227,7 @@ class KVService:
         try:
             while chunks.sent + chunks.size < len(records):
                 await chunks.send(records[chunks.sent : chunks.sent + chunks.size])
+                await self._context.pass_point("beforeRangeStreamChunk")
             await chunks.send(records[chunks.sent :], total=result.count, more=result.more)
         finally:
             work.discard(records)
@@ -291,22 +294,28 @@ class KVService:
         """
         context = self._context
         context.access.require_admin(call)
-        job: Compaction | None = None
         try:
-            job = cast("Compaction", await context.replica.propose_and_wait(RequestKind.COMPACT, request))
+            await context.replica.propose_and_wait(RequestKind.COMPACT, request)
         except CompactedError as error:
             if request.physical:
-                await finish_compaction(self._store.last_compaction, context.work)
+                await self._wait_for_compactions()
             raise errors.from_state(error) from error
         except errors.REFUSALS as refusal:
             raise errors.from_state(refusal) from refusal
         if request.physical:
-            await finish_compaction(job, context.work)
+            await self._wait_for_compactions()
         return self._header.now()
+
+    async def _wait_for_compactions(self) -> None:
+        context = self._context
+        if context.wait_for_compactions is None:
+            await finish_compaction(self._store.last_compaction, context.work)
+        else:
+            await context.wait_for_compactions()
 
 
 async def finish_compaction(job: Compaction | None, work: LongWork) -> None:
-    """Run the steps of ``job`` until the history is removed."""
+    """Run the steps of ``job`` until the history is removed, without pauses."""
     while job is not None and not job.done:
         if job.waits:
             # A snapshot or a hash still reads the history.  Its task needs no time of the environment's

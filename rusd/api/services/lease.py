@@ -6,7 +6,7 @@ The other members forward renewals to it, and requests for the time that is left
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
@@ -58,6 +58,7 @@ class LeaseService:
         self._auth = context.machine.auth
         self._authorization = context.machine.authorization
         self._minimum_ttl = minimum_ttl
+        self._sleeps: dict[int, float] = {}  # by lease, the seconds that its next renewal has to sleep
 
     def register(self, registry: Registry) -> None:
         """Add the service's methods to ``registry``."""
@@ -152,10 +153,24 @@ class LeaseService:
         lessor = context.lessor
         if not context.replica.leadership.is_certain() or lessor.has_checkpoint(lease_id):
             return None
+        if context.crash_point is not None and self._renewal_sleeps(context.crash_point, lease_id):
+            return None
         try:
             return lessor.renew(lease_id, context.lease_clock.monotonic()) or None
         except LeaseError:
             return None
+
+    def _renewal_sleeps(self, reach: Callable[[str], float | None], lease_id: int) -> bool:
+        """Reach the crash point of a renewal.  A sleep is noted, because only :meth:`renew_here` can wait."""
+        if lease_id not in self._sleeps and self._context.machine.leases.exists(lease_id):
+            seconds = reach("beforeCheckpointInLeaseRenew")
+            if seconds:
+                self._sleeps[lease_id] = seconds
+        return lease_id in self._sleeps
+
+    async def _sleep(self, seconds: float) -> None:
+        clock = self._context.clock
+        await clock.sleep_until(clock.monotonic() + seconds)
 
     async def renew(self, lease_id: int) -> int:
         """Renew a lease, here or on the leader.  Return its TTL, or 0 if there is no such lease."""
@@ -170,6 +185,7 @@ class LeaseService:
         return rpc_pb2.LeaseKeepAliveResponse.FromString(answer).TTL
 
     async def _renew_for_peer(self, payload: bytes) -> bytes:
+        await self._context.pass_point("beforeServeHTTPLeaseRenew")
         request = rpc_pb2.LeaseKeepAliveRequest.FromString(payload)
         return _renewed(request.ID, await self.renew_here(request.ID))
 
@@ -186,6 +202,8 @@ class LeaseService:
             raise errors.NOT_PRIMARY()  # so that the client tries another member
         if not context.machine.leases.exists(lease_id):
             await context.wait_applied()  # because its grant may be committed, but not applied yet
+        if context.crash_point is not None and self._renewal_sleeps(context.crash_point, lease_id):
+            await self._sleep(self._sleeps.pop(lease_id))
         try:
             if lessor.has_checkpoint(lease_id):  # otherwise a new leader would use the shorter time
                 await context.replica.propose_and_wait(RequestKind.LEASE_CHECKPOINT, _no_checkpoint(lease_id))
@@ -212,9 +230,13 @@ class LeaseService:
         if since and not self._has_many_keys(request.ID):
             self._check_keys(identity, request.ID)
 
+        sleep: float | None = None
         if context.leader.is_here:
-            return context.read(lambda: self._checked_time_to_live(request, identity, since))
-        return context.answer_later(lambda: self._ask_time_to_live(request, identity, since))
+            if context.crash_point is not None:
+                sleep = context.crash_point("beforeLookupWhenLeaseTimeToLive")
+            if not sleep:
+                return context.read(lambda: self._checked_time_to_live(request, identity, since))
+        return context.answer_later(partial(self._ask_time_to_live, request, identity, since, sleep))
 
     def _checked_time_to_live(
         self, request: rpc_pb2.LeaseTimeToLiveRequest, identity: Identity | None, since: int
@@ -237,14 +259,21 @@ class LeaseService:
             raise errors.from_state(error) from error
 
     async def _ask_time_to_live(
-        self, request: rpc_pb2.LeaseTimeToLiveRequest, identity: Identity | None, since: int
+        self,
+        request: rpc_pb2.LeaseTimeToLiveRequest,
+        identity: Identity | None,
+        since: int,
+        sleep: float | None,
     ) -> bytes:
         """Ask the leader, and put this member's header before its answer.
 
-        ``since`` is the auth revision at which the permissions were checked, or 0.
+        ``since`` is the auth revision at which the permissions were checked, or 0.  ``sleep`` is how many
+        seconds to wait first, because of a crash point.
         """
+        if sleep:
+            await self._sleep(sleep)
         payload = request.SerializeToString()
-        answer = await self._context.leader.answer(TIME_TO_LIVE, payload, self._time_to_live_for_peer)
+        answer = await self._context.leader.answer(TIME_TO_LIVE, payload, self._time_to_live_of)
         self._auth.check_unchanged(since)
         if since:  # the leader may know of other keys than this member
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer).keys
@@ -253,6 +282,10 @@ class LeaseService:
         return self._context.header.now() + answer
 
     async def _time_to_live_for_peer(self, payload: bytes) -> bytes:
+        await self._context.pass_point("beforeLookupWhenForwardLeaseTimeToLive")
+        return await self._time_to_live_of(payload)
+
+    async def _time_to_live_of(self, payload: bytes) -> bytes:
         return await self.time_to_live_here(rpc_pb2.LeaseTimeToLiveRequest.FromString(payload))
 
     async def time_to_live_here(self, request: rpc_pb2.LeaseTimeToLiveRequest) -> bytes:

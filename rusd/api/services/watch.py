@@ -13,17 +13,22 @@ loop and in the handlers of other streams.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.base.tasks.lane import Lane
 from rusd.base.tasks.signal import Signal
+from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 
 if TYPE_CHECKING:
     from rusd.api.services.context import Context
+    from rusd.rpc.grpc.framing import Payload
 
 RESPONSE_OVERHEAD_BYTES: Final = 512 * 1024
 """Responses are split into fragments from ``--max-request-bytes`` plus this on."""
@@ -40,6 +45,9 @@ AT_ONCE_MICROSECONDS: Final = 2_000
 CLOSED_AT_ONCE: Final = 200
 """So many watchers of a stream that has ended are removed in one turn, which takes up to 2 ms."""
 
+MOST_BYTES_WITHOUT_EVENTS: Final = 1024
+"""A longer response has events, so it need not be decoded to find that out."""
+
 OVER_BUDGET: Final = (
     "watchers take more memory than --max-watch-bytes allows, and this client has the most: "
     "cancel the watches that are not needed, or raise the limit"
@@ -47,6 +55,12 @@ OVER_BUDGET: Final = (
 
 PROGRESS_JITTER: Final = 0.1
 """Intervals are up to this fraction longer at random, so that streams don't all report at once."""
+
+
+def _has_events(response: Payload) -> bool:
+    if isinstance(response, bytes) and len(response) <= MOST_BYTES_WITHOUT_EVENTS:
+        return bool(rpc_pb2.WatchResponse.FromString(response).events)
+    return True
 
 
 class OpenStream:
@@ -66,6 +80,7 @@ class OpenStream:
         self._log = context.log.of_module(__name__)
         self._share: Share | None = Share(call.peer, self._evict)  # None when the stream has ended
         self._queued = False  # a stream is queued at most once, so that all get the same number of turns
+        self._lane = None if context.crash_point is None else Lane(context.crash_point, context.clock)
         self.next_progress = 0.0
         self.stream = context.hub.open_stream(
             self._queue_up,
@@ -79,6 +94,14 @@ class OpenStream:
 
         Raises :class:`StatusError` once the stream has failed, here or in a turn that another gave it.
         """
+        if self._lane is None:
+            await self._serve(requests)
+        else:
+            await with_background(
+                partial(self._lane.run, self._writable_again), partial(self._serve, requests)
+            )
+
+    async def _serve(self, requests: Requests) -> None:
         with self._reading:
             await self._read_requests(requests)
             await trio.sleep_forever()
@@ -130,9 +153,14 @@ class OpenStream:
             return HISTORY_MICROSECONDS if had_watchers else 1
         if self._failure is not None or not self._responses.writable:
             return 1  # the stream is queued again when it becomes writable
+        lane = self._lane
+        if lane is not None and lane.is_asleep:
+            return 1  # or when it wakes
         try:
             messages = stream.pull(self._pull_bytes)
-            if messages:
+            if lane is not None:
+                lane.do(self._send_steps(messages))
+            elif messages:
                 self._responses.send_many_nowait(messages)
         except Exception as error:
             self._fail(error)
@@ -142,6 +170,13 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         return 5 + 2 * len(messages) + HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
+
+    def _send_steps(self, messages: Sequence[Payload]) -> Iterator[str]:
+        """Send ``messages``, with a crash point before each that has events."""
+        for message in messages:
+            if _has_events(message):
+                yield "beforeSendWatchResponse"
+            self._responses.send_many_nowait([message])
 
     def close(self) -> None:
         """End the watches, because the call is over.  If there are many, that takes several turns."""

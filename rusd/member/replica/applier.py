@@ -210,17 +210,24 @@ class Applier:
             self._turn.left = 0.0
             return
         self.long_entry = None
-        self.applied_index, self.applied_term = long_entry.entry.index, long_entry.entry.term
+        entry = long_entry.entry
+        self.applied_index, self.applied_term = entry.index, entry.term
+        if entry.type == EntryType.CONFIGURATION:
+            self._note_configuration(decode_configuration(entry.data)[0])
         if long_entry.pending is not None:
             long_entry.pending.callback(result, failure)
 
     def _apply_configuration(self, entry: Entry) -> None:
         configuration, change = decode_configuration(entry.data)
         result = self._machine.apply_configuration(change)
-        self.applied_index, self.applied_term = entry.index, entry.term
-        self._note_configuration(configuration)
         number = configuration_changes.request_number(change, self._member, self._boot)
         pending = self._pending.pop(number, None)
+        if is_steps(result):  # it sleeps at a crash point
+            self.long_entry = LongEntry(entry, result, pending)
+            self._turn.left = 0.0
+            return
+        self.applied_index, self.applied_term = entry.index, entry.term
+        self._note_configuration(configuration)
         if pending is not None:
             pending.callback(result, None)
 

@@ -34,6 +34,7 @@ from rusd.environment import Environment, Hooks
 from rusd.member.replica import configuration_changes
 from rusd.member.replica.errors import StoppedError
 from rusd.member.replica.future import Callback, Future
+from rusd.member.replica.lanes import Lanes
 from rusd.member.replica.leadership import Leadership
 from rusd.member.replica.message_checks import ConfirmedEntries, problem_with
 from rusd.member.replica.peers import NoPeers, PeerError, Peers
@@ -80,6 +81,8 @@ class Replica:
 
     ``member_urls`` returns the peer URLs of all members by member id.  ``request_timeout`` and
     ``tick_interval`` are in seconds.  ``apply_budget`` is explained at :data:`APPLY_BUDGET`.
+
+    With crash points, pass ``lanes`` if the machine of ``core`` sleeps in the lane for applying.
     """
 
     def __init__(
@@ -97,12 +100,15 @@ class Replica:
         peers: Peers | None = None,
         member_urls: Callable[[], Mapping[int, Sequence[str]]] = dict,
         apply_budget: int = APPLY_BUDGET,
+        lanes: Lanes | None = None,
     ) -> None:
         self.core = core
         self.apply_budget = apply_budget
         self._clock = environment.clock
         self._hooks = environment.hooks
-        self._crash_point = environment.crash_point
+        if lanes is None and environment.crash_point is not None:
+            lanes = Lanes(environment.crash_point, environment.clock)
+        self._lanes = lanes
         self._confirmed = ConfirmedEntries(core.node)
         self._after_slice = environment.after_slice
         self._log = log.of_module(__name__)
@@ -263,6 +269,8 @@ class Replica:
         """
         if self._stopped:
             raise StoppedError
+        if self._lanes is not None:
+            callback = self._lanes.before_answer(callback)
         self.core.propose(kind, request, callback, self._clock.monotonic(), term=term, identity=identity)
         self.wake()
 
@@ -287,7 +295,10 @@ class Replica:
         if self._stopped:
             raise StoppedError
         future = Future()
-        self.core.propose_configuration(change, future.settle, self._clock.monotonic())
+        callback: Callback = future.settle
+        if self._lanes is not None:
+            callback = self._lanes.before_answer(callback)
+        self.core.propose_configuration(change, callback, self._clock.monotonic())
         self.wake()
         return await future.wait()
 
@@ -358,6 +369,8 @@ class Replica:
             return
         node = self.core.node
         try:
+            if self._lanes is not None and self._lanes.drops_messages():
+                return
             for message in messages:
                 problem = problem_with(message, node.id)
                 if problem is not None:
@@ -424,6 +437,8 @@ class Replica:
                 nursery.start_soon(self._tick, name="raft ticks")
                 if self._transfers is not None:
                     nursery.start_soon(self._transfers.run, name="snapshot transfers")
+                if self._lanes is not None:
+                    nursery.start_soon(self._lanes.run, self._work.set, name="crash points")
                 task_status.started()
         finally:
             # Other tasks may still call this replica while they clean up.  Such calls must fail at once.
@@ -545,17 +560,20 @@ class Replica:
 
     def _carry_out(self) -> None:
         """Do everything that the core has decided.  If the disk is slow, the rest follows later."""
-        core = self.core
+        core, lanes = self.core, self._lanes
         if core.node.configuration_index != self._peers_as_of:
             self.members_changed()
-        while True:
+        while lanes is None or not lanes.raft.is_asleep:
             ready = core.ready()
             if core.status is not self._status:
                 self._status_changed()
             if ready is None:
                 break
-            if ready.messages or (self._crash_point is not None and self.is_leader):
-                self._send(ready.messages)  # As in etcd, a leader without peers passes its crash points.
+            if lanes is not None:
+                lanes.raft.do(self._ready_steps(ready))
+                continue
+            if ready.messages:
+                self._send(ready.messages)
             if not ready.must_sync:
                 if ready.messages_after_persist:
                     self._send(ready.messages_after_persist)
@@ -572,10 +590,6 @@ class Replica:
 
     def _persisted(self, ready: Ready) -> None:
         """Continue after the batch in ``ready`` has become durable."""
-        if self._crash_point is not None:
-            self._crash_point("raftBeforeAdvance")
-            if ready.snapshot is not None:
-                self._crash_point("raftBeforeApplySnap")
         self.core.persisted(ready)
         if ready.snapshot is not None:
             self._install(ready.snapshot)
@@ -588,7 +602,10 @@ class Replica:
         This applies the entries at once, because clients would have to wait for the main task.  But if a
         task of the replica has failed, or it is being stopped, nothing more may be applied.
         """
-        self._persisted(ready)
+        if self._lanes is None:
+            self._persisted(ready)
+        else:
+            self._lanes.raft.do(self._persisted_steps(ready))
         is_cancelled = trio.current_effective_deadline() == float("-inf")
         if self._failure is None and not is_cancelled:
             self._carry_out()
@@ -606,17 +623,12 @@ class Replica:
         self._state_moved()
 
     def _send(self, messages: Sequence[Message]) -> None:
-        reach = self._crash_point
-        if reach is not None:
-            reach("raftBeforeLeaderSend" if self.is_leader else "raftBeforeFollowerSend")
         for message in messages:
             if message.type is MessageType.INSTALL_SNAPSHOT:
                 self._send_snapshots(messages)
                 break
         else:
             self._peers.send(messages)
-        if reach is not None:
-            reach("raftAfterLeaderSend" if self.is_leader else "raftAfterFollowerSend")
 
     def _send_snapshots(self, messages: Sequence[Message]) -> None:
         """Send ``messages``, and use a separate connection for each snapshot."""
@@ -646,6 +658,39 @@ class Replica:
         urls.pop(node.id, None)
         self._peers.set_members(urls)
 
+    # -- the same work with crash points, as steps for a lane ----------------------------------
+
+    def _ready_steps(self, ready: Ready) -> Iterator[str]:
+        """As in etcd, the points are also passed if there is nothing to write, or no peer to send to."""
+        if ready.messages or self.is_leader:
+            yield from self._send_steps(ready.messages)
+        yield "raftBeforeSave"
+        if not ready.must_sync or self._writer.write(ready):
+            yield from self._persisted_steps(ready)
+
+    def _persisted_steps(self, ready: Ready) -> Iterator[str]:
+        yield "raftAfterSave"
+        yield "raftBeforeAdvance"
+        if ready.snapshot is not None:
+            # The log and the state change in one turn and only in memory, so these are all the same place.
+            yield "raftBeforeApplySnap"
+            yield "raftAfterApplySnap"
+            yield "raftAfterWALRelease"
+            yield "applyBeforeOpenSnapshot"
+        if ready.must_sync:
+            self.core.persisted(ready)
+        if ready.snapshot is not None:
+            self._install(ready.snapshot)
+            yield "applyAfterOpenSnapshot"
+        if ready.messages_after_persist:
+            yield from self._send_steps(ready.messages_after_persist)
+
+    def _send_steps(self, messages: Sequence[Message]) -> Iterator[str]:
+        is_leader = self.is_leader
+        yield "raftBeforeLeaderSend" if is_leader else "raftBeforeFollowerSend"
+        self._send(messages)
+        yield "raftAfterLeaderSend" if is_leader else "raftAfterFollowerSend"
+
     # -- applying ------------------------------------------------------------------------------
 
     async def _apply_in_background(self) -> None:
@@ -654,7 +699,7 @@ class Replica:
         while True:
             await self._apply_work.wait()
             self._applying = True
-            while core.has_work:
+            while core.has_work and (self._lanes is None or not self._lanes.applying.is_asleep):
                 if self._has_apply_hook and core.unapplied:
                     core.applying_is_delayed = core.between_entries
                     first, last = core.applied_index + 1, core.applied_index + core.unapplied
@@ -669,26 +714,29 @@ class Replica:
 
     def _apply_some(self) -> bool:
         """Apply entries until the budget for one turn is used up.  Return whether there are more entries."""
-        self._before_answers()
-        if self._crash_point is None:
+        lanes = self._lanes
+        if lanes is None:
+            self._before_answers()
             more = self.core.apply(self.apply_budget)
             self._after_apply()
+        elif lanes.applying.is_asleep:
+            return False
         else:
-            more = self._apply_with_crash_points(self._crash_point)
+            more = self._apply_with_crash_points(lanes)
         self._state_moved()
         if more and not self.core.between_entries:
             self._after_slice()  # collects garbage, because a large entry creates many objects
         return more
 
-    def _apply_with_crash_points(self, reach: Callable[[str], None]) -> bool:
+    def _apply_with_crash_points(self, lanes: Lanes) -> bool:
         waiting, applied = self.core.pending_calls, self.applied_index
+        self._before_answers()
         more = self.core.apply(self.apply_budget)
+        self.core.applying_is_delayed = lanes.applying.is_asleep
         has_answers = self.core.pending_calls < waiting and self.applied_index > applied
-        if has_answers:
-            reach("beforeAnswer")
         self._after_apply()
         if has_answers:
-            reach("afterAnswer")
+            lanes.answers_sent()
         return more
 
     def _state_moved(self) -> None:

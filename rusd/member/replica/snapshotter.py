@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -30,12 +30,13 @@ import trio
 
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.steps import Turn
+from rusd.base.tasks.lane import Reach, pass_point
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.timeouts import finish_by
 from rusd.environment import Threads, WorkerThreads
 from rusd.member.storage import SnapshotMarker, StorageError, WalFailedError
 from rusd.member.storage.datadir import SNAPSHOTS_KEPT
-from rusd.member.storage.snapshot import SnapshotName
+from rusd.member.storage.snapshot import CHUNK_BYTES, SnapshotName
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -62,6 +63,28 @@ MAX_REST_SECONDS = 0.02
 
 Without this limit, a snapshot would take too long on a slow disk.
 """
+
+
+@contextlib.asynccontextmanager
+async def new_snapshot_file(
+    threads: Threads, create: Callable[[], SnapshotWriter]
+) -> AsyncIterator[SnapshotWriter]:
+    """Call ``create`` in a thread, because the disk may hang.  Remove the file if the block fails."""
+    writer = await threads.run(create)
+    try:
+        yield writer
+    except BaseException:
+        try:
+            await threads.run(writer.abort)
+        except trio.Cancelled:  # no thread was started
+            writer.abort()
+            raise
+        raise
+
+
+def _write_chunks(writer: SnapshotWriter, chunks: list[bytes]) -> None:
+    for chunk in chunks:
+        writer.write(chunk)
 
 
 class _Shrinking:
@@ -105,11 +128,12 @@ class Snapshotter:
         last_index: int,
         log_bytes: int,
         threads: Threads | None = None,
-        reach: Callable[[str], None] = lambda _point: None,
+        reach: Reach = lambda _point: None,
         release_memory: Callable[[], None] | None = None,
     ) -> None:
         self._release_memory = release_memory
         self._reach = reach
+        self._pass = partial(pass_point, reach, clock)
         self._replica = replica
         self._data_dir = data_dir
         self._clock = clock
@@ -207,7 +231,8 @@ class Snapshotter:
         Returns whether that was still to do.  The caller holds :attr:`writing`.  Raises the errors of
         :meth:`take`.
         """
-        newest = [name for name in self._data_dir.snapshots() if name.index == self._last_index]
+        names = await self._threads.run(self._data_dir.snapshots)
+        newest = [name for name in names if name.index == self._last_index]
         if not newest or self._only_index == self._last_index:
             return False
         await self._threads.run(self._verify, newest[0])
@@ -251,12 +276,14 @@ class Snapshotter:
 
     async def _take_once(self, *, shrinks: bool) -> None:
         core = self._replica.core
+        if shrinks:
+            await self._pass("defragOpenFileError")
+            await self._pass("defragBeforeCopy")
+            await self._pass("defragdbFail")
+        await self._pass("snapshotBeforeWrite")
         await self._replica.wait_between_entries()
         if core.applied_index < core.node.log.base_index:
             return  # a snapshot from the leader is being installed, and this state is about to be replaced
-        if shrinks:
-            self._reach("defragBeforeCopy")
-        self._reach("snapshotBeforeWrite")
         index, term = core.applied_index, core.applied_term
         log_bytes = self._replica.log_bytes_written
         marker = SnapshotMarker(index, term, core.node.configuration_at(index))
@@ -266,19 +293,20 @@ class Snapshotter:
         with contextlib.closing(cut):
             header = await self._work.run(cut.header_steps(turn), turn)
             reach = self._reach_in_shrinking if shrinks else self._reach
-            writer = self._data_dir.write_snapshot(SnapshotName(index, term), header, reach=reach)
-            try:
+            create = partial(self._data_dir.write_snapshot, SnapshotName(index, term), header, reach=reach)
+            async with new_snapshot_file(self._threads, create) as writer:
                 await self._write(writer, cut.dump, is_urgent=shrinks)
-            except BaseException:
-                writer.abort()
-                raise
         self.saving_seconds.observe(self._clock.monotonic() - began)
         keep = SNAPSHOTS_KEPT
         if shrinks:
             # The older snapshot is about to go, so this one must be readable.
             await self._threads.run(self._verify, SnapshotName(index, term))
             keep = 1
-        await self._replica.with_log(lambda wal: self._record(wal, marker, keep))
+        await self._pass("raftBeforeWALSaveSnaphot")
+        await self._replica.with_log(partial(self._record, marker))
+        await self._pass("snapshotBeforeRelease")
+        await self._replica.with_log(partial(self._data_dir.prune, keep=keep))
+        await self._pass("raftAfterWALRelease")
         if self._last_index > index:
             return  # in the meantime, the leader has sent a newer snapshot
         self._newest = SnapshotName(index, term)
@@ -301,18 +329,22 @@ class Snapshotter:
         There are no pauses if a client waits, or another snapshot is waiting to be written or received.
         """
         synced = 0
+        unwritten: list[bytes] = []  # collected, because each switch to a thread takes time
         encoding_seconds = 0.0
         while True:
             async with self._work.turn():
                 began = self._clock.monotonic()
                 chunk = dump.next_chunk()
-                if chunk:
-                    writer.write(chunk)
                 ended = self._clock.monotonic()
             encoding_seconds += ended - began
+            if chunk:
+                unwritten.append(chunk)
+            if chunk is None or sum(map(len, unwritten)) >= CHUNK_BYTES:
+                await self._threads.run(_write_chunks, writer, unwritten)
+                unwritten = []
             if chunk is None:
                 break
-            self._reach("snapshotAfterChunk")
+            await self._pass("snapshotAfterChunk")
             is_urgent = is_urgent or self._next_shrinking.wanted.is_set()
             if not is_urgent and not self.writing.statistics().tasks_waiting:
                 await self._clock.sleep_until(ended + min(2 * (ended - began), MAX_REST_SECONDS))
@@ -330,7 +362,7 @@ class Snapshotter:
     async def _sync(self, sync: Callable[[], None]) -> None:
         """Sync the snapshot file in a thread.
 
-        The log needs a thread only during this time, because the chunks go to the page cache.  With a thread
+        The disk counts as shared only during this time, because the chunks go to the page cache.  If it did
         for the whole snapshot, clients got half as many writes per second meanwhile (benchmark "put").
         """
         began = self._clock.monotonic()
@@ -342,20 +374,15 @@ class Snapshotter:
         with contextlib.closing(self._data_dir.read_snapshot(name)) as reader:
             reader.verify()
 
-    def _record(self, wal: Wal, marker: SnapshotMarker, keep: int) -> None:
-        """Record the snapshot in the log, and delete old log and snapshot files.  Runs in a thread.
+    def _record(self, marker: SnapshotMarker, wal: Wal) -> None:
+        """Record the snapshot in the log.  Runs in a thread.
 
         After a restart, the server only uses snapshots that are recorded in the log.
         """
-        # While this snapshot was written, the leader may have sent a newer snapshot.
-        is_outdated = any(marker.index <= known.index for known in wal.markers)
-        if not is_outdated:
-            self._reach("raftBeforeWALSaveSnaphot")
-            try:
-                wal.mark_snapshot(marker)
-                wal.sync()
-            except OSError as error:
-                raise WalFailedError(str(error)) from error
-        self._reach("snapshotBeforeRelease")
-        self._data_dir.prune(wal, keep=keep)
-        self._reach("raftAfterWALRelease")
+        if any(marker.index <= known.index for known in wal.markers):
+            return  # while this snapshot was written, the leader has sent a newer one
+        try:
+            wal.mark_snapshot(marker)
+            wal.sync()
+        except OSError as error:
+            raise WalFailedError(str(error)) from error

@@ -33,9 +33,11 @@ from google.protobuf.message import DecodeError
 
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.steps import Turn
+from rusd.base.tasks.lane import pass_point
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
 from rusd.member.replica.peers import PeerError
+from rusd.member.replica.snapshotter import new_snapshot_file
 from rusd.member.storage import StorageError
 from rusd.member.storage.snapshot import SnapshotName
 from rusd.raft import Flow, Role, Snapshot
@@ -94,6 +96,7 @@ class SnapshotTransfers:
         self._clock = environment.clock
         self._threads = environment.threads
         self._reach = environment.reach
+        self._pass = partial(pass_point, environment.reach, environment.clock)
         self._log = log
         self._work = work
         self._tick_interval = tick_interval
@@ -184,10 +187,10 @@ class SnapshotTransfers:
         with contextlib.closing(state):
             turn = Turn(0, self._work.sizes)
             header = await self._work.run(state.header_steps(turn), turn)
-            self._reach("snapshotBeforeSend")
+            await self._pass("snapshotBeforeSend")
             with self._counted(self.sent, peer):
                 await self._peers.send_snapshot(message, header, _Chunks(state.dump, self._work))
-            self._reach("snapshotAfterSend")
+            await self._pass("snapshotAfterSend")
         took = self._clock.monotonic() - start
         self._log.info("sent merged snapshot", to=f"{peer:x}", took=f"{took:.3f}s")
         return True
@@ -270,19 +273,15 @@ class SnapshotTransfers:
 
         Called after the old entries have been deleted from the log.
         """
-        self._reach("raftAfterApplySnap")
-        self._reach("raftAfterWALRelease")
         loaded = self._loaded.pop(snapshot)
         for other in [other for other in self._loaded if other.index < snapshot.index]:
             del self._loaded[other]  # older snapshots are not needed any more
         self._log.info("applying snapshot", incoming_leader_snapshot_index=snapshot.index)
-        self._reach("applyBeforeOpenSnapshot")
         self._old_states.append(loaded.loading.adopt(self._machine))
         self._due.set()
         self._snapshotter.installed(SnapshotName(snapshot.index, snapshot.term))
         self._machine.observer.state_replaced()
         self._replica.core.installed()
-        self._reach("applyAfterOpenSnapshot")
         loaded.installed.set()
         self._installations.unpark_all()
         self._log.info("applied snapshot", incoming_leader_snapshot_index=snapshot.index)
@@ -320,19 +319,17 @@ class SnapshotTransfers:
         ):
             raise SnapshotFormatError("the header of the snapshot does not match the message")
         name = SnapshotName(snapshot.index, snapshot.term)
-        writer = self._data_dir.write_snapshot(name, header, reach=self._reach_in_receiving)
-        file = _FileInThread(writer, self._threads, self._sync)
-        try:
+        create = partial(self._data_dir.write_snapshot, name, header, reach=self._reach_in_receiving)
+        async with new_snapshot_file(self._threads, create) as writer:
+            file = _FileInThread(writer, self._threads, self._sync)
             await with_background(file.run, partial(self._take_chunks, chunks, loading, file, message.term))
-        except BaseException:
-            writer.abort()
-            raise
         return loading
 
     def _reach_in_receiving(self, point: str) -> None:
         self._reach(point)
         if point == "snapshotBeforeDirSync":
             self._reach("snapDBRenameBeforeDirSync")
+            self._reach("snapDBDirSyncError")
 
     async def _take_chunks(
         self, chunks: AsyncIterator[bytes], loading: Loading, file: _FileInThread, term: int
@@ -347,7 +344,7 @@ class SnapshotTransfers:
             async with self._work.turn():
                 loading.feed(chunk)
             await file.write(chunk)
-            self._reach("snapshotAfterChunk")
+            await self._pass("snapshotAfterChunk")
         await file.flush()
         turn = Turn(0, self._work.sizes)
         await self._work.run(loading.finish_steps(turn), turn)

@@ -248,11 +248,9 @@ class LogWriter:
         self._batch_number += 1
         start = self._clock.monotonic()
         reach = self._crash_point
-        if reach is not None:
-            if ready.snapshot is not None:
-                reach("raftBeforeSaveSnap")
-                reach("raftBeforeWALSaveSnaphot")
-            reach("raftBeforeSave")
+        if reach is not None and ready.snapshot is not None:
+            reach("raftBeforeSaveSnap")
+            reach("raftBeforeWALSaveSnaphot")
         write_ready(self._wal, ready)
         written = self._clock.monotonic()
         self._hooks.before_sync(self._batch_number)
@@ -263,7 +261,6 @@ class LogWriter:
         self._wal.sync()
         if reach is not None:
             reach("walAfterSync")
-            reach("raftAfterSave")
         synced = self._clock.monotonic()
         self.write_seconds.observe(written - start)
         self.sync_seconds.observe(synced - written)

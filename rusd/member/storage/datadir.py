@@ -175,7 +175,7 @@ class DataDir:
         return list_snapshots(self._disk, self.snapshot_directory)
 
     def write_snapshot(
-        self, name: SnapshotName, header: bytes = b"", *, reach: Callable[[str], None] = lambda _point: None
+        self, name: SnapshotName, header: bytes = b"", *, reach: Callable[[str], object] = lambda _point: None
     ) -> SnapshotWriter:
         """Create a snapshot file.  It counts only when the log has a marker for it.
 

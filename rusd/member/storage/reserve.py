@@ -38,7 +38,7 @@ class SparingWriter(SnapshotWriter):
         *,
         reserve_bytes: int = 32 * 1024 * 1024,
         reserve_factor: int = 4,
-        reach: Callable[[str], None] = lambda _point: None,
+        reach: Callable[[str], object] = lambda _point: None,
     ) -> None:
         super().__init__(disk, directory, name, header, reach=reach)
         self._limited = disk if isinstance(disk, LimitedDisk) else None

@@ -84,7 +84,7 @@ class SnapshotWriter:
         name: SnapshotName,
         header: bytes = b"",
         *,
-        reach: Callable[[str], None] = lambda _point: None,
+        reach: Callable[[str], object] = lambda _point: None,
     ) -> None:
         self._reach = reach
         self._disk = disk

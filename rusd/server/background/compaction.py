@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import sys
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
+from rusd.api.services.kv import PINNED_PAUSE_SECONDS
 from rusd.base.histogram import Histogram, doubling
+from rusd.base.tasks.lane import Reach, pass_point
 from rusd.base.tasks.signal import Signal
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from rusd.base.logs import Logger
     from rusd.base.tasks.long_work import LongWork
     from rusd.environment import Clock
@@ -22,7 +24,7 @@ STEP_RECORDS = 256
 
 
 class Compactor:
-    """Removes old revisions, ``batch`` records at a time, with a ``pause`` in seconds after each batch.
+    """Removes old revisions, ``batch`` records at a time, with a ``pause`` in seconds after each full batch.
 
     ``reach`` is called with the name of each crash point.
     """
@@ -35,15 +37,15 @@ class Compactor:
         *,
         batch: int,
         pause: float,
-        reach: Callable[[str], None] = lambda _point: None,
+        reach: Reach = lambda _point: None,
     ) -> None:
-        self._reach = reach
+        self._pass = partial(pass_point, reach, clock)
         self._clock = clock
         self._log = log
         self._work = work
-        self._batch = batch
+        self._batch = batch if batch > 0 else sys.maxsize
         self._pause = pause
-        self._jobs: list[Compaction] = []
+        self._jobs: list[tuple[Compaction, trio.Event]] = []  # each event is set when its job has ended
         self._added = Signal()
         # For the metrics:
         self.removed = 0  # records
@@ -53,20 +55,24 @@ class Compactor:
 
     def add(self, job: Compaction) -> None:
         """Carry out ``job`` after the compactions that were added before."""
-        self._jobs.append(job)
+        self._jobs.append((job, trio.Event()))
         self._added.set()
+
+    async def wait(self) -> None:
+        """Wait until the compactions that were added so far have ended."""
+        if self._jobs:
+            await self._jobs[-1][1].wait()
 
     async def run(self) -> None:
         """Carry out one compaction after the other.  Runs until cancelled."""
         while True:
             await self._added.wait()
             while self._jobs:
-                job = self._jobs[0]
+                job, ended = self._jobs[0]
                 start = self._clock.monotonic()
                 while not await self._step(job):
                     await self._clock.sleep_until(self._clock.monotonic() + self._pause)
-                self._reach("compactBeforeSetFinishedCompact")
-                self._jobs.pop(0)
+                await self._pass("compactBeforeSetFinishedCompact")
                 took = self._clock.monotonic() - start
                 self.removed += job.removed
                 self.finished_at = int(self._clock.time())
@@ -74,21 +80,24 @@ class Compactor:
                 self._log.info(
                     "finished scheduled compaction", compact_revision=job.revision, took=f"{took:.6f}s"
                 )
-                self._reach("compactAfterSetFinishedCompact")
+                await self._pass("compactAfterSetFinishedCompact")
+                self._jobs.pop(0)
+                ended.set()
                 await trio.lowlevel.checkpoint()
 
     async def _step(self, job: Compaction) -> bool:
-        """A batch, cut into turns if it is a large one; whether the job is done."""
+        """Carry out one batch, in several turns if it is large.  Return whether the job is done."""
         busy = 0.0
-        is_done = False
-        self._reach("compactBeforeCommitBatch")
-        for start in range(0, self._batch, STEP_RECORDS):
+        await self._pass("compactAfterAcquiredBatchTxLock")
+        await self._pass("compactBeforeCommitBatch")
+        end = job.examined + self._batch
+        while not job.done and job.examined < end:
+            if job.waits:  # The environment's clock may stand still in a test.
+                await trio.sleep(PINNED_PAUSE_SECONDS)
             async with self._work.turn():
                 began = self._clock.monotonic()
-                is_done = job.step(min(STEP_RECORDS, self._batch - start))
+                job.step(min(STEP_RECORDS, end - job.examined))
                 busy += self._clock.monotonic() - began
-            if is_done:
-                break
         self.batch_ms.observe(busy * 1000)
-        self._reach("compactAfterCommitBatch")
-        return is_done
+        await self._pass("compactAfterCommitBatch")
+        return job.done

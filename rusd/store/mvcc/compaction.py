@@ -33,6 +33,8 @@ class Compaction:
         self.done = False
         self.removed = 0
         """How many records were removed so far."""
+        self.examined = 0
+        """How many records were kept or removed so far."""
         self._store = store
         self._cursor: Cursor | None = None
         self._base: list[Record] = []
@@ -81,6 +83,7 @@ class Compaction:
         dropped = [record for record, kept in zip(records, keep, strict=True) if not kept]
         store.bytes_in_use -= store.account(dropped)
         self.removed += len(dropped)
+        self.examined += len(records)
 
     def _copy_rest(self, budget: int) -> None:
         """Copy the records of the old base that are newer than the compaction, then replace the base."""

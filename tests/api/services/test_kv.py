@@ -21,6 +21,7 @@ from rusd.config import parse_urls
 from rusd.rpc.grpc import StatusError
 from rusd.store.mvcc.nesting import MAX_DEPTH, parse
 from rusd.testing import ApplyGate
+from tests.support.cluster import running_cluster
 from tests.support.inprocess import Etcd, running
 from tests.support.requests import nested_txn
 
@@ -319,6 +320,16 @@ async def test_a_physical_compaction_answers_when_the_old_is_gone() -> None:
         assert after.dbSize == before.dbSize  # until it is defragmented
         request = CompactionRequest(revision=51, physical=True)
         assert await etcd.refused("KV/Compact", request) == COMPACTED
+
+
+async def test_a_physical_compaction_keeps_to_the_batches_and_their_pauses(autojump_clock) -> None:
+    async with running_cluster("a", compaction_batch_limit=2, compaction_sleep_interval=0.5) as cluster:
+        for _ in range(15):
+            revision = await cluster["a"].put(b"k")
+        began = trio.current_time()
+        await cluster["a"].call("KV/Compact", CompactionRequest(revision=revision, physical=True))
+        assert trio.current_time() - began == pytest.approx(7 * 0.5)
+        assert not cluster["a"].state.store.compactions
 
 
 async def test_a_logical_compaction_is_carried_out_in_the_background() -> None:

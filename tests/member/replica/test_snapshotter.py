@@ -139,6 +139,31 @@ async def test_the_spare_snapshot_gives_way_on_a_full_disk() -> None:
         assert await picture(etcd) == expected
 
 
+@pytest.mark.parametrize("fails", [False, True])
+async def test_the_event_loop_never_touches_the_file_of_a_snapshot(fails, monkeypatch) -> None:
+    calls = set()
+
+    def noting(name):
+        method = getattr(SnapshotWriter, name)
+
+        def call(*arguments, **options):
+            calls.add((name, trio.lowlevel.in_trio_run()))
+            if fails and name == "finish":
+                raise OSError("the disk is broken")
+            return method(*arguments, **options)
+
+        return call
+
+    names = ["__init__", "write", "finish", *(["abort"] if fails else [])]
+    async with running(disk=MemoryDisk()) as etcd:
+        await etcd.put(b"k")
+        for name in names:
+            monkeypatch.setattr(SnapshotWriter, name, noting(name))
+        with suppress(StatusError):
+            await etcd.call("Maintenance/Defragment", DefragmentRequest())
+    assert calls == {(name, False) for name in names}
+
+
 async def test_a_defragmentation_does_not_wait_for_the_retry_of_a_snapshot() -> None:
     memory = MemoryDisk()
     disk = FaultDisk(memory)

@@ -1,0 +1,64 @@
+"""Sleeping at a crash point, so that only one kind of work waits and the event loop goes on."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+from rusd.base.tasks.signal import Signal
+
+if TYPE_CHECKING:
+    from rusd.environment import Clock
+
+Reach = Callable[[str], float | None]
+"""``crash_point`` of :class:`rusd.Environment`.  It returns for how many seconds the caller should sleep."""
+
+
+async def pass_point(reach: Reach, clock: Clock, point: str) -> None:
+    """Reach ``point`` in a task that may sleep there.  This is a checkpoint only if it sleeps."""
+    if seconds := reach(point):
+        await clock.sleep_until(clock.monotonic() + seconds)
+
+
+class Lane:
+    """One kind of work that has no task of its own, but can sleep at its crash points.
+
+    :meth:`run` must run in the background.
+    """
+
+    def __init__(self, reach: Reach, clock: Clock) -> None:
+        self._reach = reach
+        self._clock = clock
+        self._work: deque[Iterator[str]] = deque()
+        self._fell_asleep = Signal()
+        self._wake_at = 0.0
+        self.is_asleep = False
+
+    def do(self, steps: Iterator[str]) -> None:
+        """Run ``steps``, which yield the names of their points.  Only a sleep delays them or their rest."""
+        self._work.append(steps)
+        self._resume()
+
+    def reach(self, point: str) -> None:
+        """Reach ``point``.  The caller must not go on while :attr:`is_asleep` is true."""
+        if seconds := self._reach(point):
+            self.is_asleep, self._wake_at = True, self._clock.monotonic() + seconds
+            self._fell_asleep.set()
+
+    async def run(self, on_wake: Callable[[], None] = lambda: None) -> None:
+        """After each sleep, continue the waiting steps and call ``on_wake``.  Runs until cancelled."""
+        while True:
+            await self._fell_asleep.wait()
+            await self._clock.sleep_until(self._wake_at)
+            self.is_asleep = False
+            self._resume()
+            on_wake()
+
+    def _resume(self) -> None:
+        while self._work and not self.is_asleep:
+            point = next(self._work[0], None)
+            if point is None:
+                self._work.popleft()
+            else:
+                self.reach(point)
