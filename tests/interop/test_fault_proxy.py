@@ -116,9 +116,7 @@ def test_http_requests_are_passed_on(proxy: Running, etcdctl: Etcdctl) -> None:
     with urllib.request.urlopen(f"{url}/version", timeout=60) as answer:
         assert json.load(answer)["etcdserver"] == "3.7.4"
     key = {"key": base64.b64encode(b"k").decode()}
-    with urllib.request.urlopen(
-        f"{url}/v3/watch", json.dumps({"create_request": key}).encode(), 60, timeout=60
-    ) as watch:
+    with urllib.request.urlopen(f"{url}/v3/watch", json.dumps({"create_request": key}).encode(), 60) as watch:
         assert json.loads(watch.readline())["result"]["created"]
         etcdctl.run("put", "k", "1")
         assert json.loads(watch.readline())["result"]["events"][0]["kv"]["version"] == "1"
