@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import time
 import urllib.request
 from base64 import b64encode
 from collections.abc import Iterator
@@ -17,7 +18,8 @@ import attrs
 import pytest
 
 from rusd.api.gateway.paths import METHODS
-from tests.support.processes import Server, kind_under_test
+from rusd.store.state.members import member_id
+from tests.support.processes import ADVERTISED_PEER_URL, Server, kind_under_test
 
 INCOMPARABLE = frozenset(
     # Indexes and sizes depend on how a server stores its data.  The others are random or times.
@@ -111,8 +113,7 @@ REQUESTS: list[tuple[str, Any]] = [
     ("lock/unlock", {"key": KEY}),
     ("lock/unlock", {}),
     ("cluster/member/list", {}),
-    ("cluster/member/add", {"peerURLs": ["http://localhost:22380"], "isLearner": True}),
-    ("cluster/member/add", {"peerURLs": ["http://localhost:22380"], "isLearner": True}),
+    ("cluster/member/add", {"peerURLs": [ADVERTISED_PEER_URL], "isLearner": True}),
     ("cluster/member/promote", {"ID": 5}),
     ("cluster/member/update", {"ID": 5, "peerURLs": ["http://localhost:32380"]}),
     ("cluster/member/remove", {"ID": 5}),
@@ -213,8 +214,8 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
     """The reference and the server under test."""
     folders: list[Path] = [tmp_path_factory.mktemp(name) for name in ("reference", "actual")]
     with (
-        Server("etcd", folders[0], sync=False) as reference,
-        Server(kind_under_test(), folders[1], sync=False) as actual,
+        Server("etcd", folders[0], ["--bcrypt-cost=4"], sync=False) as reference,
+        Server(kind_under_test(), folders[1], ["--bcrypt-cost=4"], sync=False) as actual,
     ):
         yield reference, actual
 
@@ -278,6 +279,21 @@ def differences(servers: tuple[Server, Server]) -> list[str]:
 
 def test_each_path_answers_alike(differences: list[str]) -> None:
     assert not differences, "\n".join(differences)
+
+
+def test_a_member_is_added_alike(servers: tuple[Server, Server]) -> None:
+    """Its id depends on the second in which the server gets the request."""
+    urls, answers = ["http://localhost:22380"], []
+    for server in servers:
+        began = int(time.time())
+        answer = ask(server, "/v3/cluster/member/add", json.dumps({"peerURLs": urls, "isLearner": True}))
+        possible = {member_id(urls, "", second) for second in range(began, int(time.time()) + 1)}
+        added, members = answer.body[0]["member"], answer.body[0]["members"]
+        assert members == sorted(members, key=lambda member: int(member["ID"]))
+        members.remove(added)
+        assert int(added.pop("ID")) in possible
+        answers.append(answer)
+    assert answers[1] == answers[0]
 
 
 def test_nearly_every_path_is_compared() -> None:

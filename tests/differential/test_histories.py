@@ -25,7 +25,7 @@ from tests.differential.steps import FROM_KEY, Call, Step
 from tests.support.processes import Server, kind_under_test
 
 HISTORY_KINDS = ("KV/Put", "KV/DeleteRange", "KV/Txn", "KV/Compact", "Lease/LeaseGrant", "Lease/LeaseRevoke")
-FAST_SEEDS, LONG_SEEDS = range(5), range(200, 250)
+FAST_SEEDS, LONG_SEEDS = range(2), [*range(2, 5), *range(200, 250)]
 STEPS = 250
 LIVES = 3
 
@@ -100,7 +100,7 @@ def compare_everything(lockstep: Lockstep) -> None:
     lockstep.run(Call("Maintenance/Status", rpc_pb2.StatusRequest()))
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
 def test_histories_go_on_alike_after_each_kill(tmp_path: Path, seed: int) -> None:
     generator, chance = Generator(f"killed history {seed}"), random.Random(f"hashes of killed {seed}")
     folders = [tmp_path / name for name in ("reference", "actual")]

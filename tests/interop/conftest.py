@@ -22,7 +22,7 @@ RUN_SECONDS = 300.0
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Server]:
     """A fresh server under test."""
-    with Server(kind_under_test(), tmp_path) as server:
+    with Server(kind_under_test(), tmp_path, ["--bcrypt-cost=4"]) as server:
         yield server
 
 

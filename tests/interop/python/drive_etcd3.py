@@ -80,7 +80,18 @@ def main(host, port, ca=None):
     assert first.is_acquired()
     assert not second.acquire(timeout=0)
     waiter = threading.Thread(target=second.acquire, kwargs={"timeout": 30})
+    # python-etcd3 misses a release that comes before its watch, and then waits for its whole timeout.
+    watching, add_watch = threading.Event(), client.add_watch_callback
+
+    def add_watch_and_tell(*arguments):
+        watch_id = add_watch(*arguments)
+        watching.set()
+        return watch_id
+
+    client.add_watch_callback = add_watch_and_tell
     waiter.start()
+    assert watching.wait(30)
+    client.add_watch_callback = add_watch
     first.release()
     waiter.join(30)
     assert second.is_acquired()
