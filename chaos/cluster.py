@@ -39,6 +39,7 @@ START_SECONDS = 60.0
 STOP_SECONDS = 15.0
 POLL_SECONDS = 0.02
 EXIT_POLL_SECONDS = 0.05
+LAST_WORDS_BYTES = 1024 * 1024
 
 ClusterError = StartError
 """Raised if a member cannot be started."""
@@ -99,7 +100,9 @@ class Member(ServerProcess):
     def last_words(self) -> str:
         """Return the error with which its latest process has ended, or else the end of its log."""
         with self.log_path.open("rb") as log:
-            log.seek(self.log_start)
+            start = log.seek(max(self.log_start, self.log_path.stat().st_size - LAST_WORDS_BYTES))
+            if start > self.log_start:
+                log.readline()
             return find_cause(log.read().decode(errors="replace"))
 
 

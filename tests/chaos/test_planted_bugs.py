@@ -51,7 +51,7 @@ def test_a_planted_bug_is_found_only_by_its_fault(
 def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     if fault == "power-loss" and not available():
         pytest.skip("no seccomp user notification here")
-    arguments = ["--nodes=1", "--seed=4", "--rate=30", f"--faults={fault}"]
+    arguments = ["--nodes=1", "--seed=7", "--rate=30", f"--faults={fault}"]
     status, _ = played(tmp_path, *arguments, until=lambda so_far: bool(so_far.faults))
     said = capsys.readouterr().out
     assert status == PASSED, said
