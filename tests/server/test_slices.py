@@ -297,7 +297,8 @@ async def test_no_turn_is_long_whatever_the_request(capsys: pytest.CaptureFixtur
     everything = {"key": b"k", "range_end": b"l"}
     try:
         with trio.fail_after(600):
-            async with running(quota_backend_bytes=-1, seconds=600) as etcd:
+            # One batch for the compaction, because the clock for its pauses stands still.
+            async with running(quota_backend_bytes=-1, compaction_batch_limit=10**9, seconds=600) as etcd:
                 await etcd.grant(6000, 7)
                 await watched("load", lambda: fill(etcd, size=size, value=bytes(100), lease=7))
                 revision = (await etcd.get(b"k000000")).header.revision
