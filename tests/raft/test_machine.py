@@ -2,116 +2,109 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from rusd.raft import Change, ChangeKind, ProposalDropped
-from tests.raft.network import RaftNetwork
+from rusd.raft import Change, ChangeKind, Node, ProposalDropped
+from rusd.teaching.learn.cluster import Cluster, StepError
+from tests.raft.stories import led_by_a
 
-HOSTS = st.integers(1, 4)
+NAMES = "abcd"
+names = st.sampled_from(NAMES)
+STEPS = (
+    Cluster.time_out,
+    Cluster.heartbeat,
+    Cluster.read,
+    Cluster.slow_down,
+    Cluster.sync,
+    Cluster.crash,
+    Cluster.restart,
+    Cluster.compact,
+)
 
 
-class RaftNetworkMachine(RuleBasedStateMachine):
-    """Four hosts, three of them voters at first; every step is checked by the network itself."""
+class ClusterMachine(RuleBasedStateMachine):
+    """Four servers, and a network that loses, repeats and reorders messages."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.network = RaftNetwork(4, seed=0, voters=3, pre_vote=False, check_quorum=False)
+        self.cluster = led_by_a(NAMES, Node)
 
-    @initialize(seed=st.integers(0, 2**16), additions=st.booleans())
-    def begin(self, seed: int, additions: bool) -> None:
-        self.network = RaftNetwork(4, seed, voters=3, pre_vote=additions, check_quorum=additions, log_limit=6)
+    @initialize(pre_vote=st.booleans())
+    def begin(self, pre_vote: bool) -> None:
+        self.cluster = led_by_a(NAMES, Node, pre_vote=pre_vote)
 
-    @rule(host=HOSTS, count=st.integers(1, 12))
-    def tick(self, host: int, count: int) -> None:
-        for _ in range(count):
-            if self.network.hosts[host].node is not None:
-                self.network.beat(host)
+    @rule(step=st.sampled_from(STEPS), name=names)
+    def step(self, step, name: str) -> None:
+        with suppress(StepError):
+            step(self.cluster, name)
 
-    @rule(host=HOSTS)
-    def campaign(self, host: int) -> None:
-        if self.network.hosts[host].node is not None:
-            self.network.node(host).campaign()
-            self.network.after(self.network.hosts[host])
-
-    @precondition(lambda self: self.network.pool)
-    @rule(position=st.integers(0, 50), keep=st.booleans())
-    def deliver(self, position: int, keep: bool) -> None:
-        pool = self.network.pool
-        message = pool[position % len(pool)]
+    @precondition(lambda self: self.cluster.in_flight)
+    @rule(positions=st.lists(st.integers(0, 20), max_size=5), keep=st.booleans())
+    def deliver_some(self, positions: list[int], keep: bool) -> None:
+        """With ``keep``, all messages can arrive later, again.  Without it, the others are lost."""
+        letters = list(self.cluster.in_flight)
         if not keep:
-            pool.remove(message)
-        self.network.deliver(message)
-
-    @precondition(lambda self: self.network.pool)
-    @rule(count=st.integers(1, 20))
-    def lose(self, count: int) -> None:
-        for _ in range(count):
-            self.network.do_drop()
+            self.cluster.lose()
+        self.cluster.in_flight[:] = [letters[position % len(letters)] for position in positions]
+        self.cluster.deliver_round()
+        self.cluster.in_flight.extend(letters if keep else ())
 
     @rule()
-    def settle(self) -> None:
-        self.network.settle()
+    def deliver_all(self) -> None:
+        self.cluster.deliver()
 
-    @rule(host=HOSTS)
-    def sync(self, host: int) -> None:
-        self.network.hosts[host].sync()
-        self.network.after(self.network.hosts[host])
+    @rule(side=st.lists(names, unique=True))
+    def partition(self, side: list[str]) -> None:
+        self.cluster.disconnect(side)
 
-    @rule(host=HOSTS, written=st.booleans())
-    def crash(self, host: int, written: bool) -> None:
-        self.network.hosts[host].crash(written=written)
+    @rule(value=st.sampled_from("xyz"))
+    def write(self, value: str) -> None:
+        for leader in self.cluster.leaders():
+            self.cluster.write(value, leader.name)
 
-    @rule(host=HOSTS)
-    def restart(self, host: int) -> None:
-        if self.network.hosts[host].node is None:
-            self.network.hosts[host].start()
-            self.network.after(self.network.hosts[host])
-
-    @rule()
-    def propose(self) -> None:
-        self.network.do_propose()
-
-    @rule()
-    def read(self) -> None:
-        self.network.do_read()
-
-    @rule(host=HOSTS)
-    def compact(self, host: int) -> None:
-        self.network.hosts[host].compact()
-
-    @rule(side=st.frozensets(HOSTS))
-    def partition(self, side: frozenset[int]) -> None:
-        self.network.side = side
-
-    @rule(kind=st.sampled_from(ChangeKind), member=HOSTS)
+    @rule(kind=st.sampled_from(ChangeKind), member=st.integers(1, len(NAMES)))
     def change(self, kind: ChangeKind, member: int) -> None:
-        leader = self.network.leader()
-        if leader is None:
-            return
-        try:
-            leader.propose_configuration(Change(kind, member))
-        except ProposalDropped:
-            return
-        self.network.after(self.network.hosts[leader.id])
+        for leader in self.cluster.leaders():
+            with suppress(ProposalDropped):
+                leader.node.propose_configuration(Change(kind, member))
+            self.cluster.heartbeat(leader.name)
 
-    @rule(heir=HOSTS)
-    def transfer(self, heir: int) -> None:
-        leader = self.network.leader()
-        if leader is None:
-            return
-        try:
-            leader.transfer_leadership(heir)
-        except ProposalDropped:
-            return
-        self.network.after(self.network.hosts[leader.id])
+    @rule(heir=names)
+    def transfer(self, heir: str) -> None:
+        for leader in self.cluster.leaders():
+            self.cluster.transfer(leader.name, heir)
+
+    @invariant()
+    def no_promise_is_broken(self) -> None:
+        assert [event for event in self.cluster.events if event.is_violation] == []
+        for server in self.cluster.servers.values():
+            if server.node is not None:
+                server.node.check()
 
     def teardown(self) -> None:
-        self.network.recover()
+        """When the faults stop, a leader is found, and its write reaches every member."""
+        cluster = self.cluster
+        cluster.reconnect()
+        for name, server in cluster.servers.items():
+            (cluster.sync if server.node else cluster.restart)(name)
+        for _ in range(50):
+            cluster.deliver()
+            cluster.wait()
+            self.write("last")
+            cluster.deliver()
+            self.no_promise_is_broken()
+            for leader in cluster.leaders():
+                members = leader.node.configuration.members
+                if all(one.value == "last" for one in cluster.servers.values() if one.id in members):
+                    return
+        raise AssertionError("no progress although nothing fails any more")
 
 
-TestCluster = RaftNetworkMachine.TestCase
+TestCluster = ClusterMachine.TestCase
 TestCluster.settings = settings(
     max_examples=40,
     stateful_step_count=60,

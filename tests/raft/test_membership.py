@@ -25,10 +25,9 @@ from rusd.raft import (
     decode_configuration,
     encode_configuration,
 )
-from rusd.teaching.learn.history import SafetyViolation
 from rusd.teaching.learn.mutants import ChangesAtAnyTime
 from tests.raft.builders import acknowledge, append, carry_out, entries, make_leader, make_node, silence, tick
-from tests.raft.network import RaftNetwork
+from tests.raft.stories import elect, led_by_a
 
 ADD, LEARN, REMOVE = ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE
 
@@ -214,23 +213,22 @@ def test_a_removed_leader_steps_down_when_that_is_committed() -> None:
 
 def test_who_holds_the_only_copy_of_its_own_removal_can_still_be_elected() -> None:
     """4.2.2: such a server may be needed until the entry is committed; its own vote does not count."""
-    network = RaftNetwork(2, seed=1)
-    network.elect(1).propose_configuration(Change(REMOVE, 1))
-    network.hosts[1].pump()
-    network.pool = []  # host 2 never hears of it
-    network.hosts[1].sync()
-    network.hosts[1].crash(written=True)
-    network.hosts[1].start()
-    assert network.node(1).configuration.voters == {2}
-    network.node(2).campaign()
-    network.after(network.hosts[2])
-    network.settle()
-    assert network.leader() is None  # its log is shorter, and it needs the other's vote
-    network.recover()
-    assert network.node(2).role is Role.LEADER
-    assert network.node(2).configuration.voters == {2}
-    network.node(1).campaign()
-    assert network.node(1).role is Role.FOLLOWER
+    cluster = led_by_a("ab", Node, pre_vote=True)
+    cluster.remove("a", "a")
+    cluster.crash("a")  # b never hears of it
+    cluster.restart("a")
+    first, second = cluster.running("a"), cluster.running("b")
+    assert first.configuration.voters == {2}
+    cluster.time_out("b")
+    cluster.deliver()
+    assert cluster.leaders() == []  # its log is shorter, and it needs the other's vote
+    elect(cluster, "a")
+    cluster.deliver()
+    cluster.wait()
+    assert second.role is Role.LEADER
+    assert second.configuration.voters == {2}
+    first.campaign()
+    assert (first.role, cluster.violations) == (Role.FOLLOWER, 0)
 
 
 def test_the_second_of_two_can_be_removed_while_it_is_down() -> None:
@@ -264,43 +262,31 @@ def test_a_malformed_configuration_entry_stops_the_replica() -> None:
         node.step(append(1, 1, 1, [Entry(1, 2, EntryType.CONFIGURATION, b"?")]))
 
 
-def two_leaders_change_the_configuration(node_class: type[Node]) -> None:
+@pytest.mark.parametrize(("node_class", "caught"), [(Node, False), (ChangesAtAnyTime, True)])
+def test_why_a_leader_commits_in_its_own_term_before_it_changes_the_configuration(
+    node_class: type[Node], caught: bool
+) -> None:
     """The story that corrected 4.1, with four servers.
 
-    RaftHost 1 adds host 5, and only host 5 hears of it.  RaftHost 2, elected meanwhile by
-    2, 3 and 4, removes host 1, which is committed by 2 and 3.  Then host 1
-    restarts, is elected by 1, 4 and 5, and knows nothing of what was committed.
+    Server a adds e, and only e hears of it.  Meanwhile b is elected by b, c and d.  It removes a, which b and
+    c commit.  Then a restarts, is elected by a, d and e, and knows nothing of what was committed.
     """
-    network = RaftNetwork(5, seed=1, voters=4, node_class=node_class, check_quorum=False, pre_vote=False)
-    network.elect(1)
-    network.side = frozenset({1, 5})
-    network.node(1).propose_configuration(Change(ADD, 5))
-    network.after(network.hosts[1])
-    network.settle()
+    cluster = led_by_a("abcd", node_class)
+    cluster.add("e", "a")
+    cluster.disconnect("ae")
+    cluster.deliver()
 
-    second = network.node(2)
-    second.campaign()
-    network.after(network.hosts[2])
-    network.settle_until(lambda: second.role is Role.LEADER)
-    network.pool = []  # its first entry reaches nobody
-    network.side = frozenset({1, 4, 5})
-    try:
-        second.propose_configuration(Change(REMOVE, 1))
-    except ChangeRefused:
-        return
-    network.after(network.hosts[2])
-    network.beat(2)
-    network.settle()
+    elect(cluster, "b")
+    cluster.lose()
+    cluster.disconnect("ade")
+    cluster.remove("a", "b")
+    assert bool(cluster.server("b").refusal) != caught
+    cluster.heartbeat("b")
+    cluster.deliver()
 
-    network.hosts[1].crash(written=True)
-    network.hosts[1].start()
-    for _ in range(3):
-        network.node(1).campaign()
-        network.after(network.hosts[1])
-        network.settle()
-
-
-def test_why_a_leader_commits_in_its_own_term_before_it_changes_the_configuration() -> None:
-    two_leaders_change_the_configuration(Node)
-    with pytest.raises(SafetyViolation):
-        two_leaders_change_the_configuration(ChangesAtAnyTime)
+    cluster.crash("a")
+    cluster.restart("a")
+    cluster.time_out("a")  # d has voted in this term
+    cluster.deliver()
+    elect(cluster, "a")
+    assert (cluster.violations > 0) == caught

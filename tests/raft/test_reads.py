@@ -7,10 +7,9 @@ from typing import Any
 import pytest
 
 from rusd.raft import Change, ChangeKind, MessageType, Node, NoLeader, ReadState, Role
-from rusd.teaching.learn.history import SafetyViolation
 from rusd.teaching.learn.mutants import ReadsTooSoon, ReadsUnconfirmed
 from tests.raft.builders import acknowledge, append, carry_out, make_leader, make_node, message, sent, tick
-from tests.raft.network import RaftNetwork
+from tests.raft.stories import elect, led_by_a
 
 HEARTBEAT = MessageType.HEARTBEAT
 RESPONSE = MessageType.HEARTBEAT_RESPONSE
@@ -200,59 +199,36 @@ def test_a_smaller_quorum_may_confirm_at_once() -> None:
     assert carry_out(node).reads == [ReadState(1, b"r")]
 
 
-def deposed_leader_reads(node_class: type[Node]) -> RaftNetwork:
-    """Host 1 leads and is cut off; host 2 is elected and commits; a client reads from host 1."""
-    network = RaftNetwork(3, seed=1, node_class=node_class, check_quorum=False)
-    network.elect(1)
-    network.side = frozenset({1})
-    network.elect(2)
-    network.node(2).propose(b"new")
-    network.after(network.hosts[2])
-    network.settle()
-    network.history.reads_asked[b"r"] = network.node(2).commit_index
-    assert network.node(1).role is Role.LEADER
-    network.node(1).read_index(b"r")
-    network.after(network.hosts[1])
-    network.settle()
-    return network
-
-
-def test_a_deposed_leader_confirms_no_reads() -> None:
+@pytest.mark.parametrize(("node_class", "caught"), [(Node, False), (ReadsUnconfirmed, True)])
+def test_a_deposed_leader_confirms_no_reads(node_class: type[Node], caught: bool) -> None:
     """6.4: another leader may have been elected of which it is unaware."""
-    assert deposed_leader_reads(Node).history.reads_answered == 0
-    with pytest.raises(SafetyViolation):
-        deposed_leader_reads(ReadsUnconfirmed)
-
-
-def new_leader_reads(node_class: type[Node]) -> None:
-    """Host 1 commits an entry, and host 2 is elected before it hears that it is committed."""
-    network = RaftNetwork(3, seed=1, node_class=node_class, check_quorum=False)
-    first, second = network.elect(1), network.node(2)
-    _, index = first.propose(b"x")
-    network.after(network.hosts[1])
-    network.settle_until(lambda: first.commit_index == index)
-    assert second.last_index == index > second.commit_index
-    network.pool = []
-    network.side = frozenset({1})
-    second.campaign()
-    network.after(network.hosts[2])
-    network.settle_until(lambda: second.role is Role.LEADER)
-    network.history.reads_asked[b"r"] = index
-    second.read_index(b"r")
-    network.after(network.hosts[2])
-    network.settle()
-    network.beat(2)
-    network.settle()
-    assert network.history.reads_answered == 1
+    cluster = led_by_a("abc", node_class)
+    cluster.disconnect("a")
+    elect(cluster, "b")
+    cluster.write("new", "b")
+    cluster.deliver()
+    assert cluster.running("a").role is Role.LEADER
+    cluster.read("a")
+    cluster.deliver()
+    assert (cluster.server("a").answer, cluster.violations) == (("nothing", 1) if caught else (None, 0))
 
 
 @pytest.mark.parametrize(("node_class", "caught"), [(Node, False), (ReadsTooSoon, True)])
 def test_a_new_leader_does_not_read_below_what_its_predecessor_committed(
     node_class: type[Node], caught: bool
 ) -> None:
-    try:
-        new_leader_reads(node_class)
-    except SafetyViolation:
-        assert caught
-    else:
-        assert not caught
+    """Server a commits an entry, and b is elected before it hears that the entry is committed."""
+    cluster = led_by_a("abc", node_class)
+    cluster.write("x", "a")
+    assert cluster.deliver(until=lambda: cluster.was_committed("x"))
+    second = cluster.running("b")
+    assert second.last_index == cluster.running("a").commit_index > second.commit_index
+    cluster.lose()
+    cluster.disconnect("a")
+    elect(cluster, "b")
+    cluster.read("b")
+    cluster.deliver()
+    cluster.heartbeat("b")
+    cluster.deliver()
+    assert cluster.server("b").answer is not None
+    assert cluster.violations == caught

@@ -39,7 +39,10 @@ def run(seeds: range, profile: str, nodes: int, additions: str = "") -> Coverage
 
 
 @pytest.mark.parametrize("profile", PROFILES)
-@pytest.mark.parametrize(("nodes", "seeds"), [(3, range(8)), (5, range(100, 102))])
+@pytest.mark.parametrize(
+    ("nodes", "seeds"),
+    [(3, range(3)), pytest.param(3, range(3, 8), marks=pytest.mark.full), (5, range(100, 102))],
+)
 def test_clusters_are_safe_and_recover(profile: str, nodes: int, seeds: range) -> None:
     run(seeds, profile, nodes)
 
@@ -49,13 +52,13 @@ def test_clusters_of_other_sizes_are_safe_and_recover(nodes: int, seeds: range) 
     run(seeds, "rough", nodes)
 
 
-@pytest.mark.parametrize("profile", ["rough", "turning"])
+@pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
 def test_clusters_are_safe_without_the_thesis_additions(profile: str) -> None:
     """PreVote and CheckQuorum are there for calm; safety must not depend on them."""
     run(range(200, 206), profile, 3, " --plain")
 
 
-@pytest.mark.parametrize("profile", ["rough", "turning"])
+@pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
 def test_clusters_are_safe_and_recover_without_pre_vote(profile: str) -> None:
     """As with ``--pre-vote=false``: a server whose term ran ahead has to be heard all the same."""
     run(range(200, 206), profile, 3, " --no-pre-vote")

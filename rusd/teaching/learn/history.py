@@ -92,7 +92,6 @@ class History(Facts[Entry]):
         self.applied_entries: dict[int, Entry] = {}
         self.reads_asked: dict[bytes, int] = {}
         self.reads_answered = 0
-        self.snapshots_installed = 0
 
     def observe(self, node: Node) -> None:
         """Look at one replica after it has done something.
