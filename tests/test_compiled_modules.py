@@ -6,9 +6,13 @@ The compiler accepts code that breaks these rules, but the compiled code then fa
 from __future__ import annotations
 
 import ast
+import subprocess
+import sys
 import tomllib
 from collections.abc import Iterator
 from pathlib import Path
+
+import pytest
 
 from rusd.base.logs import LEVELS
 
@@ -41,17 +45,71 @@ def test_classes_with_subclasses_in_python_allow_them() -> None:
             "allow_interpreted_subclasses" in ast.unparse(decorator) for decorator in one.decorator_list
         )
     }
-    subclasses = [
-        f"{path}:{one.lineno}: {one.name}"
-        for path in sorted(set(ROOT.glob("rusd/**/*.py")) - compiled)
-        for one in classes(path)
-        if closed & {ast.unparse(base) for base in one.bases} - {own.name for own in classes(path)}
-    ]
+    subclasses = []
+    for path in sorted(set(ROOT.glob("rusd/**/*.py")) - compiled):
+        own = classes(path)
+        foreign = closed - {one.name for one in own}
+        subclasses += [
+            f"{path}:{one.lineno}: {one.name}" for one in own if foreign & set(map(ast.unparse, one.bases))
+        ]
     assert subclasses == []
 
 
 def classes(path: Path) -> list[ast.ClassDef]:
     return [node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.ClassDef)]
+
+
+COMPARISONS = """\
+import attrs
+from rusd.base.values import frozen
+from rusd.raft import HardState
+
+@frozen
+class Point:
+    x: int
+
+@attrs.define(eq=False)
+class Unique:
+    x: int
+
+@attrs.frozen
+class OwnRule:
+    def __eq__(self, other: object) -> bool:
+        return True
+
+def compare(a: Point, b: Point, maybe: Point | None, many: list[Point], two: tuple[Point, Point]) -> object:
+    return [
+        a == b,  # wrong
+        a != many[0],  # wrong
+        maybe is not None and maybe == a,  # wrong
+        a in (b, None),  # wrong
+        a not in [b],  # wrong
+        a in two,  # wrong
+        (1, a) == (1, b),  # wrong
+        [each for each in many if each == attrs.evolve(a, x=1)],  # wrong
+        HardState() == HardState(),  # wrong
+        a.x == b.x,
+        a is b,
+        a == maybe,
+        a in many,
+        a in {b},
+        [a] == many,
+        Unique(1) == Unique(1),
+        OwnRule() == OwnRule(),
+    ]
+"""
+
+
+def test_compiled_modules_compare_no_attrs_instances(tmp_path: Path) -> None:
+    """The sample shares the run of mypy, which takes some seconds.  Only its wrong lines may be found."""
+    pytest.importorskip("mypy")
+    sample = tmp_path / "sample.py"
+    sample.write_text(COMPARISONS)
+    command = [sys.executable, "-m", "tests.support.comparisons", *sorted(compiled_modules()), sample]
+    found = subprocess.check_output(command, cwd=ROOT, text=True, timeout=100).splitlines()
+    assert [line for line in found if not line.startswith(str(sample))] == []
+    wrong = [number for number, line in enumerate(COMPARISONS.splitlines(), 1) if line.endswith("# wrong")]
+    assert sorted(int(line.split(":")[1]) for line in found) == wrong
 
 
 def test_each_rule_finds_its_fault() -> None:
