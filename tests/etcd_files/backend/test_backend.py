@@ -33,7 +33,7 @@ def buckets(content: bytes) -> dict[bytes, dict[bytes, bytes]]:
 
 
 def apply(machine: StateMachine, kind: RequestKind, request: Any) -> Any:
-    result = machine.apply(kind, request, ENDLESS, Identity("root", machine.auth.revision))
+    result = machine.apply(kind, prepare(kind, request), ENDLESS, Identity("root", machine.auth.revision))
     assert not hasattr(result, "send"), "a request that takes several steps"
     return result
 
@@ -227,11 +227,9 @@ def test_a_lease_message_has_the_fields_of_etcd() -> None:
 def test_a_dry_run_finds_the_beginning_and_the_size_of_the_file(lengths: Iterable[int]) -> None:
     machine = StateMachine()
     for number, length in enumerate(lengths):
-        put = rpc_pb2.PutRequest(key=b"k", value=bytes(length))
-        machine.apply(RequestKind.PUT, prepare(RequestKind.PUT, put))
+        apply(machine, RequestKind.PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(length)))
         if number % 3 == 2:
-            delete = rpc_pb2.DeleteRangeRequest(key=b"k")
-            machine.apply(RequestKind.DELETE_RANGE, prepare(RequestKind.DELETE_RANGE, delete))
+            apply(machine, RequestKind.DELETE_RANGE, rpc_pb2.DeleteRangeRequest(key=b"k"))
     state = cut(machine, 9, 2, (), ())
     contents = Contents(state.summary, "3.7.0")
     finish(contents.collect_steps(state, ENDLESS))
