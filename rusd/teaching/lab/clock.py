@@ -59,5 +59,6 @@ class LabClock:
     async def sleep_until(self, deadline: float) -> None:
         await trio.lowlevel.checkpoint()
         while (left := deadline - self.monotonic()) > 0:
-            with trio.move_on_after(left / self._speed if self._speed else math.inf):
+            # At least a microsecond, because rounding can leave a rest too small to move a simulated clock.
+            with trio.move_on_after(max(left / self._speed, 1e-6) if self._speed else math.inf):
                 await self._changed.wait()

@@ -64,7 +64,9 @@ class Lab:
         self.clock = LabClock(environment.clock)
         self.feed = Feed(self._present, past=Past(lambda: self._present()["events"]))
         network = MemoryTransport()  # for calls and snapshots
-        self.members = [Member(number, size, self.clock, network) for number in range(1, size + 1)]
+        self.members = [
+            Member(number, size, self.clock, network, environment.random) for number in range(1, size + 1)
+        ]
         self._machines = Machines(network, self.members)
         self._by_raft_id = {member.raft_id: member for member in self.members}
         self._recorder = Recorder(
@@ -315,6 +317,7 @@ class Lab:
             for member in self.members:
                 await member.stop()
                 member.wipe()
+            self._network.lose_all()  # the new members have the same ids, and would believe them
             self._notes.clear()
             self._calls.forget()
             self._history = History(self._name, self._recorder.label)

@@ -49,7 +49,14 @@ class Member(Machine):
     ``server`` is None while it doesn't serve clients.
     """
 
-    def __init__(self, number: int, size: int, clock: LabClock, network: MemoryTransport) -> None:
+    def __init__(
+        self,
+        number: int,
+        size: int,
+        clock: LabClock,
+        network: MemoryTransport,
+        chance: random.Random | None = None,
+    ) -> None:
         place = self._place = Place(number - 1, [f"member{each + 1}" for each in range(size)], network)
         super().__init__(f"member{number}", place.pause)
         self.number = number
@@ -63,6 +70,7 @@ class Member(Machine):
         """How many entries the log of the replica has before the first one of ``node``."""
         self.raft_id = member_id([peer_url(number - 1)], rusd.Config().initial_cluster_token)
         self._clock = clock
+        self._random = chance or random.SystemRandom()
         self._disk = MemoryDisk()
         self._slow_disk = ExitStack()
         self._settings = place.settings | {
@@ -91,7 +99,7 @@ class Member(Machine):
             clock=PausableClock(self.pause, self._clock),
             disk=self._disk,
             transport=self._place.transport,
-            random=random.SystemRandom(),
+            random=self._random,
             log_sink=self.log,
             hooks=hooks,
             threads=LabThreads(self._clock),

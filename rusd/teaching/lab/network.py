@@ -121,6 +121,11 @@ class LabNetwork:
         self._recorder.dropped(message_id)
         return True
 
+    def lose_all(self) -> None:
+        """Lose all Raft messages and proposals that are on their way."""
+        while self._on_the_way:
+            self._recorder.dropped(self._on_the_way.popleft().message_id)
+
     def _due(self) -> float:
         return self._clock.milliseconds + LATENCY_SECONDS * 1000
 

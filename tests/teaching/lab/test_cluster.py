@@ -11,7 +11,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
-from rusd.environment import real_environment
+from rusd.environment import Environment
 from rusd.raft import Message, MessageType
 from rusd.rpc.net import connect
 from rusd.teaching.events.recorder import Recorder
@@ -19,6 +19,21 @@ from rusd.teaching.events.requests import describe_entry
 from rusd.teaching.lab.clock import LabClock
 from rusd.teaching.lab.cluster import Lab
 from rusd.teaching.lab.network import LabNetwork
+from rusd.testing import MemoryTransport, TrioClock, make_environment, member_environment
+from tests.support.task_order import seed_task_order
+
+
+@pytest.fixture(autouse=True)
+def clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The network of the clients.  It is in memory, because the simulated clock waits for no socket."""
+    seed_task_order(0, monkeypatch)
+    network = MemoryTransport()
+    monkeypatch.setattr(member_environment, "SocketTransport", lambda: network)
+
+
+def simulated() -> Environment:
+    """Return an environment with Trio's clock, seeded chance, and the network of the fixture ``clients``."""
+    return make_environment(clock=TrioClock(), transport=member_environment.SocketTransport())
 
 
 class Page:
@@ -67,7 +82,7 @@ class Page:
 @asynccontextmanager
 async def running_lab(size: int = 3) -> AsyncIterator[tuple[Lab, Page]]:
     """Run a lab, and follow its events."""
-    lab = Lab(size, real_environment())
+    lab = Lab(size, simulated())
     async with trio.open_nursery() as nursery:
         await nursery.start(lab.run)
         page = Page(lab)
@@ -76,7 +91,7 @@ async def running_lab(size: int = 3) -> AsyncIterator[tuple[Lab, Page]]:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_write_can_be_followed_through_all_logs() -> None:
+async def test_a_write_can_be_followed_through_all_logs(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         assert await lab.put("a", "1") == {"answer": "revision 2"}
         await page.until(lambda: all(log[-1][1] == "a=1" for log in page.logs.values()))
@@ -87,7 +102,7 @@ async def test_a_write_can_be_followed_through_all_logs() -> None:
         assert page.logs[1][ended["index"] - 1][1] == "a=1"
 
 
-async def test_another_member_leads_after_the_leader_was_cut_off() -> None:
+async def test_another_member_leads_after_the_leader_was_cut_off(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         old = page.leader()
         assert old is not None
@@ -99,7 +114,7 @@ async def test_another_member_leads_after_the_leader_was_cut_off() -> None:
         assert page.logs[old][-1][1] == "b=2"
 
 
-async def test_nothing_moves_while_time_stands_still() -> None:
+async def test_nothing_moves_while_time_stands_still(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         lab.speed(0)
         assert await lab.put("a", "1") == {"pending": True}
@@ -112,7 +127,7 @@ async def test_nothing_moves_while_time_stands_still() -> None:
         await page.until(lambda: page.of_kind("call", outcome="ok"))
 
 
-async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again() -> None:
+async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.put("a", "1")
         leader = page.members[page.leader() or 0]
@@ -135,7 +150,7 @@ async def test_a_dropped_append_is_missed_until_the_leader_sends_it_again() -> N
         assert page.of_kind("send", type="append answer", refused=True, **{"from": append["to"]})
 
 
-async def test_a_member_that_is_made_to_time_out_starts_an_election() -> None:
+async def test_a_member_that_is_made_to_time_out_starts_an_election(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         old = page.leader()
         assert old is not None
@@ -151,7 +166,7 @@ async def test_a_member_that_is_made_to_time_out_starts_an_election() -> None:
             await lab.get("a", member=follower)
 
 
-async def test_a_page_that_comes_later_gets_the_past() -> None:
+async def test_a_page_that_comes_later_gets_the_past(autojump_clock) -> None:
     async with running_lab() as (lab, first):
         await lab.put("a", "1")
         later = Page(lab, from_start=True)
@@ -163,7 +178,7 @@ async def test_a_page_that_comes_later_gets_the_past() -> None:
         assert later.logs == first.logs
 
 
-async def test_a_killed_member_finds_its_log_again() -> None:
+async def test_a_killed_member_finds_its_log_again(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.put("a", "1")
         victim = page.leader()
@@ -178,7 +193,7 @@ async def test_a_killed_member_finds_its_log_again() -> None:
         assert [entry[1] for entry in page.logs[victim]].count("a=1") == 1
 
 
-async def test_a_deposed_leader_answers_old_data_only_without_the_rule() -> None:
+async def test_a_deposed_leader_answers_old_data_only_without_the_rule(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         await lab.rule("ReadsUnconfirmed")
         await page.until(lambda: page.of_kind("note"))
@@ -210,9 +225,9 @@ async def _read_from_a_deposed_leader(lab: Lab, page: Page) -> None:
         await lab.get("a", member=old)
 
 
-async def test_watches_are_listed_with_the_number_of_their_events() -> None:
+async def test_watches_are_listed_with_the_number_of_their_events(autojump_clock) -> None:
     async with running_lab(1) as (lab, _):
-        member, environment = lab.members[0], real_environment()
+        member, environment = lab.members[0], simulated()
         log = make_logger(environment.log_sink, environment.clock)
         request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"a", range_end=b"b"))
         async with (
@@ -229,7 +244,7 @@ async def test_watches_are_listed_with_the_number_of_their_events() -> None:
         assert [(key["key"], key["value"]) for key in lab.keys("a")["keys"]] == [("ab", "1")]
 
 
-async def test_impossible_commands_are_refused() -> None:
+async def test_impossible_commands_are_refused(autojump_clock) -> None:
     async with running_lab() as (lab, _):
         for command, problem in (
             (lambda: lab.pause(4), r"no member 4: the members are 1 to 3"),
@@ -243,7 +258,7 @@ async def test_impossible_commands_are_refused() -> None:
                 command()
 
 
-async def test_no_member_is_started_twice_while_a_new_cluster_begins() -> None:
+async def test_no_member_is_started_twice_while_a_new_cluster_begins(autojump_clock) -> None:
     async with running_lab() as (lab, page), trio.open_nursery() as nursery:
         nursery.start_soon(lab.rule)
         while lab.members[0].is_running:
@@ -254,9 +269,21 @@ async def test_no_member_is_started_twice_while_a_new_cluster_begins() -> None:
         assert not page.of_kind("note", level="wrong")
 
 
-async def test_a_snapshot_is_lost_when_its_sender_is_killed() -> None:
+async def test_no_message_of_the_old_cluster_reaches_a_new_one(autojump_clock) -> None:
+    async with running_lab() as (lab, page):
+        lab.speed(0)
+        await lab.put("old", "1")
+        await page.until(lambda: any(log[-1][1] == "old=1" for log in page.logs.values()))
+        last = page.of_kind("send")[-1]["id"]
+        await lab.rule()
+        await page.until(lambda: page.of_kind("note"))
+        assert page.of_kind("drop", id=last)
+        assert all(member.is_running for member in lab.members)
+
+
+async def test_a_snapshot_is_lost_when_its_sender_is_killed(autojump_clock) -> None:
     events: list[dict[str, Any]] = []
-    environment = real_environment()
+    environment = simulated()
     recorder = Recorder(lambda: 0.0, events.append, describe_entry)
     network = LabNetwork(LabClock(environment.clock), recorder, environment.random)
     with trio.CancelScope() as killed:
@@ -265,7 +292,7 @@ async def test_a_snapshot_is_lost_when_its_sender_is_killed() -> None:
     assert [event["kind"] for event in events] == ["send", "drop"]
 
 
-async def test_a_member_that_has_missed_much_gets_a_snapshot() -> None:
+async def test_a_member_that_has_missed_much_gets_a_snapshot(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         victim = next(number for number in page.members if number != page.leader())
         await lab.kill(victim)
@@ -277,7 +304,7 @@ async def test_a_member_that_has_missed_much_gets_a_snapshot() -> None:
         await page.until(lambda: page.members[victim]["applied"] > 2500)
 
 
-async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_restart() -> None:
+async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_restart(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         victim = next(number for number in page.members if number != page.leader())
         lab.pause(victim)
@@ -287,7 +314,7 @@ async def test_a_member_that_was_killed_in_a_pause_can_be_reached_after_its_rest
         await page.until(lambda: any(entry[1] == "a=1" for entry in page.logs[victim]))
 
 
-async def test_a_second_page_gets_no_event_that_its_first_state_contains() -> None:
+async def test_a_second_page_gets_no_event_that_its_first_state_contains(autojump_clock) -> None:
     async with running_lab(1) as (lab, first):
         lab.drop(0.5)
         second = Page(lab)

@@ -48,6 +48,7 @@ def lab() -> Iterator[Running]:
             lab.process.kill()
 
 
+@pytest.mark.full  # the page waits for an answer for one second of real time
 def test_clients_and_the_page_use_the_same_cluster(lab: Running) -> None:
     with Client(lab.endpoints[0]) as client:
         client.put(b"a", b"1")
