@@ -71,7 +71,14 @@ def _find(phrases: Sequence[Phrase[T]], line: str, kind: str) -> Callable[[Clust
         if found:
             action, groups = phrase.action, found.groups()
             return lambda cluster: action(cluster, *groups)
-    raise CommandError(_correction(phrases, words, kind))
+    raise _NoPhraseError(phrases, words, kind)
+
+
+class _NoPhraseError(CommandError):
+    """Looks for similar phrases only when it is shown, because reading the lessons tries their text, too."""
+
+    def __str__(self) -> str:
+        return _correction(*self.args)
 
 
 def _correction(phrases: Sequence[Phrase[T]], words: str, kind: str) -> str:
