@@ -16,7 +16,7 @@ import pytest
 
 from chaos.ports import free_ports
 from etcdpb import rpc_pb2
-from tests.support.client import Client, eventually
+from tests.support.client import Client
 from tests.support.processes import Server, kind_under_test, started
 
 ROOT = Path(__file__).parent.parent
@@ -24,6 +24,8 @@ EXAMPLES = sorted((ROOT / "examples").glob("*.py"))
 RECIPES = ROOT / "examples" / "recipes"
 TLS_CLUSTER = ROOT / "examples" / "tls" / "cluster.py"
 ENVIRONMENT = {"PYTHONPATH": str(ROOT), "PYTHONUNBUFFERED": "1"}
+STEADY_LEADER = {"ETCD_ELECTION_TIMEOUT": "10000", "ETCD_UNSAFE_NO_FSYNC": "true"}
+"""A busy machine or disk must not depose the leader, because an election fails the writes that it meets."""
 
 WORKER = r"(ann|ben|cem)"
 OUTPUTS = {
@@ -50,6 +52,7 @@ def test_the_example_runs(path: Path) -> None:
     assert run([sys.executable, "-W", "error", str(path)])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", OUTPUTS)
 def test_the_recipe_does_what_it_promises(name: str, server: Server) -> None:
     pytest.importorskip("purerpc")
@@ -57,6 +60,7 @@ def test_the_recipe_does_what_it_promises(name: str, server: Server) -> None:
     assert re.fullmatch(OUTPUTS[name], output), output
 
 
+@pytest.mark.full
 def test_a_followed_configuration_survives_a_crash_of_the_server(tmp_path: Path) -> None:
     pytest.importorskip("purerpc")
     with Server(kind_under_test(), tmp_path) as server:
@@ -74,22 +78,23 @@ def test_a_followed_configuration_survives_a_crash_of_the_server(tmp_path: Path)
             assert last == "configuration: {'colour': 'red', 'stop': 'now'}"
 
 
+@pytest.mark.full
 def test_the_cluster_with_certificates_serves_alice(tmp_path: Path) -> None:
     port = first_of_six_free_ports()
     command = [sys.executable, str(TLS_CLUSTER), str(tmp_path), str(port)]
-    with started(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as program:
+    with started(command, env=ENVIRONMENT | STEADY_LEADER, stdout=subprocess.PIPE, text=True) as program:
         assert program.stdout is not None
         assert "The cluster runs" in program.stdout.readline(), "see the logs of the members"
         ca, key, cert = ((tmp_path / name).read_bytes() for name in ("ca.crt", "alice.key", "alice.crt"))
         with grpc.secure_channel(f"localhost:{port}", grpc.ssl_channel_credentials(ca, key, cert)) as channel:
             request = rpc_pb2.PutRequest(key=b"k", value=b"v").SerializeToString()
-            call = channel.unary_unary("/etcdserverpb.KV/Put")
-            # On a busy machine, an election can fail the first attempt.
-            eventually(lambda: call.future(request, timeout=30).exception() is None, "alice writes")
+            answer = channel.unary_unary("/etcdserverpb.KV/Put")(request, timeout=30)
+            assert rpc_pb2.PutResponse.FromString(answer).header.revision == 2
         program.send_signal(signal.SIGINT)
     assert program.returncode == 0
 
 
+@pytest.mark.full
 def test_the_cluster_with_certificates_ends_if_its_first_member_can_have_no_majority(tmp_path: Path) -> None:
     port = first_of_six_free_ports()
     command = [sys.executable, str(TLS_CLUSTER), str(tmp_path), str(port)]
@@ -98,23 +103,23 @@ def test_the_cluster_with_certificates_ends_if_its_first_member_can_have_no_majo
         socket.create_server(("127.0.0.1", port + 4)),
         started(command, env=ENVIRONMENT, stderr=subprocess.PIPE, text=True) as program,
     ):
-        assert re.match("member [bc] did not start; see ", program.communicate(timeout=120)[1])
+        assert re.match("member [bc] did not start; see ", program.communicate(timeout=100)[1])
     assert program.returncode == 1
 
 
 def first_of_six_free_ports() -> int:
-    while True:
-        (first,) = free_ports(1)
+    for first in free_ports(20):
         with suppress(OSError):
             for port in range(first, first + 6):
                 socket.create_server(("127.0.0.1", port)).close()
             return first
+    raise AssertionError("found no six free ports in a row")
 
 
 def run(command: Sequence[str]) -> str:
     """Return what the command prints."""
     done = subprocess.run(
-        command, cwd=ROOT, env=ENVIRONMENT, capture_output=True, text=True, timeout=120, check=False
+        command, cwd=ROOT, env=ENVIRONMENT, capture_output=True, text=True, timeout=100, check=False
     )
     assert done.returncode == 0, done.stderr
     return done.stdout
