@@ -124,31 +124,28 @@ calls = st.one_of(
 )
 
 
-@given(
-    st.integers(0, 7),
-    st.sampled_from(STATE_SCALES),
-    st.binary(max_size=6),
-    st.lists(st.tuples(calls, st.integers(0, 7)), max_size=25),
-)
-@settings(
-    max_examples=300,
-    derandomize=True,
-    database=None,
-    suppress_health_check=list(HealthCheck),
-)
-def test_any_accepted_request_applies_to_any_state(
-    choices: int, sizes: Sizes, turns: bytes, requests: list[Any]
-) -> None:
-    with sorted_lists_for(sizes):
-        session = Session(choices, turns, publish_at_once=0, sizes=sizes)
-        for (path, request), what in requests:
-            session.call(path, request.SerializeToString())
-            if what < 3:
-                session.settle()
-            elif what < 5:
-                session.slices(what)
-                session.work(what)
-        session.finish()
+@pytest.mark.parametrize("examples", [60, pytest.param(300, marks=pytest.mark.full)])
+def test_any_accepted_request_applies_to_any_state(examples: int) -> None:
+    @settings(max_examples=examples, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
+    @given(
+        st.integers(0, 7),
+        st.sampled_from(STATE_SCALES),
+        st.binary(max_size=6),
+        st.lists(st.tuples(calls, st.integers(0, 7)), max_size=25),
+    )
+    def check(choices: int, sizes: Sizes, turns: bytes, requests: list[Any]) -> None:
+        with sorted_lists_for(sizes):
+            session = Session(choices, turns, publish_at_once=0, sizes=sizes)
+            for (path, request), what in requests:
+                session.call(path, request.SerializeToString())
+                if what < 3:
+                    session.settle()
+                elif what < 5:
+                    session.slices(what)
+                    session.work(what)
+            session.finish()
+
+    check()
 
 
 @pytest.mark.parametrize("steps", range(6))
@@ -241,7 +238,9 @@ RANGE = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")).Serializ
 DELETE = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"k")).SerializeToString()
 
 
-@pytest.mark.parametrize("innermost", [PUT, RANGE, DELETE, b""])
+@pytest.mark.parametrize(
+    "innermost", [PUT, *(pytest.param(each, marks=pytest.mark.full) for each in (RANGE, DELETE, b""))]
+)
 @pytest.mark.parametrize("branch", [0, 1])
 def test_transactions_of_any_depth_are_refused_or_apply(branch: int, innermost: bytes) -> None:
     for depth in range(1, 140):

@@ -363,7 +363,9 @@ def test_every_watcher_hears_everything_once_or_is_told_that_it_can_not(make_wor
     )
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize(
+    "seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.full) for seed in range(10, 30))]
+)
 def test_the_same_holds_on_long_busy_walks(make_world: Callable, seed: int) -> None:
     """Hypothesis shrinks well but wanders little; these walks are deep, and repeat by their seed."""
     chance = random.Random(seed)

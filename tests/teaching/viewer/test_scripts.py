@@ -5,10 +5,15 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.support.tools import program
 
 
+@pytest.mark.full
 def test_the_scripts_without_a_browser() -> None:
     tests = sorted(map(str, Path(__file__).parent.glob("*.test.js")))
-    done = subprocess.run([program("node"), "--test", *tests], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [program("node"), "--test", *tests], capture_output=True, text=True, timeout=100, check=False
+    )
     assert done.returncode == 0, done.stdout
