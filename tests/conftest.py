@@ -24,9 +24,10 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "false"
 
 # By default, Hypothesis fails a test if one example takes longer than 200 ms, or if its inputs take long to
-# generate.  Both happen to correct code on a busy machine.
+# generate.  Both happen to correct code on a busy machine.  Each run tries the same examples, so that no
+# test fails by chance.  To try others, pass --hypothesis-profile=default.
 settings.register_profile(
-    "any speed", settings(), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    "any speed", settings(), deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("any speed")
 
