@@ -130,6 +130,7 @@ class Log:
         self._clock = clock
         self._turns = self._endlessly(turns)
         self._committed: deque[Entry] = deque()  # not seen by the follower
+        self._progressed = trio.lowlevel.ParkingLot()
         self.core = Core(node, self._machine, member=MEMBER, boot=BOOT, sizes=machine.sizes)
         node.campaign()
         self.apply()
@@ -235,6 +236,10 @@ class Log:
             if error is not None:
                 raise error
 
+    async def wait_between_entries(self) -> None:
+        while not self.core.between_entries:
+            await self._progressed.park()
+
     # -- what the shell does --------------------------------------------------------------------------
 
     @property
@@ -254,6 +259,7 @@ class Log:
         while self._committed and self._committed[0].index <= core.applied_index:
             self._follow(self._committed.popleft())
         core.check()
+        self._progressed.unpark_all()
 
     def apply(self) -> None:
         """Apply everything proposed so far, what that leads to included, and answer reads."""
