@@ -114,6 +114,15 @@ async def test_another_member_leads_after_the_leader_was_cut_off(autojump_clock)
         assert page.logs[old][-1][1] == "b=2"
 
 
+async def test_a_write_to_a_follower_that_is_cut_off_times_out(autojump_clock) -> None:
+    async with running_lab() as (lab, page):
+        follower = next(number for number in page.members if number != page.leader())
+        lab.cut(follower)
+        assert await lab.put("a", "1", member=follower) == {"pending": True}
+        await page.until(lambda: page.of_kind("call", outcome="unknown"))
+        assert not any(entry[1] == "a=1" for log in page.logs.values() for entry in log)
+
+
 async def test_nothing_moves_while_time_stands_still(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         lab.speed(0)
@@ -256,6 +265,8 @@ async def test_impossible_commands_are_refused(autojump_clock) -> None:
         ):
             with pytest.raises(ValueError, match=problem):
                 command()
+        with pytest.raises(ValueError, match="key is not provided"):
+            await lab.put("", "1")
 
 
 async def test_no_member_is_started_twice_while_a_new_cluster_begins(autojump_clock) -> None:
