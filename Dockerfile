@@ -1,4 +1,5 @@
-# An image that can replace etcd's: it has the commands "etcd" and "etcdutl", and the same data folder and ports.
+# An image that can replace etcd's: it has the commands "etcd", "etcdctl" and "etcdutl", and the same working
+# directory and ports.
 #
 #     docker build -t rusd .
 #     docker run --rm -p 2379:2379 rusd
@@ -7,13 +8,22 @@ FROM python:3.13 AS build
 COPY . /source
 RUN RUSD_COMPILE=1 pip wheel --no-cache-dir --wheel-dir /wheels /source
 
+# Health checks call etcdctl.  This is the version with which rusd is tested.
+FROM golang:1.26 AS etcdctl
+WORKDIR /source
+COPY tests/oracle/go.mod tests/oracle/go.sum ./
+RUN CGO_ENABLED=0 go build -trimpath -ldflags="-s -w" -o /etcdctl go.etcd.io/etcd/etcdctl/v3
+
 FROM python:3.13-slim
 RUN --mount=type=bind,from=build,source=/wheels,target=/wheels \
     pip install --no-cache-dir --no-index --find-links /wheels rusd \
     && ln -s rusd /usr/local/bin/etcd \
     && ln -s rusdutl /usr/local/bin/etcdutl
-ENV ETCD_DATA_DIR=/var/lib/etcd \
-    ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
-    ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379
+COPY --from=etcdctl /etcdctl /usr/local/bin/etcdctl
+# Flags and ETCD_* variables override these.  An ETCD_* variable here would conflict with its flag.
+ENV RUSD_DEFAULT_DATA_DIR=/var/lib/etcd \
+    RUSD_DEFAULT_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
+    RUSD_DEFAULT_ADVERTISE_CLIENT_URLS=http://localhost:2379
+WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
 CMD ["rusd"]

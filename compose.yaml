@@ -6,6 +6,9 @@
 x-member: &member
   build: .
   image: rusd
+  healthcheck:
+    test: ["CMD", "etcdctl", "endpoint", "health"]
+    interval: 5s
 
 x-environment: &environment
   ETCD_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380

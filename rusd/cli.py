@@ -70,7 +70,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     from rusd.config import ExitRequest, UsageError, parse
 
     try:
-        parsed = parse(argv[1:], os.environ, _read_file)
+        parsed = parse(argv[1:], os.environ, _read_file, exists=os.path.exists)
     except ExitRequest as request:
         sys.stderr.write(request.stderr)
         _print(request.output)

@@ -72,7 +72,7 @@ class Config:
     name: str = flag(STRING, "default", "name of this member", heading="Member")
     data_dir: str = flag(STRING, "", "data directory (default: <name>.etcd); :memory: stores nothing on disk")
     wal_dir: str = flag(STRING, "", "directory of the write-ahead log (default: in the data directory)")
-    snapshot_count: int = flag(UINT64, 10000, "requests between two snapshots")
+    snapshot_count: int = flag(UINT64, 10000, "requests between two snapshots", zero_is_default=True)
     heartbeat_interval: int = flag(UINT, 100, "milliseconds between heartbeats")
     election_timeout: int = flag(UINT, 1000, "milliseconds without a heartbeat until an election")
     initial_election_tick_advance: bool = flag(BOOL, True, "hold the first election sooner")
@@ -110,7 +110,9 @@ class Config:
     )
     max_txn_ops: int = flag(UINT, 128, "most operations per transaction")
     max_request_bytes: int = flag(UINT, 1572864, "largest request")
-    max_concurrent_streams: int = flag(UINT32, 4294967295, "most open calls per connection")
+    max_concurrent_streams: int = flag(
+        UINT32, 4294967295, "most open calls per connection", zero_is_default=True
+    )
     grpc_keepalive_min_time: float = flag(
         DURATION,
         5.0,
@@ -362,7 +364,7 @@ class Config:
         was_experimental=True,
     )
     snapshot_catchup_entries: int = flag(
-        UINT64, 5000, "log entries kept for slow members", was_experimental=True
+        UINT64, 5000, "log entries kept for slow members", zero_is_default=True, was_experimental=True
     )
     downgrade_check_time: float = flag(
         DURATION, 5.0, "how often to check a downgrade's progress", was_experimental=True

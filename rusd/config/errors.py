@@ -32,6 +32,11 @@ class Notice:
         getattr(log, self.level)(self.msg, **self.fields)
 
 
+def ignored(setting: str, reason: str) -> Notice:
+    """Return the warning for a setting that rusd can't use, and with which etcd starts all the same."""
+    return Notice("warn", "ignoring a setting, as etcd 3.7 does", {"setting": setting, "reason": reason})
+
+
 class UsageError(Exception):
     """The configuration can't be used, so the process must end with ``exit_code``.
 

@@ -20,6 +20,7 @@ from rusd.config.errors import (
     ExitRequest,
     Notice,
     UsageError,
+    ignored,
     refusal,
 )
 from rusd.config.flags import BOOL, STRING, Kind
@@ -77,6 +78,9 @@ SECRETS = frozenset({"control-token", "discovery-auth-token", "discovery-passwor
 
 HIDDEN = "***"
 
+_NEVER_EMPTY = ("listen-client-urls", "advertise-client-urls", "initial-advertise-peer-urls")
+"""Lists of URLs for which an empty value means the default, as in etcd."""
+
 KINDS: Mapping[str, Kind[Any]] = MappingProxyType(
     {name: flag.kind for name, flag in FLAGS.items()}
     | {old: FLAGS[name].kind for old, name in EXPERIMENTAL.items()}
@@ -100,12 +104,19 @@ class Parsed:
         return tuple(notice.msg for notice in self.notices if notice.level == "warn")
 
 
-def parse(argv: Sequence[str], environ: Mapping[str, str], read_file: Callable[[str], str | bytes]) -> Parsed:
+def parse(
+    argv: Sequence[str],
+    environ: Mapping[str, str],
+    read_file: Callable[[str], str | bytes],
+    *,
+    exists: Callable[[str], bool] = lambda _path: False,
+) -> Parsed:
     """Return the configuration that ``argv`` (without the program's name) and ``environ`` ask for.
 
     ``read_file`` returns the content of a file, or raises :class:`OSError`.  It is called only for the
-    configuration file.  Raises :class:`UsageError` if the process must not start, and
-    :class:`ExitRequest` for ``--version`` and ``--help``.
+    configuration file.  ``exists`` says whether there is a file or a directory at a path.  Raises
+    :class:`UsageError` if the process must not start, and :class:`ExitRequest` for ``--version`` and
+    ``--help``.
     """
     if argv and argv[0] in SUB_COMMANDS:
         raise refusal(f'sub command "{argv[0]}" is not supported')
@@ -122,9 +133,11 @@ def parse(argv: Sequence[str], environ: Mapping[str, str], read_file: Callable[[
     if path:
         from rusd.config.yaml_file import read_settings  # only here, because importing yaml takes a while
 
-        values = read_settings(path, read_file, KINDS, notices)
+        given, values = {}, read_settings(path, read_file, KINDS, notices)
     else:
         values = given | read_variables(environ, given, notices)
+        values |= _other_defaults(environ, values, exists)
+    _drop_unusable_old_names(values, given, notices, from_file=bool(path))
     config = _merge(values, notices, from_file=bool(path))
     if config.frozen_time and not config.control:
         raise refusal("--frozen-time needs --control, because only its /advance lets leases expire then")
@@ -202,6 +215,7 @@ def _bad_flag(message: str) -> UsageError:
 # -- the environment ----------------------------------------------------------
 
 PREFIX = "ETCD_"
+DEFAULT_PREFIX = "RUSD_DEFAULT_"
 VERSION_VARIABLE = "ETCD_VERSION"  # names a version in build scripts; it must not mean --version
 
 CONFLICT = (
@@ -235,7 +249,11 @@ def read_variables(
         try:
             values[name] = KINDS[name].read(text)
         except ValueError as error:
-            raise refusal(f'invalid value "{text}" for {variable}: {error}') from None
+            message = f'invalid value "{text}" for {variable}: {error}'
+            if name in FLAGS:
+                raise refusal(message) from None
+            notices.append(ignored(variable, message))
+            continue
         fields = {"variable_name": variable, "variable_value": HIDDEN if name in SECRETS else text}
         notices.append(Notice("info", "recognized and used environment variable", fields))
     if environ.get(VERSION_VARIABLE):
@@ -248,7 +266,49 @@ def read_variables(
     return values
 
 
+def _other_defaults(
+    environ: Mapping[str, str], given: Mapping[str, Any], exists: Callable[[str], bool]
+) -> dict[str, Any]:
+    """Return the values of variables like ``RUSD_DEFAULT_DATA_DIR``, for the flags that are not ``given``.
+
+    The image sets its defaults in this way, because a variable ``ETCD_*`` conflicts with its flag.
+    """
+    values: dict[str, Any] = {}
+    for name, flag in FLAGS.items():
+        variable = DEFAULT_PREFIX + variable_of(name).removeprefix(PREFIX)
+        if name not in given and (text := environ.get(variable)):
+            try:
+                values[name] = flag.kind.read(text)
+            except ValueError as error:
+                raise refusal(f'invalid value "{text}" for {variable}: {error}') from None
+    if _advertised(given.get("listen-client-urls", ())):  # no default can name the port that is chosen
+        values.pop("advertise-client-urls", None)
+    # A volume of etcd's image has its member in etcd's default directory.  It must not seem to be empty.
+    usual = Config(name=(values | dict(given)).get("name", "default")).directory
+    if "data-dir" in values and exists(f"{usual}/member") and not exists(f"{values['data-dir']}/member"):
+        values["data-dir"] = usual
+    return values
+
+
 # -- from given values to a configuration -------------------------------------
+
+
+def _drop_unusable_old_names(
+    values: dict[str, Any], on_command_line: Container[str], notices: list[Notice], *, from_file: bool
+) -> None:
+    """Remove each old name from ``values`` that would prevent the start, unless it is on the command line.
+
+    etcd 3.7 ignores these names in files and variables.  So a template for several versions can have a
+    setting under both names, or an old default that is no longer valid.
+    """
+    names = [old for old in (*EXPERIMENTAL, *GATE_FLAGS) if old in values and old not in on_command_line]
+    for old, value in [(old, values.pop(old)) for old in names]:
+        try:
+            validate(_merge(values | {old: value}, [], from_file=from_file), [])
+        except UsageError as error:
+            notices.append(ignored(old, error.message))
+        else:
+            values[old] = value
 
 
 def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) -> Config:
@@ -260,6 +320,9 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
     for name in sorted(IGNORED & values.keys()):
         del values[name]
         notices.append(Notice("warn", f'flag "-{name}" is no longer supported - ignoring.'))
+    for name in _NEVER_EMPTY:
+        if values.get(name) == ():
+            values[name] = FLAGS[name].default
     _rename_experimental(values, notices)
     _turn_flags_into_gates(values, notices)
     _warn_of_flags(values, notices)

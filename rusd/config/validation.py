@@ -58,7 +58,7 @@ def _check_supported(config: Config) -> None:
         value = getattr(config, flag.attribute)
         if flag.refused and value != flag.default:
             raise refusal(f"--{name} is not supported: {flag.refused}")
-        if flag.kind is DURATION and value < 0:
+        if name in ("corrupt-check-time", "compact-hash-check-time") and value < 0:
             raise refusal(f"--{name} must not be negative (set to {flag.kind.show(value)})")
 
 
@@ -88,7 +88,7 @@ def _check_logging(config: Config) -> None:
         parse_level(config.log_level)
     except ValueError as error:  # here etcd panics, which has the exit code of a bad flag
         raise UsageError(EXIT_BAD_FLAG, str(error), stderr=f"panic: {error}\n") from None
-    if config.log_format not in FORMATS:
+    if config.log_format and config.log_format not in FORMATS:
         raise refusal(f"unknown log format: {config.log_format}, supported values json, console")
     if "default" in config.log_outputs and len(config.log_outputs) > 1:
         raise refusal('multi logoutput for "default" is not supported yet')
@@ -261,12 +261,16 @@ def _warn(config: Config, notices: list[Notice]) -> None:
 
 
 def _correct(config: Config, notices: list[Notice]) -> Config:
-    """Return ``config`` with defaults for 0 where 0 means the default, and other values within bounds."""
-    changes: dict[str, Any] = {
-        flag.attribute: flag.default
-        for flag in FLAGS.values()
-        if flag.zero_is_default and getattr(config, flag.attribute) == 0
-    }
+    """Return ``config`` with defaults where 0 or nothing means the default, and values within bounds."""
+    changes: dict[str, Any] = {}
+    for setting in FLAGS.values():
+        value = getattr(config, setting.attribute)
+        if setting.kind is DURATION and value < 0 and setting.name != "watch-progress-notify-interval":
+            value = changes[setting.attribute] = 0.0
+        if setting.zero_is_default and value == 0:
+            changes[setting.attribute] = setting.default
+    if not config.log_format:
+        changes["log_format"] = FLAGS["log-format"].default
     if config.in_memory:
         changes["wal_dir"] = ""  # there are no directories
     if config.uses_discovery:

@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from rusd.base.durations import parse_duration
-from rusd.config.errors import Notice, UsageError, refusal
+from rusd.config.config import FLAGS
+from rusd.config.errors import Notice, UsageError, ignored, refusal
 from rusd.config.flags import BOOL, INT, STRING, Kind
 from rusd.config.yaml_document import load
 
@@ -87,6 +88,12 @@ _ONLY_FLAGS = {
     ),
 }
 
+_UNCHECKED = {
+    *("client-crl-file", "peer-crl-file", "v2-deprecation"),
+    *(name for keys in _SECTIONS.values() for name in keys.values()),
+}
+"""Keys at the top of the file that etcd doesn't read.  rusd uses them if their value makes sense."""
+
 
 def read_settings(
     path: str, read_file: Callable[[str], str | bytes], kinds: Mapping[str, Kind[Any]], notices: list[Notice]
@@ -102,10 +109,19 @@ def read_settings(
     except UnicodeDecodeError:
         raise refusal(f"error converting YAML to JSON: yaml: {path} is not UTF-8 text") from None
     values: dict[str, Any] = {}
-    for key, name, value in _entries(_load(path, content), kinds, notices):
-        if value == "" and kinds[name] is not STRING:  # as good as not set, like `cors: ""`
+    entries = _entries(_load(path, content), kinds, notices)
+    for key, name, value in sorted(entries, key=lambda entry: entry[0] != entry[1]):  # the sections win
+        would_erase = key != name and name in values
+        if value == "" and (kinds[name] is not STRING or would_erase):  # as good as not set, like `cors: ""`
             continue
-        values[name] = _read(key, kinds[name], value)
+        try:
+            values[name] = _read(key, kinds[name], value)
+        except UsageError as error:
+            if name in FLAGS and key not in _UNCHECKED:
+                raise
+            notices.append(ignored(key, error.message))
+    if values.get("self-signed-cert-validity") == 0:  # only in a file, 0 means the default
+        del values["self-signed-cert-validity"]
     notices.append(Notice("info", LOADED, {"path": path}))
     return values
 

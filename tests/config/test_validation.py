@@ -40,7 +40,6 @@ def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_na
             ["--listen-client-urls=http://127.0.0.1:2379"],
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ),
-        (["--listen-client-urls=", ADVERTISE], "--listen-client-urls must name at least one address"),
         (
             ["--advertise-client-urls=http://:80"],
             '--advertise-client-urls "http://:80" must be in the format "host:port", '
@@ -184,7 +183,7 @@ def test_zero_stands_for_the_default_where_etcd_has_it_so(ask) -> None:
 
     config = ask(*zeros).config
 
-    assert len(names) == 9
+    assert len(names) == 12
     for name in names:
         assert getattr(config, FLAGS[name].attribute) == FLAGS[name].default != 0
 

@@ -275,7 +275,6 @@ def test_unknown_keys_are_warned_of(ask) -> None:
         ("discovery-config: {token: x}", "both --discovery-token and --discovery-endpoints must be set"),
         ("discovery-config: {client: {auth: a}}", "invalid discovery-config.client.auth"),
         ("discovery-config: {client: {dial-timeout: 2s}}", "2s is 2000000000"),
-        ("compaction-batch-limit: 1\nexperimental-compaction-batch-limit: 2", "Use only --compaction-batch"),
     ],
 )
 def test_bad_files_are_refused_with_exit_code_1_in_one_line(text, message, refuse) -> None:
