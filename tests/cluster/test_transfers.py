@@ -286,7 +286,9 @@ async def test_a_snapshot_that_is_wrong_or_not_needed_is_refused(autojump_clock:
         await cluster.agree()
 
 
-@pytest.mark.parametrize("operation", range(10, 23))  # from the snapshot's file to the new log
+@pytest.mark.parametrize(  # from the snapshot's file to the new log
+    "operation", [pytest.param(n, marks=pytest.mark.full) if n % 3 else n for n in range(10, 23)]
+)
 async def test_a_disk_that_stops_during_an_installation_harms_nothing(
     operation: int, autojump_clock: MockClock
 ) -> None:

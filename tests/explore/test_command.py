@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from chaos.etcd import NoEtcdError, find_etcd
 from rusd.explore.command import main
 from tests.support.processes import started
+from tests.support.tools import etcd_binary
 
 SECONDS = 300  # only a test that hangs takes this long
 ROOT = Path(__file__).resolve().parents[2]
@@ -27,10 +27,7 @@ IS_TWO = ["--check", 'n=$(etcdctl get n --print-value-only); echo "n is $n"; tes
 @pytest.fixture
 def place(tmp_path):
     """The arguments of ``subprocess`` for a folder of its own, with etcdctl on the path."""
-    try:
-        folder = Path(find_etcd()).parent
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    folder = etcd_binary().parent
     variables = {"PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), "TERM": "xterm"}
     return {"cwd": tmp_path, "env": os.environ | variables, "text": True}
 
@@ -40,6 +37,7 @@ def explore(place, *arguments):
     return subprocess.run(command, **place, capture_output=True, timeout=SECONDS, check=False)
 
 
+@pytest.mark.full
 def test_a_finding_has_status_1_and_a_command_that_replays_it(place):
     done = explore(place, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html")
     assert (done.returncode, done.stderr) == (1, "")
@@ -50,6 +48,7 @@ def test_a_finding_has_status_1_and_a_command_that_replays_it(place):
     assert explore(place, *command).stdout.startswith("n is 1 (replayed; no fault)\n")
 
 
+@pytest.mark.full
 def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(place):
     check = 'test -d "$RUSD_RUN_DIR" && echo "[$RUSD_GAVE_UP]" >> seen'
     arguments = ["--actor", "etcdctl put $RUSD_ACTOR 1"] * 2 + ["--check", check, "--faults", "crash"]
@@ -68,6 +67,7 @@ def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(place):
     assert set((place["cwd"] / "seen").read_text().splitlines()) == {"[]", "[a]", "[b]", "[a b]"}
 
 
+@pytest.mark.full
 def test_a_service_is_started_again_after_a_crash(place):
     service = "etcdctl put up yes && exec sleep 1000"
     done = explore(
@@ -79,11 +79,13 @@ def test_a_service_is_started_again_after_a_crash(place):
     )
 
 
+@pytest.mark.full
 def test_an_actor_that_fails_before_the_others_have_started_is_a_finding(place):
     done = explore(place, "--actor", "exit 3", "--actor", "etcdctl put k 1")
     assert done.stdout.startswith("a fails without any fault: exit status 3")
 
 
+@pytest.mark.full
 def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
     actor = "etcdctl put k 1 || { echo 'assertion failed: not saved'; exit 1; }"
     assert explore(place, "--actor", actor, "--faults", "lost").stdout.startswith(
@@ -91,6 +93,7 @@ def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
     )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -123,6 +126,7 @@ def test_wrong_flags_are_refused(arguments, message, capsys):
     assert message in capsys.readouterr().err
 
 
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and timeout")
 def test_a_child_with_a_process_group_of_its_own_ends_with_its_actor(place):
     os.mkfifo(place["cwd"] / "alive")
@@ -155,6 +159,7 @@ def test_a_worker_that_gets_its_signal_while_it_ends_prints_nothing():
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("number", "jobs"), [(signal.SIGINT, 1), (signal.SIGTERM, 2)])
 def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
     os.mkfifo(place["cwd"] / "alive")

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from chaos.etcd import NoEtcdError, find_etcd
 from tests.support.installed_pytest import run_pytest
+from tests.support.tools import etcd_binary
 
 TESTS = """
 import unittest
@@ -81,10 +81,7 @@ def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project)
 
 @pytest.mark.long
 def test_with_a_real_etcd_the_search_runs_on_rusd_and_the_finding_on_etcd(project):
-    try:
-        path = find_etcd()
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    path = etcd_binary()
     run = run_pytest(project, "-k", "test_bad", f"--etcd-binary={path}")
     assert "It fails on a real etcd too." in run.output, run.output
 

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from chaos.etcd import NoEtcdError, find_etcd
 from etcdpb import rpc_pb2
 from rusd.explore import ExploreError, Finding, run_test
 from rusd.testing import Etcd
@@ -30,6 +29,7 @@ from tests.explore.programs import (
     retrying_increment,
     watch,
 )
+from tests.support.tools import etcd_binary
 from tests.testing.clients import Client
 
 
@@ -373,11 +373,9 @@ def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, mo
     assert os.listdir(".rusd-explore") == [".gitignore"]
 
 
+@pytest.mark.full
 def test_a_finding_is_replayed_on_a_real_etcd():
-    try:
-        path = find_etcd()
-    except NoEtcdError as error:
-        pytest.skip(str(error))
+    path = etcd_binary()
     assert finding_of(counter(retrying_increment), etcd_binary=str(path)).on_etcd is True
 
 

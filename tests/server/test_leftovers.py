@@ -158,7 +158,9 @@ async def come_and_go(port: int, said: bytes, awaited: bytes, *, rudely: bool) -
 
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="no /proc here")
 @pytest.mark.parametrize("state", STATES)
-@pytest.mark.parametrize("rudely", [False, True], ids=["closed", "reset"])
+@pytest.mark.parametrize(
+    "rudely", [pytest.param(False, marks=pytest.mark.full), True], ids=["closed", "reset"]
+)
 async def test_nothing_is_left_of_a_connection_that_goes(state: str, rudely: bool) -> None:
     environment = make_environment(clock=RealClock(), log_sink=ListSink())
     async with rusd.serve(local_config(), environment) as server, connected(server, environment) as etcd:

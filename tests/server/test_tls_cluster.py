@@ -39,6 +39,7 @@ def refusals(machine: Machine) -> set[str]:
     return {str(event["error"]) for event in machine.sink.events(REFUSED)}
 
 
+@pytest.mark.full
 async def test_a_member_with_a_wrong_certificate_can_neither_take_part_nor_vote(
     autojump_clock: Any, mutual: Mapping[str, Any], tmp_path: Path
 ) -> None:
