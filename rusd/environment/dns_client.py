@@ -170,7 +170,8 @@ def _ask(server: tuple[str, int], name: str, kind: str, settings: DnsSettings) -
         raise OSError("server misbehaving")
     if not (answer.answer or answer.flags & (flags.AA | flags.RA) or answer.additional or answer.edns >= 0):
         raise OSError("lame referral")
-    return [record for each in answer.answer if each.rdtype == question.question[0].rdtype for record in each]
+    wanted = question.question[0].rdclass, question.question[0].rdtype
+    return [record for each in answer.answer if (each.rdclass, each.rdtype) == wanted for record in each]
 
 
 def _ask_over_udp(server: tuple[str, int], question: Any, timeout: float) -> Any:

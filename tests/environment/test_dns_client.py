@@ -19,7 +19,7 @@ from chaos.ports import free_ports
 from rusd.environment.dns_client import DnsSettings, names_of, read_settings, servers_of
 
 NEVER = 120.0
-SILENT, JUNK, LAME = "silent", "junk", "lame"
+SILENT, JUNK, LAME, OTHER_CLASS = "silent", "junk", "lame", "other class"
 RECORD, FOUND = ("SRV", "0 0 2380 north.test."), [("north.test", 2380)]
 
 
@@ -31,6 +31,8 @@ def respond(zone, question):
     response.use_edns(False)
     if isinstance(entry, tuple):
         response.answer.append(dns.rrset.from_text(name, 60, "IN", *entry))
+    elif entry == OTHER_CLASS:
+        response.answer.append(dns.rrset.from_text(name, 60, "CH", "SRV", r"\# 1 00"))
     elif isinstance(entry, int):
         response.set_rcode(entry)
     return entry, response
@@ -70,7 +72,9 @@ def name_server():
 
 
 @pytest.mark.parametrize(
-    "failure", [dns.rcode.NXDOMAIN, dns.rcode.SERVFAIL, dns.rcode.REFUSED, ("TXT", "a"), LAME, JUNK], ids=str
+    "failure",
+    [dns.rcode.NXDOMAIN, dns.rcode.SERVFAIL, dns.rcode.REFUSED, ("TXT", "a"), LAME, JUNK, OTHER_CLASS],
+    ids=str,
 )
 def test_a_search_domain_that_fails_is_skipped(name_server, failure) -> None:
     server = name_server({"db.bad.": failure, "db.good.": RECORD, "db.": ("SRV", "0 0 1 other.test.")})
