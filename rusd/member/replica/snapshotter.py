@@ -74,11 +74,8 @@ async def new_snapshot_file(
     try:
         yield writer
     except BaseException:
-        try:
+        with trio.CancelScope(shield=True):  # a transfer is cancelled when its connection breaks
             await threads.run(writer.abort)
-        except trio.Cancelled:  # no thread was started
-            writer.abort()
-            raise
         raise
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 
 from etcdpb.rpc_pb2 import AlarmRequest, CompactionRequest, DefragmentRequest, HashKVRequest, StatusRequest
+from rusd.environment import WorkerThreads
 from rusd.member.replica import SyncPolicy, snapshotter
 from rusd.member.replica.snapshotter import RETRY_SECONDS
 from rusd.member.storage import WalFailedError
@@ -242,6 +244,18 @@ async def test_the_log_needs_a_thread_only_while_a_snapshot_is_synced(
         await etcd.put(b"during the sync")
         may_finish.set()
         assert shared[-1]
+
+
+async def test_the_file_of_a_cancelled_snapshot_is_not_removed_in_the_event_loop() -> None:
+    removed_in: list[threading.Thread] = []
+    writer = SimpleNamespace(abort=lambda: removed_in.append(threading.current_thread()))
+    with trio.CancelScope() as scope:
+        async with snapshotter.new_snapshot_file(WorkerThreads(), lambda: writer):
+            scope.cancel()
+            await trio.lowlevel.checkpoint()
+    assert scope.cancelled_caught
+    assert len(removed_in) == 1
+    assert removed_in != [threading.current_thread()]
 
 
 async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pytest.MonkeyPatch) -> None:
