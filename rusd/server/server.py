@@ -132,6 +132,8 @@ async def serve(
             from rusd.environment.memory import MemoryDisk
 
             environment = attrs.evolve(environment, disk=memory or MemoryDisk(can_crash=False))
+            if memory is None and environment.crash_point is None:  # then no write of the log can hang
+                environment = attrs.evolve(environment, log_write_wait=None)
         log = log or make_logger(
             environment.log_sink, environment.clock, level=config.log_level, format=config.log_format
         )

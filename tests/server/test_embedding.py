@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import time
 from pathlib import Path
 
+import attrs
 import pytest
 import trio
 import trio.testing
@@ -226,6 +228,15 @@ async def test_no_error_is_logged_in_a_whole_life() -> None:
         await etcd.put(b"k", b"v")
         await server.drain(0.0)
     assert [event for event in sink.events() if event["level"] in ("error", "fatal")] == []
+
+
+@pytest.mark.parametrize(("data_dir", "has_thread"), [("/data", True), (":memory:", False)])
+async def test_a_log_in_memory_is_written_without_a_thread(data_dir: str, *, has_thread: bool) -> None:
+    environment = attrs.evolve(make_environment(), log_write_wait=0.001)
+    before = set(threading.enumerate())
+    async with rusd.serve(local_config(data_dir=data_dir), environment):
+        names = [thread.name for thread in set(threading.enumerate()) - before]
+        assert ("rusd log writer" in names) == has_thread
 
 
 async def test_a_server_needs_no_socket_when_the_transport_is_in_memory() -> None:
