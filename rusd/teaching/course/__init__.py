@@ -7,6 +7,7 @@ interface     the entries, the messages and the host
 solution      a Raft that passes all stages; ``mistakes`` has its variants with a bug
 loading       runs a learner's file, and turns its exceptions and endless loops into errors
 importing     gives that file the modules beside it
+foreign       runs a learner's program in another language, with the same interface
 console       catches what that file prints or logs
 world         the servers, their disks and the network, moved by single steps
 promises      what must never happen; ``progress`` has what must happen in time

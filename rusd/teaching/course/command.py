@@ -9,28 +9,38 @@ import argparse
 import os
 import re
 import shlex
+import signal
 import sys
+import tempfile
+import threading
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from rusd.teaching.course import film, grader, mistakes, story
 from rusd.teaching.course.console import captured
-from rusd.teaching.course.loading import CodeError, Program
-from rusd.teaching.course.promises import RETURNS
+from rusd.teaching.course.foreign.languages import LANGUAGES, arguments_for, opened, raft_file
+from rusd.teaching.course.loading import Code, CodeError, Program
+from rusd.teaching.course.promises import PROTOCOL, RETURNS
 from rusd.teaching.course.stages import STAGES, Stage, read
 from rusd.teaching.course.world import Machine, Witness
 from rusd.teaching.learn.terminal import Painter, has_colours, wrap
 
-INTRODUCTION = "Write your own Raft in one file of Python, and let rusd grade it, stage after stage."
+INTRODUCTION = (
+    "Write your own Raft in Python, Go, Rust or any other language, and let rusd grade it, stage after stage."
+)
 _EXAMPLES = """\
-  rusd course start mine             write a skeleton and the text of the stages
-  rusd course check mine/raft.py     grade it
-  rusd course hint 1                 the first hint for stage 1
-  rusd course serve mine/raft.py     run etcdctl on it
-  rusd course solution               print a solution
+  rusd course start mine                   write a skeleton and the text of the stages
+  rusd course start mine --language go     the same for Go; also rust
+  rusd course check mine                   grade it
+  rusd course check --command ./my-raft    grade a program in any other language
+  rusd course hint 1                       the first hint for stage 1
+  rusd course serve mine                   run etcdctl on it
+  rusd course solution                     print a solution
 """
-_FILE_HELP = "your Raft, or the folder with its raft.py (default: the current folder)"
+_FILE_HELP = "your Raft, or its folder (default: the current folder)"
+_COMMAND_HELP = "start this program in the folder; it speaks the protocol of protocol.md"
 
 
 class UsageError(Exception):
@@ -71,13 +81,22 @@ def _parser() -> argparse.ArgumentParser:
 
     start = add("start", _start, "write a skeleton and the text of the stages; existing files are kept")
     start.add_argument("folder")
+    start.add_argument(
+        "--language",
+        choices=["python", *LANGUAGES, "other"],
+        default="python",
+        help="of the skeleton (default: python); with other, there is none, but the page on the protocol",
+    )
     check = add("check", _check, "grade a Raft, stage after stage, until one fails")
-    check.add_argument("file", type=_file, nargs="?", default=".", help=_FILE_HELP)
+    check.add_argument("file", nargs="?", default=".", help=_FILE_HELP)
+    check.add_argument("--command", help=_COMMAND_HELP)
     check.add_argument("--stage", type=_stage, help="only this stage: its number or its name")
     check.add_argument("--seed", type=_seeds, help="only these runs: 17, 1000-2000, or a situation's name")
     check.add_argument("--page", metavar="FILE", help="write the story as a film, for a browser")
     check.add_argument(
-        "--debug", action="store_true", help="repeat the story, and stop in its last call in pdb"
+        "--debug",
+        action="store_true",
+        help="stop in the story's last call in pdb; in another language, write its calls to a file",
     )
     hint = add("hint", _hint, "print one hint for a stage, or reveal a mistake")
     hint.add_argument("stage", type=_stage, nargs="?", help="its number or its name")
@@ -86,17 +105,17 @@ def _parser() -> argparse.ArgumentParser:
         "--mistake", type=_mistake, metavar="N", help="say what is wrong in `solution --mistake N`"
     )
     serve = add("serve", _serve, "run three members on a Raft, for etcdctl, with the page of the lab")
-    serve.add_argument("file", type=_file, nargs="?", default=".", help=_FILE_HELP)
+    serve.add_argument("file", nargs="?", default=".", help=_FILE_HELP)
+    serve.add_argument("--command", help=_COMMAND_HELP)
     serve.add_argument("--port", type=_port, default=0, help="the port of the page (default: a free one)")
     solution = add("solution", _solution, "print a solution")
+    solution.add_argument(
+        "--language", choices=["python", *LANGUAGES], default="python", help="(default: python)"
+    )
     solution.add_argument(
         "--mistake", type=_mistake, metavar="N", help=f"with a bug to find: 1 to {len(mistakes.MISTAKES)}"
     )
     return parser
-
-
-def _file(text: str) -> str:
-    return os.path.normpath(os.path.join(text, "raft.py")) if os.path.isdir(text) else text
 
 
 def _stage(text: str) -> Stage:
@@ -142,7 +161,13 @@ def _start(options: argparse.Namespace, painter: Painter) -> int:
     if not folder or (os.path.lexists(folder) and not os.path.isdir(folder)):
         raise UsageError(f"{folder!r} is no folder: name a folder, which need not exist yet")
     os.makedirs(folder, exist_ok=True)
-    texts = {"raft.py": read("raft.py.txt"), "README.md": read("README.md")}
+    if options.language == "python":
+        texts = {"raft.py": read("raft.py.txt")}
+    else:
+        language = LANGUAGES.get(options.language)
+        texts = (language.skeleton() if language else {}) | {"protocol.md": read("protocol.md")}
+    first = next(iter(texts))
+    texts["README.md"] = read("README.md")
     for name, text in (texts | {stage.file: stage.page() for stage in STAGES}).items():
         path = os.path.join(folder, name)
         try:
@@ -152,10 +177,12 @@ def _start(options: argparse.Namespace, painter: Painter) -> int:
             _say([f"kept   {path}, which exists already"])
         else:
             _say([f"wrote  {path}"])
-    check = shlex.join(["rusd", "course", "check", os.path.join(folder, "raft.py")])
-    _say(
-        ["", f"Read README.md and {STAGES[0].file}, fill in raft.py, and run", f"  {painter.command(check)}"]
-    )
+    if options.language == "other":
+        task, arguments = f"write a program by {first}", [folder, "--command", "./my-raft"]
+    else:
+        task, arguments = f"fill in {first}", [os.path.join(folder, first)]
+    check = shlex.join(["rusd", "course", "check", *arguments])
+    _say(["", f"Read README.md and {STAGES[0].file}, {task}, and run", f"  {painter.command(check)}"])
     return 0
 
 
@@ -177,34 +204,39 @@ def _hint(options: argparse.Namespace, painter: Painter) -> int:
 
 
 def _solution(options: argparse.Namespace, _: Painter) -> int:
+    if options.language == "python":
+        source = mistakes.source(options.mistake)
+    elif options.mistake:
+        raise UsageError("the mistakes are only in the solution in Python: leave out --language")
+    else:
+        source = LANGUAGES[options.language].solution()
     sys.stdout.flush()
-    sys.stdout.buffer.write(mistakes.source(options.mistake).encode())  # Python reads UTF-8 in any locale
+    sys.stdout.buffer.write(source.encode())  # compilers read UTF-8 in any locale
     return 0
 
 
 def _serve(options: argparse.Namespace, _: Painter) -> int:
     from rusd.teaching.course.serving import main as serve
 
-    return serve(options.file, options.port)
+    return serve(options.file, options.port, options.command)
 
 
 def _check(options: argparse.Namespace, painter: Painter) -> int:
     stages = _chosen(options.stage, options.seed[0] if options.seed else None)
-    path = options.file
-    if (
-        options.page
-        and os.path.exists(options.page)
-        and os.path.exists(path)
-        and os.path.samefile(options.page, path)
-    ):
-        raise UsageError(f"--page would overwrite {path}: name another file, such as story.html")
     try:
-        program = Program.read(path)
-        with captured(lambda _: None):
-            program.load(0)
+        path = raft_file(options.file) if options.command is None else options.command
+        if (
+            options.page
+            and all(map(os.path.exists, (options.page, path)))
+            and os.path.samefile(options.page, path)
+        ):
+            raise UsageError(f"--page would overwrite {path}: name another file, such as story.html")
+        with _unwinding_on_signals(), opened(options.file, options.command) as program:
+            return _load_and_grade(program, stages, options, painter)
     except CodeError as error:
         if isinstance(error.__cause__, OSError):
-            raise UsageError(f"{error}.  `rusd course start FOLDER` writes a skeleton") from None
+            advice = ".  `rusd course start FOLDER` writes a skeleton" * str(error).startswith("cannot read")
+            raise UsageError(f"{error}{advice}") from None
         _say(
             [
                 painter.bad(f"✗ {path} cannot be loaded"),
@@ -213,16 +245,35 @@ def _check(options: argparse.Namespace, painter: Painter) -> int:
             ]
         )
         return 1
+    except KeyboardInterrupt:  # during a build
+        return 130
+
+
+@contextmanager
+def _unwinding_on_signals() -> Iterator[None]:
+    """Let SIGTERM and SIGHUP act as Ctrl-C, so that the learner's process is ended too."""
+    numbers = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is signal.SIG_DFL]
+    if threading.current_thread() is not threading.main_thread():
+        numbers = []
+    for number in numbers:
+        signal.signal(number, signal.default_int_handler)
     try:
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)
+
+
+def _load_and_grade(
+    program: Code, stages: Sequence[Stage], options: argparse.Namespace, painter: Painter
+) -> int:
+    try:
+        with captured(lambda _: None):
+            program.load(0)
         return _grade(program, stages, options, painter)
     except KeyboardInterrupt as interrupt:
-        _say(
-            [
-                "",
-                "Interrupted.",
-                *(f"   {line}" for line in program.trace(traceback.walk_tb(interrupt.__traceback__))),
-            ]
-        )
+        trace = program.trace(traceback.walk_tb(interrupt.__traceback__))
+        _say(["", "Interrupted.", *(f"   {line}" for line in trace)])
         return 130
 
 
@@ -236,7 +287,7 @@ def _chosen(only: Stage | None, seed: grader.Seed | None) -> Sequence[Stage]:
     raise UsageError(f"--seed takes a number or one of these situations, not {seed!r}: {known}")
 
 
-def _grade(program: Program, stages: Sequence[Stage], options: argparse.Namespace, painter: Painter) -> int:
+def _grade(program: Code, stages: Sequence[Stage], options: argparse.Namespace, painter: Painter) -> int:
     for stage in stages:
         seeds = options.seed or grader.seeds_of(stage)
         heading = f"Stage {stage.number}: {stage.title}"
@@ -254,16 +305,20 @@ def _grade(program: Program, stages: Sequence[Stage], options: argparse.Namespac
         _say(["", f"Nothing has failed, so this is {_run_name(seeds[0])} of stage {stages[-1].number}."])
         _show(program, told, options)
     elif options.stage is None and options.seed is None:
-        serve = shlex.join(["rusd", "course", "serve", program.path])
+        serve = _command_line("serve", options)
         _say(["", "All stages are passed.  Now let your Raft serve etcdctl:", f"  {painter.command(serve)}"])
     return 0
+
+
+def _command_line(verb: str, options: argparse.Namespace, *more: str) -> str:
+    return shlex.join(["rusd", "course", verb, *arguments_for(options.file, options.command), *more])
 
 
 def _run_name(seed: grader.Seed) -> str:
     return f"the situation {seed}" if isinstance(seed, str) else f"seed {seed}"
 
 
-def _explain(program: Program, case: grader.Case, options: argparse.Namespace, painter: Painter) -> None:
+def _explain(program: Code, case: grader.Case, options: argparse.Namespace, painter: Painter) -> None:
     told = story.tell(program, case)
     if str(told.case.broken) != str(case.broken):
         text = (
@@ -273,22 +328,27 @@ def _explain(program: Program, case: grader.Case, options: argparse.Namespace, p
         _say(map(painter.bad, wrap(text)))
         return
     _say(story.lines(told, painter))
+    if not told.is_repeatable:
+        text = (
+            "This story is told from the record of the run that failed. Your program did something else"
+            " when the run was repeated, so the commands below may tell another story, or none. Does it"
+            " iterate over a hash map, or take random numbers that don't come from the seed?"
+        )
+        _say(["", *wrap(text)])
     stage = case.stage.number
-    again = shlex.join(
-        ["rusd", "course", "check", program.path, "--stage", str(stage), "--seed", str(case.seed)]
-    )
+    again = _command_line("check", options, "--stage", str(stage), "--seed", str(case.seed))
     commands = {
         "Repeat it": again,
         "As a film": f"{again} --page story.html",
         "In a debugger": f"{again} --debug",
     }
-    if case.broken and case.broken.promise is not RETURNS:  # the hints are about Raft
+    if case.broken and case.broken.promise not in {RETURNS, PROTOCOL}:  # the hints are about Raft
         commands["A hint"] = f"rusd course hint {stage}"
     _say(["", *(f"{text + ':':15}{painter.command(command)}" for text, command in commands.items())])
     _show(program, told, options)
 
 
-def _show(program: Program, told: story.Story, options: argparse.Namespace) -> None:
+def _show(program: Code, told: story.Story, options: argparse.Namespace) -> None:
     """Write the film and start the debugger, if the options say so."""
     if options.page:
         from rusd.teaching.viewer import page
@@ -296,7 +356,12 @@ def _show(program: Program, told: story.Story, options: argparse.Namespace) -> N
         with open(options.page, "w", encoding="utf-8", errors="replace") as file:
             file.write(page(film.record(told, program.path)))
         _say(["", f"Open {options.page} in a browser."])
-    if options.debug:
+    if options.debug and told.case.record is not None:
+        with tempfile.NamedTemporaryFile(prefix="rusd-calls-", suffix=".jsonl", delete=False) as calls:
+            calls.writelines(told.case.record.calls)
+        _say(["", "Run your program in its debugger, with the calls of this story as its standard input:"])
+        _say([f"  {calls.name}"])
+    elif options.debug and isinstance(program, Program):
         _say(["", "The story runs again, with your breakpoints."])
         plain = Program(program.path, program.source, for_debugger=True)
         grader.replay(plain, told.case, _Stop(told.calls), None)

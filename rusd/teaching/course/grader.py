@@ -11,7 +11,8 @@ import attrs
 
 from rusd.base.shrinking import shrink
 from rusd.teaching.course.console import Listener, captured
-from rusd.teaching.course.loading import MAX_TURNS, Program
+from rusd.teaching.course.foreign.adapter import Foreign, Record
+from rusd.teaching.course.loading import Code
 from rusd.teaching.course.progress import Bounds, Run, Topic
 from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
 from rusd.teaching.course.situations import Director, Weather
@@ -27,12 +28,16 @@ _IMPATIENT = Bounds(ticks=150)  # while shrinking; the result is tried again wit
 
 @attrs.frozen
 class Case:
-    """A run that can be repeated.  ``broken`` is how it ends."""
+    """A run that can be repeated.  ``broken`` is how it ends.
+
+    A program in another language may do something else each time, so its run has a ``record``.
+    """
 
     stage: Stage
     seed: Seed
     steps: Sequence[Step] = ()
     broken: Broken | None = None
+    record: Record | None = None
 
     @property
     def size(self) -> int:
@@ -52,7 +57,7 @@ def seeds_of(stage: Stage) -> list[Seed]:
     return [*stage.situations, *range(1, stage.seeds + 1)]
 
 
-def grade(program: Program, stage: Stage, seeds: Iterable[Seed]) -> Case | None:
+def grade(program: Code, stage: Stage, seeds: Iterable[Seed]) -> Case | None:
     """Return the first of these runs that fails, made as short as possible."""
     for seed in seeds:
         case, run = _play(program, Case(stage, seed))
@@ -61,12 +66,12 @@ def grade(program: Program, stage: Stage, seeds: Iterable[Seed]) -> Case | None:
     return None
 
 
-def play(program: Program, stage: Stage, seed: Seed) -> Case:
+def play(program: Code, stage: Stage, seed: Seed) -> Case:
     """Return one whole run."""
     return _play(program, Case(stage, seed))[0]
 
 
-def replay(program: Program, case: Case, witness: Witness, output: Listener | None) -> Case:
+def replay(program: Code, case: Case, witness: Witness, output: Listener | None) -> Case:
     """Take the steps of a case again.  The learner's code prints to ``output``, if there is one."""
     return _replay(Run(World(program, case.size, witness), case.stage.topics, _BOUNDS), case, output)
 
@@ -75,7 +80,7 @@ def _discard(_: str) -> None:
     pass
 
 
-def _play(program: Program, case: Case) -> tuple[Case, Run]:
+def _play(program: Code, case: Case) -> tuple[Case, Run]:
     run = Run(World(program, case.size, Witness()), case.stage.topics, _BOUNDS)
 
     def direct() -> None:
@@ -98,13 +103,17 @@ def _replay(run: Run, case: Case, output: Listener | None) -> Case:
 
 
 def _outcome(run: Run, case: Case, direct: Callable[[], None], output: Listener | None) -> Case:
+    broken = None
     with captured(output) if output else nullcontext():
         try:
             run.start(case.chance)
             direct()
-        except Broken as broken:
-            return Case(case.stage, case.seed, run.steps, broken)
-    return Case(case.stage, case.seed, run.steps)
+        except Broken as error:
+            broken = error
+    program = run.world.program
+    return Case(
+        case.stage, case.seed, run.steps, broken, program.record if isinstance(program, Foreign) else None
+    )
 
 
 def _counts(case: Case) -> bool:
@@ -118,13 +127,14 @@ class _Shrinker:
     ``work`` limits the search in calls of the learner's code, so the result is the same on every machine.
     """
 
-    def __init__(self, program: Program, case: Case, work: int = 120_000) -> None:
+    def __init__(self, program: Code, case: Case, work: int = 120_000) -> None:
         assert case.broken is not None
         self._program = program
-        self._impatient = Program(program.path, program.source, max_turns=MAX_TURNS // 50)
+        self._impatient = program.impatient()
         self._case = case
         self._promise = case.broken.promise
         self._work_left = work
+        self._latest = case  # of those that have failed
 
     def shortest(self, run: Run) -> Case:
         """Return the shortest case that was found.  ``run`` is the one that has failed."""
@@ -135,11 +145,13 @@ class _Shrinker:
             small = [*small[: run.last_begins], run.steps[-1]]
         for steps in (small, run.steps):
             if self._fails(steps):
-                found = replay(
-                    self._program, attrs.evolve(self._case, steps=self._shrink(steps)), Witness(), _discard
-                )
-                if self._is_same(found):
-                    return found
+                shrunk = attrs.evolve(self._case, steps=self._shrink(steps))
+                if not self._program.is_slow:
+                    found = replay(self._program, shrunk, Witness(), _discard)
+                    if self._is_same(found):
+                        return found
+                if self._latest.record is not None and self._promise is not PROGRESS:
+                    return self._latest  # the program fails only sometimes, but this run was recorded
         return self._case
 
     def _shrink(self, steps: Sequence[Step]) -> Sequence[Step]:
@@ -166,12 +178,15 @@ class _Shrinker:
 
     def _cost(self, steps: Sequence[Step]) -> float:
         """Return how much happens until these steps fail in the same way, or infinity if they don't."""
-        if self._work_left <= 0:
+        if self._work_left <= 0 or self._program.is_slow:
             return inf
         run = Run(World(self._impatient, self._case.size, Witness()), self._case.stage.topics, _IMPATIENT)
         found = _replay(run, attrs.evolve(self._case, steps=steps), _discard)
         self._work_left -= run.world.work + len(steps) + 20
-        return run.world.work if self._is_same(found) else inf
+        if not self._is_same(found):
+            return inf
+        self._latest = found
+        return run.world.work
 
     def _is_same(self, case: Case) -> bool:
         return case.broken is not None and case.broken.promise is self._promise and _counts(case)

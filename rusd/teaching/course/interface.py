@@ -126,7 +126,14 @@ class Host(Protocol):
         """Answer a client's read from the state machine as it is at this moment."""
 
 
-_SHARED = frozenset({int, bool, float, str, bytes, type(None), Entry, Snapshot})
+@dataclass(slots=True)
+class Encoded:
+    """A value that a program in another language has saved.  Most are overwritten before they are decoded."""
+
+    value: Any
+
+
+_SHARED = frozenset({int, bool, float, str, bytes, type(None), Entry, Snapshot, Encoded})
 
 
 def copied(value: Any) -> Any:

@@ -12,12 +12,14 @@ import random
 import sys
 import tokenize
 import traceback
-from collections.abc import Callable, Iterable, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import CodeType, FrameType, ModuleType
 from typing import Any, NoReturn, TypeVar
 
 from rusd.base.printable import printable
 from rusd.teaching.course.importing import Beside
+from rusd.teaching.course.interface import Host
 from rusd.teaching.course.wording import without_addresses
 
 T = TypeVar("T")
@@ -47,11 +49,45 @@ class CodeError(Exception):
         self.trace = [printable(line) for line in trace]
 
 
+class ProtocolError(CodeError):
+    """A program in another language has ended, hangs, or has written something that is not the protocol."""
+
+
+class Code(ABC):
+    """A learner's Raft, in any language.  ``path`` is its name in messages."""
+
+    path: str
+    turns: int
+    """How long the latest call has taken, in turns of loops."""
+    is_slow = False
+    """Whether a call has run into a limit of real time or of output, so that no run should be repeated."""
+
+    @abstractmethod
+    def load(self, seed: int | str) -> Callable[[int, list[int], Host], Any]:
+        """Begin a run, and return the class ``Raft`` or its equivalent.  Raises :class:`CodeError`."""
+
+    @abstractmethod
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call the learner's code.  Raises :class:`CodeError`."""
+
+    def trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
+        """Return the learner's lines among ``frames``, by default among the calls that are running."""
+        return []
+
+    def readable(self, disk: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return what a server has saved, with the entries and snapshots in it as objects."""
+        return disk
+
+    def impatient(self) -> Code:
+        """Return the same code with less time for a call, if that is counted."""
+        return self
+
+
 class _Endless(BaseException):
     """Ends a loop.  It passes the learner's ``except Exception``."""
 
 
-class Program:
+class Program(Code):
     """A learner's file, and the modules beside it.  One call into it may take ``max_turns`` turns of loops.
 
     With ``for_debugger``, the code is compiled as it is and under its own path, so breakpoints work.  In all
@@ -78,6 +114,9 @@ class Program:
     def read(cls, path: str) -> Program:
         """Return the program in a file.  Raises :class:`CodeError`, whose cause may be an ``OSError``."""
         return cls(path, _read(path))
+
+    def impatient(self) -> Program:
+        return Program(self.path, self.source, max_turns=MAX_TURNS // 50)
 
     def _compile(self, path: str, source: str) -> CodeType:
         filename = path if self.for_debugger else f"<{path}>"
@@ -106,7 +145,6 @@ class Program:
         return found
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call the learner's code.  Raises :class:`CodeError`."""
         self.turns = 0
         try:
             result = function(*arguments)
@@ -119,7 +157,6 @@ class Program:
         return result
 
     def trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
-        """Return the learner's lines among ``frames``, by default among the calls that are running."""
         if frames is None:
             frames = reversed(list(traceback.walk_stack(sys._getframe())))
         own = [(line, frame.f_code) for frame, line in frames if frame.f_code.co_filename in self._files]

@@ -162,7 +162,7 @@ class Run:
         """Demand that the disks get rid of the entries in their snapshots during a calm."""
         self._settle(step)
         for machine in self.world.machines.values():
-            kept = sum(entry.index <= machine.snapshot_index for entry in _entries_in(machine.disk, set()))
+            kept = sum(entry.index <= machine.snapshot_index for entry in _entries_in(machine.saved, set()))
             if kept > self._bounds.kept_entries:
                 text = f"the disk of {name(machine.number)} still has {kept} entries"
                 raise Broken(

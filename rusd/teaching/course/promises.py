@@ -64,6 +64,11 @@ FAST_REPAIR = Promise(
 COMPACTION = Promise("Log compaction", "§7", "A server discards the entries that a snapshot has replaced.")
 INTERFACE = Promise("The interface", "README.md", "A Raft uses its host and the messages as described.")
 RETURNS = Promise("Each call returns", "README.md", "No method raises an exception or runs forever.")
+PROTOCOL = Promise(
+    "The protocol",
+    "protocol.md",
+    "A program answers each call with its actions, and a line that ends the call.",
+)
 
 
 class Broken(Exception):  # noqa: N818 - a broken promise

@@ -13,6 +13,7 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.teaching.course import console, wording
+from rusd.teaching.course.foreign.adapter import Foreign, Playback
 from rusd.teaching.course.grader import Case, replay
 from rusd.teaching.course.inspection import look, look_at
 from rusd.teaching.course.interface import (
@@ -23,9 +24,9 @@ from rusd.teaching.course.interface import (
     RequestVoteReply,
     copied,
 )
-from rusd.teaching.course.loading import Program
+from rusd.teaching.course.loading import Code
 from rusd.teaching.course.progress import Topic
-from rusd.teaching.course.promises import COMMITMENT, COMPACTION, RETURNS, Broken
+from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, Broken
 from rusd.teaching.course.wording import name, names
 from rusd.teaching.course.world import Kind, Letter, Machine, Step, Witness, World
 from rusd.teaching.events.wording import listed
@@ -99,6 +100,7 @@ class Story:
     scenes: Sequence[Scene]
     calls: int
     undelivered: frozenset[int]  # the numbers of the messages that never arrive
+    is_repeatable: bool = True  # false if a recorded program did something else in the repetition
 
     def clues(self) -> Iterator[tuple[str, Sequence[str]]]:
         """Return what became of the entry that the broken promise is about, each with the learner's lines.
@@ -165,8 +167,11 @@ def _has(row: Row, entry: Entry) -> bool:
     ]
 
 
-def tell(program: Program, case: Case) -> Story:
-    """Run a case again, and return its story."""
+def tell(program: Code, case: Case) -> Story:
+    """Run a case again, or play its record, and return its story."""
+    is_repeatable = True
+    if isinstance(program, Foreign):
+        program, is_repeatable = _playback(program, case)
     scout = _Scout()
     broken = replay(program, case, scout, lambda _: None).broken
     narrator = _Narrator(program, scout.decisive(broken), shows_disk=Topic.CRASHES in case.stage.topics)
@@ -197,7 +202,25 @@ def tell(program: Program, case: Case) -> Story:
     sent = {each.number for scene in rest[:-1] for each in scene.letters("sent")}
     arrived = {each.number for scene in rest for each in scene.letters("arrived")}
     arrived |= {narrator.originals.get(number, number) for number in arrived}
-    return Story(case, opening, _folded(scenes), narrator.calls, frozenset(sent - arrived))
+    return Story(case, opening, _folded(scenes), narrator.calls, frozenset(sent - arrived), is_repeatable)
+
+
+def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
+    """Return a record to tell, and whether the program did the same when the run was repeated.
+
+    Only the repetition has the state of the servers for the pictures, so it is preferred if it ends alike.
+    """
+    assert case.record is not None
+    if program.is_slow:
+        return Playback(program.path, case.record), True
+    program.shows = True
+    try:
+        again = replay(program, case, Witness(), lambda _: None)
+    finally:
+        program.shows = False
+    assert again.record is not None
+    told = again.record if str(again.broken) == str(case.broken) else case.record
+    return Playback(program.path, told), again.record.is_like(case.record)
 
 
 class _Scout(Witness):
@@ -225,7 +248,7 @@ class _Scout(Witness):
 class _Narrator(Witness):
     """Collects scenes.  Each of the ``decisive`` calls gets a scene without the arrivals around it."""
 
-    def __init__(self, program: Program, decisive: set[int], *, shows_disk: bool) -> None:
+    def __init__(self, program: Code, decisive: set[int], *, shows_disk: bool) -> None:
         self._program = program
         self._decisive = decisive
         self._world: World | None = None
@@ -301,7 +324,7 @@ class _Narrator(Witness):
         elif what == "saves":
             before, disk = (
                 self._disks.get(server, {}),
-                {key: wording.text_of(each) for key, each in value.items()},
+                {key: wording.text_of(each) for key, each in value.saved.items()},
             )
             self._disks[server] = disk
             changed = {
@@ -337,7 +360,7 @@ class _Narrator(Witness):
 
     def _row(self, world: World, machine: Machine) -> Row:
         """Return what a server's attributes show, or else its disk and its messages."""
-        saved = look_at(machine.disk)
+        saved = look_at(machine.saved)
         seen = look(machine.raft) if machine.is_up and machine.raft is not None else saved
         sent = self._terms.get(machine.number, 0)
         term = max(saved.currentTerm or 0, sent) if seen.currentTerm is None else seen.currentTerm
@@ -608,7 +631,9 @@ def _verdict(story: Story, broken: Broken, painter: Painter) -> Iterator[str]:
     yield from map(painter.strong, wrap(f"{promise.name} ({promise.source}): {promise.text}"))
     when = f"in step {len(story.scenes)}" if story.scenes else "at the start"
     yield from map(painter.bad, _wrapped(f"Broken {when}: {broken}.", first=""))
-    yield from (f"     {line}" for line in broken.trace[None if promise is RETURNS else -_TRACED_CALLS :])
+    yield from (
+        f"     {line}" for line in broken.trace[None if promise in {RETURNS, PROTOCOL} else -_TRACED_CALLS :]
+    )
     for clue, trace in story.clues():
         yield from _wrapped(clue)
         yield from (f"     {line}" for line in trace[-_TRACED_CALLS:])

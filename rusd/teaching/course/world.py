@@ -7,13 +7,13 @@ only without an effect, so any part of a run can be left out when a failure is s
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from rusd.teaching.course.interface import ELECTION_TICKS, Entry, Snapshot, copied
-from rusd.teaching.course.loading import CodeError, Program
-from rusd.teaching.course.promises import INTERFACE, RETURNS, Broken, Referee
+from rusd.teaching.course.loading import Code, CodeError, ProtocolError
+from rusd.teaching.course.promises import INTERFACE, PROTOCOL, RETURNS, Broken, Referee
 from rusd.teaching.course.wording import name, text_of
 from rusd.teaching.learn.network import Network
 
@@ -113,7 +113,7 @@ class Machine:
             return
         self.saves_left = max(self.saves_left - 1, 0)
         self.disk.update(copied(state))
-        self._world.witness.happened(self.number, "saves", self.disk)
+        self._world.witness.happened(self.number, "saves", self)
 
     def load(self) -> dict[str, Any]:
         """See :class:`~.interface.Host`."""
@@ -141,6 +141,11 @@ class Machine:
             self.answered.add(read)
             world.witness.happened(self.number, "answers", read)
 
+    @property
+    def saved(self) -> Mapping[str, Any]:
+        """The disk, with its entries and snapshots as objects in any language."""
+        return self._world.program.readable(self.disk)
+
     def _is_heard(self) -> bool:
         self._world.program.turns += _HOST_TURNS
         return self.is_up and self._world.broken is None
@@ -149,7 +154,7 @@ class Machine:
 class World:
     """``size`` servers that run ``program``.  Each method raises :class:`Broken` if a promise is broken."""
 
-    def __init__(self, program: Program, size: int, witness: Witness) -> None:
+    def __init__(self, program: Code, size: int, witness: Witness) -> None:
         self.program = program
         self.witness = witness
         self.referee = Referee(size)
@@ -158,7 +163,7 @@ class World:
         self.delayed: Network[Letter] = Network()
         self.broken: Broken | None = None
         self.work = 0  # a measure of CPU time that is the same on every machine, in calls
-        self._class: type[Any] = object
+        self._class: Callable[..., Any] = object
         self._letters = 0
         self._load: Counter[tuple[int, int]] = Counter()  # the messages on each link
 
@@ -305,8 +310,10 @@ class World:
         try:
             result = self.witness.call(machine, self.program.call, function, *arguments)
         except CodeError as error:
-            if self.broken is None and machine.is_up:
-                self.broken = Broken(RETURNS, f"on {name(machine.number)}, {error}", error.trace)
+            # What a server does after its crash does not count, unless that has ended all servers.
+            promise = PROTOCOL if isinstance(error, ProtocolError) else RETURNS
+            if self.broken is None and (machine.is_up or promise is PROTOCOL):
+                self.broken = Broken(promise, f"on {name(machine.number)}, {error}", error.trace)
         self.work += 1 + self.program.turns // 50
         if self.broken is not None:
             raise self.broken

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 from collections.abc import Callable
@@ -15,28 +14,12 @@ from pathlib import Path
 import pytest
 
 from rusd.teaching.course import mistakes, progress, world
-from rusd.teaching.course.command import main
 from rusd.teaching.course.stages import STAGES, read
 
 ROOT = Path(__file__).parents[3]
 Course = Callable[[str], tuple[int, str]]
 VOTE = '"""Decide whether a candidate gets this server\'s vote."""\n'
 full = partial(pytest.param, marks=pytest.mark.full)
-
-
-@pytest.fixture
-def course(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Course:
-    """Run a command line in an empty folder, and return its status and all that it prints."""
-    monkeypatch.chdir(tmp_path)
-
-    def run(line: str) -> tuple[int, str]:
-        try:
-            status = main(shlex.split(line))
-        except SystemExit as end:
-            status = int(end.code or 0)
-        return status, "".join(capsys.readouterr())
-
-    return run
 
 
 def write(mistake: int | None, when_voting: str = "pass") -> None:

@@ -25,12 +25,14 @@ from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import real_environment
 from rusd.rpc.net import connect
+from rusd.teaching.course.foreign.languages import LANGUAGES
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.mistakes import source
 from rusd.teaching.course.serving import main
 from rusd.teaching.course.serving.cluster import CourseLab, NotServingError
 from rusd.teaching.lab.key_space import list_keys
 from tests.support.tools import etcd_binary
+from tests.support.tools import program as installed
 from tests.teaching.course import variants
 from tests.teaching.lab.test_cluster import Page
 from tests.teaching.lab.test_command import Running
@@ -230,9 +232,13 @@ def test_a_raft_that_cannot_start_ends_the_command(
 
 
 @pytest.mark.full
-def test_etcdctl_works_while_the_leader_is_killed(tmp_path: Path) -> None:
-    program, file = etcd_binary("etcdctl"), tmp_path / "raft.py"
-    file.write_text(SOLUTION)
+@pytest.mark.parametrize("language", ["python", "go", pytest.param("rust", marks=pytest.mark.long)])
+def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path) -> None:
+    program, file, text = etcd_binary("etcdctl"), tmp_path / "raft.py", SOLUTION
+    if other := LANGUAGES.get(language):
+        installed(other.build[0])
+        file, text = tmp_path / other.file, other.solution()
+    file.write_text(text, encoding="utf-8")
     lab = Running("course", "serve", str(file))
 
     def command(*arguments: str) -> list[str]:

@@ -20,11 +20,11 @@ from rusd.raft import (
 )
 from rusd.teaching.course import interface
 from rusd.teaching.course.interface import ELECTION_TICKS, AppendEntries, InstallSnapshot, RequestVote
-from rusd.teaching.course.loading import CodeError, Program
+from rusd.teaching.course.loading import Code, CodeError
 from rusd.teaching.course.serving.host import Command, ServingHost
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 SIZE = 3
 """The number of members.  A server's log begins with one entry for each, which the learner's lacks."""
@@ -48,8 +48,8 @@ NO_HAND_OVER = (
 class Outside(Protocol):
     """What a bridge needs from the lab.  Members have the learner's numbers, from 1."""
 
-    program: Program
-    raft_class: type[Any]
+    program: Code
+    raft_class: Callable[..., Any]
     """The same for all members, because they must recognize the learner's own classes of messages."""
     answers_reads: bool
     """Whether the learner's Raft has ever answered a read."""

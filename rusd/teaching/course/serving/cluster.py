@@ -11,7 +11,7 @@ import trio
 from rusd.environment import Environment
 from rusd.raft import Entry, Node, ReadState
 from rusd.teaching.course import interface
-from rusd.teaching.course.loading import Program
+from rusd.teaching.course.loading import Code
 from rusd.teaching.course.serving.bridge import FIXED_MEMBERS, NO_HAND_OVER, SIZE, Bridge
 from rusd.teaching.course.serving.view import READ, View, message_event
 from rusd.teaching.course.wording import label
@@ -38,7 +38,7 @@ class CourseLab(Lab):
 
     def __init__(
         self,
-        program: Program,
+        program: Code,
         complain: Callable[[str], None],
         environment: Environment,
         start_seconds: float = START_SECONDS,

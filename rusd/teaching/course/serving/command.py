@@ -6,19 +6,26 @@ import shlex
 import sys
 from functools import partial
 
-from rusd.teaching.course.loading import CodeError, Program
+from rusd.teaching.course.foreign.adapter import Foreign
+from rusd.teaching.course.foreign.languages import arguments_for, opened
+from rusd.teaching.course.loading import CodeError
 from rusd.teaching.course.serving.cluster import CourseLab, NotServingError
 from rusd.teaching.lab.command import run_lab
 
 
-def main(path: str, port: int) -> int:
-    """Serve the Raft in the file ``path``, with the page on ``port``.  Return the exit status."""
+def main(path: str, port: int, command: str | None = None) -> int:
+    """Serve the Raft in ``path``, or ``command`` in that folder, with the page on ``port``.
+
+    Return the exit status.
+    """
     status = 1
     try:
-        program = Program.read(path)
-        sys.stdout.write(f"Three members start on {path}.\n")
-        sys.stdout.flush()
-        status = run_lab(partial(CourseLab, program, _complain), port)
+        with opened(path, command) as program:
+            if isinstance(program, Foreign):
+                program.shows, program.record = True, None
+            sys.stdout.write(f"Three members start on {program.path}.\n")
+            sys.stdout.flush()
+            status = run_lab(partial(CourseLab, program, _complain), port)
     except* CodeError as errors:
         error = _first(errors)
         assert isinstance(error, CodeError)
@@ -28,7 +35,7 @@ def main(path: str, port: int) -> int:
         _complain(
             f"Error: {_first(errors)}\nServing needs the first four stages. This shows what is missing:"
         )
-        _complain(f"  rusd course check {shlex.quote(path)}")
+        _complain(f"  rusd course check {shlex.join(arguments_for(path, command))}")
     return status
 
 

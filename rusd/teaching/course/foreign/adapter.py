@@ -1,0 +1,212 @@
+"""Gives a program that speaks the protocol the interface of a learner's class in Python."""
+
+from __future__ import annotations
+
+import json
+import random
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, TypeVar
+
+import attrs
+
+from rusd.teaching.course.foreign.encoding import Encoding, EncodingError
+from rusd.teaching.course.foreign.process import Answer, Limits, Process
+from rusd.teaching.course.interface import Encoded, Host, Snapshot
+from rusd.teaching.course.loading import Code, CodeError, ProtocolError
+
+T = TypeVar("T")
+
+VERSION = 1
+_RESTART_TURNS = 250_000  # a start of the process counts as this many turns of a loop
+_SHOWN_LINES = 8  # of the beginning, and again of the end, of what a failing program has printed
+_LONG_LOG = 400  # a longer one is only asked for with ticks
+_LIMITS = Limits()
+_encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+
+
+@attrs.frozen
+class Record:
+    """The calls of one run as lines, and their answers."""
+
+    calls: list[bytes] = attrs.Factory(list)
+    answers: list[Answer] = attrs.Factory(list)
+
+    def is_like(self, other: Record) -> bool:
+        """Return whether the program has taken the same actions in both runs."""
+        return [each.actions for each in self.answers] == [each.actions for each in other.answers]
+
+
+class Foreign(Code):
+    """The program that ``command`` starts in ``folder``.  ``path`` is its name in messages.
+
+    One process plays all servers of all runs.  It is only started again after it has failed.  The caller
+    must call :meth:`close`.
+    """
+
+    def __init__(
+        self, path: str, command: Sequence[str], folder: str = ".", limits: Limits = _LIMITS
+    ) -> None:
+        self.path = path
+        self.turns = 0
+        self.encoding = Encoding()
+        self.shows = False
+        """Whether the program is asked for the state of its servers."""
+        self.record: Record | None = Record()
+        """The latest run, or None if no runs are recorded."""
+        self.starts = 0
+        """How many processes there have been."""
+        self._start_process = partial(Process, command, folder, limits)
+        self._process: Process | None = None
+        self._seeds = random.Random(0)
+
+    def load(self, seed: int | str) -> Callable[[int, list[int], Host], Any]:
+        """Begin a run, and return a function that starts a server."""
+        self._seeds = random.Random(seed)
+        self.record = self.record and Record()
+        return self._start_server
+
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        self.turns = 0
+        return function(*arguments)
+
+    def readable(self, disk: Mapping[str, Any]) -> Mapping[str, Any]:
+        return {name: self.encoding.readable(saved.value) for name, saved in disk.items()}
+
+    def start(self) -> None:
+        """Start the process, unless it runs.  Raises :class:`CodeError`, whose cause is an ``OSError``."""
+        if self._process is None or not self._process.is_running:
+            try:
+                self._process = self._start_process()
+            except OSError as error:
+                raise CodeError(f"cannot run {self.path}: {error.strerror}") from error
+            self.starts += 1
+            self.turns += _RESTART_TURNS
+
+    def close(self) -> None:
+        """End the process."""
+        if self._process is not None:
+            self._process.close()
+
+    def ask(self, call: str, start: int) -> Answer:
+        """Make a call, which is JSON, for a server that lives in the ``start``-th process."""
+        if self._process is None or not self._process.is_running or start != self.starts:
+            return Answer(problem="was ended because of a call for another server")
+        line = f"{call}\n".encode()
+        answer = self._process.ask(line)
+        self.is_slow |= answer.is_endless
+        if self.record is not None:
+            self.record.calls.append(line)
+            self.record.answers.append(answer)
+        return answer
+
+    def _start_server(self, me: int, peers: list[int], host: Host) -> _Server:
+        self.start()
+        server = _Server(self, getattr(host, "number", me), host)
+        disk = {name: saved.value for name, saved in host.load().items()}
+        server.make("start", version=VERSION, me=me, peers=peers, disk=disk, seed=self._seeds.getrandbits(31))
+        return server
+
+
+class Playback(Foreign):
+    """Answers as a program has answered in a recorded run.  The calls must be those of that run."""
+
+    def __init__(self, path: str, record: Record) -> None:
+        super().__init__(path, ())
+        self.record = record
+        self._recorded = record
+        self._answers = iter(record.answers)
+
+    def load(self, seed: int | str) -> Callable[[int, list[int], Host], Any]:
+        self._answers = iter(self._recorded.answers)
+        return self._start_server
+
+    def start(self) -> None:
+        """Do nothing, because there is no process."""
+
+    def ask(self, call: str, start: int) -> Answer:
+        return next(self._answers, None) or Answer(problem="could not be started again")
+
+
+class _Server:
+    """One server in the program.  Its other attributes are what the program has shown, for the pictures."""
+
+    __slots__ = ("__dict__", "_host", "_number", "_program", "_start")
+
+    def __init__(self, program: Foreign, number: int, host: Host) -> None:
+        self._program = program
+        self._number = number
+        self._host = host
+        self._start = program.starts
+
+    def on_tick(self) -> None:
+        self.make("tick")
+
+    def on_message(self, sender: int, message: Any) -> None:
+        self.make("message", sender=sender, message=self._program.encoding.encode_message(message))
+
+    def on_command(self, command: Any) -> None:
+        self.make("command", command=self._program.encoding.token(command))
+
+    def on_snapshot(self, snapshot: Snapshot) -> None:
+        self.make("snapshot", snapshot=self._program.encoding.encode_snapshot(snapshot))
+
+    def on_read(self, read: int) -> None:
+        self.make("read", read=read)
+
+    def make(self, kind: str, **fields: Any) -> None:
+        """Make a call, and carry out the actions.  Raises :class:`CodeError`."""
+        program = self._program
+        if program.shows:
+            log = vars(self).get("log")
+            fields["show"] = kind == "tick" or not isinstance(log, list) or len(log) <= _LONG_LOG
+        rest = f",{_encode(fields)[1:]}" if fields else "}"  # half of all calls are ticks, which have none
+        answer = program.ask(f'{{"call":"{kind}","server":{self._number}{rest}', self._start)
+        if answer.printed and not answer.problem:
+            sys.stderr.write(answer.printed.decode(errors="replace"))
+        for action in answer.actions:
+            try:
+                self._carry_out(action)
+            except (EncodingError, TypeError, ValueError, RecursionError) as error:  # also of the host
+                if isinstance(error, EncodingError):
+                    program.close()
+                text = f'{program.path} answers the call "{kind}" with a wrong action: {error}'
+                raise ProtocolError(text, [_encode(action)[:300]]) from None
+        if answer.problem:
+            raise ProtocolError(f'in the call "{kind}", {program.path} {answer.problem}', _output(answer))
+        if error_text := answer.end.get("error"):
+            first, *trace = str(error_text)[:4000].split("\n")
+            raise CodeError(first, trace[-_SHOWN_LINES:])
+        if isinstance(state := answer.end.get("state"), dict):
+            shown = {
+                name[:1].lower() + name[1:]: program.encoding.readable(each) for name, each in state.items()
+            }
+            self.__dict__ = {name: each for name, each in shown.items() if not hasattr(_Server, name)}
+
+    def _carry_out(self, action: dict[str, Any]) -> None:
+        host, encoding = self._host, self._program.encoding
+        match action:
+            case {"action": "send", "to": int(to), "message": message}:
+                host.send(to, encoding.message(message))
+            case {"action": "save", "values": dict(values)}:
+                host.save(**{name: Encoded(value) for name, value in values.items()})
+            case {"action": "apply", "entry": entry}:
+                host.apply(encoding.entry(entry))
+            case {"action": "restore", "snapshot": snapshot}:
+                host.restore(encoding.snapshot(snapshot))
+            case {"action": "answer", "read": int(read)}:
+                host.answer(read)
+            case _:
+                raise EncodingError(
+                    "the actions are send (with to and message), save (values), apply (entry),"
+                    " restore (snapshot), answer (read) and done"
+                )
+
+
+def _output(answer: Answer) -> list[str]:
+    """Return the first and the last lines of what a program has printed in a call."""
+    lines = [line[:200].expandtabs(4) for line in answer.printed.decode(errors="replace").splitlines()]
+    if len(lines) > 2 * _SHOWN_LINES:
+        lines[_SHOWN_LINES:-_SHOWN_LINES] = ["…"]
+    return [f"| {line}" for line in lines]

@@ -1,0 +1,160 @@
+"""Entries, snapshots and messages as the values of JSON."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, get_type_hints
+
+from rusd.teaching.course.interface import (
+    AppendEntries,
+    AppendEntriesReply,
+    Entry,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    RequestVote,
+    RequestVoteReply,
+    Snapshot,
+)
+
+_MESSAGES: dict[str, type[Any]] = {
+    kind.__name__: kind
+    for kind in (
+        RequestVote,
+        RequestVoteReply,
+        AppendEntries,
+        AppendEntriesReply,
+        InstallSnapshot,
+        InstallSnapshotReply,
+    )
+}
+_FIELDS = {kind: get_type_hints(kind) for kind in _MESSAGES.values()}
+_PLAIN = {int: "a whole number", bool: "true or false"}
+
+
+class EncodingError(Exception):
+    """A value is not what the protocol says."""
+
+
+class _Own:
+    """A message of the learner's own type.  Its attributes are the fields."""
+
+    def __repr__(self) -> str:
+        return type(self).__name__
+
+
+class Encoding:
+    """Translates between the objects of the course and the values of JSON.
+
+    A program gets commands and the data of snapshots as strings.  Other values, which ``serve`` has, stay
+    here, and the program gets a string that stands for them.  The methods raise :class:`EncodingError`.
+    """
+
+    def __init__(self) -> None:
+        self._tokens: dict[object, str] = {}
+        self._values: dict[str, object] = {}
+
+    def token(self, value: object) -> str | None:
+        """Return what a program gets for a command, or for the data of a snapshot."""
+        if value is None or isinstance(value, str):
+            return value
+        token = self._tokens.setdefault(value, f"#{len(self._tokens) + 1}")
+        self._values[token] = value
+        return token
+
+    def encode_snapshot(self, snapshot: Snapshot) -> dict[str, Any]:
+        """Return a snapshot for JSON."""
+        index, term, data = snapshot.lastIncludedIndex, snapshot.lastIncludedTerm, self.token(snapshot.data)
+        return {"lastIncludedIndex": index, "lastIncludedTerm": term, "data": data}
+
+    def encode_message(self, message: Any) -> dict[str, Any]:
+        """Return a message for JSON."""
+        kind = type(message)
+        fields = {"type": kind.__name__}
+        if kind not in _FIELDS:
+            return fields | dict(vars(message))
+        encoded: dict[str, Any] = fields | {name: getattr(message, name) for name in _FIELDS[kind]}
+        if kind is AppendEntries:
+            encoded["entries"] = [
+                {"index": each.index, "term": each.term, "command": self.token(each.command)}
+                for each in message.entries
+            ]
+        elif kind is InstallSnapshot:
+            encoded["snapshot"] = self.encode_snapshot(message.snapshot)
+        return encoded
+
+    def entry(self, value: Any) -> Entry:
+        """Return the entry that a program has written."""
+        if type(value) is dict:
+            index, term, command = value.get("index"), value.get("term"), value.get("command")
+            if type(index) is int and type(term) is int and (command is None or type(command) is str):
+                return Entry(index, term, command and self._values.get(command, command))
+        raise _wrong('an entry must be like {"index":1,"term":1,"command":"x"}', value)
+
+    def snapshot(self, value: Any) -> Snapshot:
+        """Return the snapshot that a program has written."""
+        if type(value) is dict:
+            index, term, data = (
+                value.get("lastIncludedIndex"),
+                value.get("lastIncludedTerm"),
+                value.get("data"),
+            )
+            if type(index) is int and type(term) is int and (data is None or type(data) is str):
+                return Snapshot(index, term, data and self._values.get(data, data))
+        raise _wrong("a snapshot must have lastIncludedIndex, lastIncludedTerm and data", value)
+
+    def message(self, value: Any) -> Any:
+        """Return the message that a program has written."""
+        if type(value) is not dict or type(value.get("type")) is not str:
+            raise _wrong('a message must be an object with a "type"', value)
+        fields = dict(value)
+        name = fields.pop("type")
+        kind = _MESSAGES.get(name)
+        if kind is None:
+            own = _own_type(name)()
+            vars(own).update(fields)
+            return own
+        declared = _FIELDS[kind]
+        for key, each in fields.items():
+            if declared.get(key) is type(each):
+                continue
+            if key not in declared:
+                raise EncodingError(f'{name} has no field "{key}", but only {", ".join(declared)}')
+            if declared[key] in _PLAIN:
+                raise _wrong(f"{name}.{key} must be {_PLAIN[declared[key]]}", each)
+            if key == "snapshot":
+                fields[key] = self.snapshot(each)
+            elif key == "entries":
+                if not isinstance(each, list | None):
+                    raise _wrong("entries must be a list", each)
+                fields[key] = [self.entry(one) for one in each or ()]
+        try:
+            return kind(**fields)
+        except TypeError:
+            missing = next(key for key in declared if key not in fields and key != "extra")
+            raise EncodingError(f'{name} lacks the field "{missing}"') from None
+
+    def readable(self, value: Any) -> Any:
+        """Return any value with objects for the entries and snapshots in it, and numbers for numeric keys."""
+        if isinstance(value, list):
+            return [self.readable(each) for each in value]
+        if not isinstance(value, dict):
+            return value
+        with suppress(EncodingError):
+            if "index" in value:
+                return self.entry(value)
+            if "lastIncludedIndex" in value:
+                return self.snapshot(value)
+        return {int(key) if key.isdecimal() else key: self.readable(each) for key, each in value.items()}
+
+
+@lru_cache(maxsize=1000)
+def _own_type(name: str) -> type[_Own]:
+    if not name.isprintable():
+        raise _wrong("the type of a message must be a name", name)
+    return type(name, (_Own,), {})
+
+
+def _wrong(rule: str, value: object) -> EncodingError:
+    return EncodingError(f"{rule}, not {json.dumps(value)[:200]}")

@@ -1,0 +1,263 @@
+// The interface of the course: the entries, the messages and the host.  Your work goes into raft.go.
+//
+// The second half of this file speaks the protocol of protocol.md, and you need not read it.
+
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"math/rand"
+	"os"
+	"path/filepath"
+	"reflect"
+	"runtime"
+	"runtime/debug"
+	"strings"
+)
+
+const (
+	// A leader sends each follower a message at least this often.
+	HeartbeatTicks = 3
+	// An election timeout is a random number of ticks between this and twice as many.
+	ElectionTicks = 10
+)
+
+// Entry is an entry of the log.  The first one has the index 1.  In a no-op, Command is "".
+type Entry struct {
+	Index   int    `json:"index"`
+	Term    int    `json:"term"`
+	Command string `json:"command,omitempty"`
+}
+
+// Snapshot is the state machine after the entry LastIncludedIndex.  Only the host understands Data.
+type Snapshot struct {
+	LastIncludedIndex int    `json:"lastIncludedIndex"`
+	LastIncludedTerm  int    `json:"lastIncludedTerm"`
+	Data              string `json:"data"`
+}
+
+// Message is one of the six structs below, whose field Extra is free for your own use.  You can also send
+// structs of your own.  Only their exported fields travel, and none of these may be called Type.
+type Message interface {
+	GetTerm() int
+}
+
+type RequestVote struct {
+	Term         int `json:"term"`
+	CandidateID  int `json:"candidateId"`
+	LastLogIndex int `json:"lastLogIndex"`
+	LastLogTerm  int `json:"lastLogTerm"`
+	Extra        int `json:"extra,omitempty"`
+}
+
+type RequestVoteReply struct {
+	Term        int  `json:"term"`
+	VoteGranted bool `json:"voteGranted"`
+	Extra       int  `json:"extra,omitempty"`
+}
+
+type AppendEntries struct {
+	Term         int     `json:"term"`
+	LeaderID     int     `json:"leaderId"`
+	PrevLogIndex int     `json:"prevLogIndex"`
+	PrevLogTerm  int     `json:"prevLogTerm"`
+	Entries      []Entry `json:"entries"`
+	LeaderCommit int     `json:"leaderCommit"`
+	Round        int     `json:"round,omitempty"`
+	Extra        int     `json:"extra,omitempty"`
+}
+
+type AppendEntriesReply struct {
+	Term          int  `json:"term"`
+	Success       bool `json:"success"`
+	MatchIndex    int  `json:"matchIndex,omitempty"`
+	ConflictIndex int  `json:"conflictIndex,omitempty"`
+	ConflictTerm  int  `json:"conflictTerm,omitempty"`
+	Round         int  `json:"round,omitempty"`
+	Extra         int  `json:"extra,omitempty"`
+}
+
+type InstallSnapshot struct {
+	Term     int      `json:"term"`
+	LeaderID int      `json:"leaderId"`
+	Snapshot Snapshot `json:"snapshot"`
+	Extra    int      `json:"extra,omitempty"`
+}
+
+type InstallSnapshotReply struct {
+	Term       int `json:"term"`
+	MatchIndex int `json:"matchIndex,omitempty"`
+	Extra      int `json:"extra,omitempty"`
+}
+
+func (m RequestVote) GetTerm() int          { return m.Term }
+func (m RequestVoteReply) GetTerm() int     { return m.Term }
+func (m AppendEntries) GetTerm() int        { return m.Term }
+func (m AppendEntriesReply) GetTerm() int   { return m.Term }
+func (m InstallSnapshot) GetTerm() int      { return m.Term }
+func (m InstallSnapshotReply) GetTerm() int { return m.Term }
+
+// Host is the network, the disk and the state machine of one server.  No method calls back into the Raft.
+type Host struct {
+	// Random gives the same numbers each time a run is repeated, unlike the functions of math/rand.
+	Random *rand.Rand
+	disk   map[string]json.RawMessage
+}
+
+// Send sends a copy of a message at once.  It may be lost, delayed, duplicated or overtaken.
+func (h *Host) Send(to int, message Message) {
+	kind := reflect.Indirect(reflect.ValueOf(message)).Type()
+	messageTypes[kind.Name()] = kind
+	fields := toJSON(message)[1:]
+	if len(fields) > 1 {
+		fields = "," + fields
+	}
+	writeAction(`"send","to":%d,"message":{"type":%q%s`, to, kind.Name(), fields)
+}
+
+// Save writes the exported fields of a struct to disk and syncs them, all or none.  Fields that were saved
+// under other names keep their values.
+func (h *Host) Save(state any) {
+	values := toJSON(state)
+	fromJSON([]byte(values), &h.disk)
+	writeAction(`"save","values":%s`, values)
+}
+
+// Load sets the fields of the struct that state points to.  Those that were never saved stay as they are.
+func (h *Host) Load(state any) { fromJSON([]byte(toJSON(h.disk)), state) }
+
+// Apply gives the next committed entry to the state machine, which is empty after each start.
+func (h *Host) Apply(entry Entry) { writeAction(`"apply","entry":%s`, toJSON(entry)) }
+
+// Restore replaces the state machine by a snapshot.
+func (h *Host) Restore(snapshot Snapshot) { writeAction(`"restore","snapshot":%s`, toJSON(snapshot)) }
+
+// Answer answers a client's read from the state machine as it is at this moment.
+func (h *Host) Answer(read int) { writeAction(`"answer","read":%d`, read) }
+
+// -- The protocol ---------------------------------------------------------------------------------------
+
+type protocolCall struct {
+	Call, Command            string
+	Server, Me, Sender, Read int
+	Peers                    []int
+	Seed                     int64
+	Disk                     map[string]json.RawMessage
+	Message                  json.RawMessage
+	Snapshot                 Snapshot
+	Show                     bool
+}
+
+var protocolOutput = bufio.NewWriterSize(os.Stdout, 1<<16)
+
+// All servers run in this process, so a type of your own is known here before it arrives.
+var messageTypes = map[string]reflect.Type{}
+
+// quickSource is Knuth's generator.  That of math/rand takes longer to seed than a server takes to start.
+type quickSource struct{ state uint64 }
+
+func (s *quickSource) Seed(seed int64) { s.state = uint64(seed) }
+
+func (s *quickSource) Int63() int64 {
+	s.state = s.state*6364136223846793005 + 1442695040888963407
+	return int64((s.state ^ s.state>>32) >> 1)
+}
+
+func main() {
+	os.Stdout = os.Stderr // so that fmt.Println appears in the story
+	debug.SetGCPercent(1000)
+	debug.SetMaxStack(16 << 20) // so that an endless recursion ends soon
+	runtime.GOMAXPROCS(1)       // more threads would only wake each other
+	for _, message := range []Message{
+		RequestVote{}, RequestVoteReply{}, AppendEntries{}, AppendEntriesReply{}, InstallSnapshot{}, InstallSnapshotReply{},
+	} {
+		messageTypes[reflect.TypeOf(message).Name()] = reflect.TypeOf(message)
+	}
+	servers := map[int]*Raft{}
+	input := bufio.NewReaderSize(os.Stdin, 1<<16)
+	for {
+		line, err := input.ReadBytes('\n')
+		if err != nil {
+			return
+		}
+		var call protocolCall
+		fromJSON(line, &call)
+		call.serve(servers)
+		protocolOutput.Flush()
+	}
+}
+
+func (call *protocolCall) serve(servers map[int]*Raft) {
+	defer func() {
+		if problem := recover(); problem != nil {
+			writeAction(`"done","error":%s`, toJSON(describePanic(problem)))
+		}
+	}()
+	raft := servers[call.Server]
+	switch call.Call {
+	case "start":
+		raft = NewRaft(call.Me, call.Peers, &Host{rand.New(&quickSource{uint64(call.Seed)}), call.Disk})
+		servers[call.Server] = raft
+	case "tick":
+		raft.OnTick()
+	case "message":
+		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // it begins with {"type":"name"
+		message := reflect.New(messageTypes[string(name)])
+		fromJSON(call.Message, message.Interface())
+		if value, ok := message.Elem().Interface().(Message); ok {
+			raft.OnMessage(call.Sender, value)
+		} else {
+			raft.OnMessage(call.Sender, message.Interface().(Message))
+		}
+	case "command":
+		raft.OnCommand(call.Command)
+	case "snapshot":
+		raft.OnSnapshot(call.Snapshot)
+	case "read":
+		raft.OnRead(call.Read)
+	}
+	if call.Show {
+		if state, err := json.Marshal(raft); err == nil {
+			writeAction(`"done","state":%s`, state)
+			return
+		}
+	}
+	writeAction(`"done"`)
+}
+
+// describePanic returns what went wrong, and below it the calls in your files, the innermost one last.
+func describePanic(problem any) string {
+	counters := make([]uintptr, 32)
+	frames := runtime.CallersFrames(counters[:runtime.Callers(0, counters)])
+	place, trace := "", ""
+	for frame, more := frames.Next(); more; frame, more = frames.Next() {
+		if file := filepath.Base(frame.File); strings.HasPrefix(frame.Function, "main.") && file != "course.go" {
+			if place == "" {
+				place = fmt.Sprintf("%s:%d: ", file, frame.Line)
+			}
+			trace = fmt.Sprintf("\n%s:%d, in %s", file, frame.Line, frame.Function[len("main."):]) + trace
+		}
+	}
+	return fmt.Sprintf("%spanic: %v%s", place, problem, trace)
+}
+
+func writeAction(format string, values ...any) {
+	fmt.Fprintf(protocolOutput, `{"action":`+format+"}\n", values...)
+}
+
+func toJSON(value any) string {
+	text, err := json.Marshal(value)
+	if err != nil {
+		panic(err)
+	}
+	return string(text)
+}
+
+func fromJSON(text []byte, value any) {
+	if err := json.Unmarshal(text, value); err != nil {
+		panic(err)
+	}
+}

@@ -1,0 +1,220 @@
+"""Starts a learner's program, exchanges lines with it, and ends it if it misbehaves."""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import subprocess
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+import attrs
+
+_CHUNK_BYTES = 65536  # the capacity of a pipe
+_KEPT_BYTES = 8192  # of the beginning, and again of the end, of what one call prints
+_DONE = b'{"action":"done"}'
+_decode = json.JSONDecoder().raw_decode
+
+
+@attrs.frozen
+class Limits:
+    """What one call may take.  The first one has more time, because the program has to start."""
+
+    seconds: float = 10.0
+    first_seconds: float = 20.0
+    actions: int = 50_000
+    answer_bytes: int = 64 * 1024 * 1024
+    printed_bytes: int = 4 * 1024 * 1024
+
+
+@attrs.define
+class Answer:
+    """What a program has done in one call.
+
+    ``end`` is the line that ends the call.  If there was none, ``problem`` says why, and the process is gone.
+    """
+
+    actions: list[dict[str, Any]] = attrs.Factory(list)
+    end: dict[str, Any] = attrs.Factory(dict)
+    printed: bytes = b""
+    problem: str = ""
+    is_endless: bool = False  # whether the call has reached a limit, so that repeating it takes long
+
+
+class _MisbehaviourError(Exception):
+    """The call cannot go on.  The text continues a sentence that begins with the program's name."""
+
+
+class _EndlessError(_MisbehaviourError):
+    """The call has reached a limit."""
+
+
+class Process:
+    """A running program with all its children.  Raises ``OSError`` if it cannot be started."""
+
+    def __init__(self, command: Sequence[str], folder: str, limits: Limits) -> None:
+        self._limits = limits
+        self._seconds = limits.first_seconds
+        # The reading end stays open here too, so that writing to a dead program raises no SIGPIPE.
+        self._its_input, self._input = os.pipe()
+        try:
+            self._process = subprocess.Popen(  # noqa: S603 - the learner's own command
+                command,
+                cwd=folder,
+                stdin=self._its_input,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                start_new_session=True,
+            )
+        except OSError:
+            os.close(self._its_input)
+            os.close(self._input)
+            raise
+        assert self._process.stdout is not None
+        assert self._process.stderr is not None
+        self._output, self._errors = self._process.stdout.fileno(), self._process.stderr.fileno()
+        os.set_blocking(self._input, False)
+        os.set_blocking(self._errors, False)
+        self._poll = select.poll()
+        self._poll.register(self._output, select.POLLIN)
+        self._poll.register(self._errors, select.POLLIN)
+        self._printed_bytes = 0  # in this call
+        self.is_running = True
+
+    def ask(self, call: bytes) -> Answer:
+        """Send the line of a call, and return the answer."""
+        answer = Answer()
+        try:
+            self._exchange(call, answer)
+        except _MisbehaviourError as error:
+            answer.problem, answer.is_endless = str(error), isinstance(error, _EndlessError)
+            if answer.is_endless:
+                answer.actions.clear()
+            else:
+                self._read_errors(answer)
+            self.close()
+        self._seconds = self._limits.seconds
+        return answer
+
+    def close(self) -> None:
+        """End the program and its children."""
+        if not self.is_running:
+            return
+        self.is_running = False
+        with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
+            os.killpg(self._process.pid, signal.SIGKILL)
+        os.close(self._input)
+        os.close(self._its_input)
+        with self._process:  # closes the pipes, and waits
+            self._process.kill()
+
+    def _exchange(self, call: bytes, answer: Answer) -> None:
+        deadline = time.monotonic() + self._seconds
+        self._printed_bytes = received = 0
+        line = bytearray()  # that has not ended yet
+        if unsent := self._write(call):
+            self._poll.register(self._input, select.POLLOUT)
+        while not answer.end:
+            left = deadline - time.monotonic()
+            ready = self._poll.poll(max(left, 0) * 1000)
+            # A grader that was suspended finds the answer waiting, so it reads once more after the deadline.
+            for descriptor, _ in ready:
+                if descriptor == self._errors:
+                    self._read_errors(answer)
+                elif descriptor == self._output:
+                    received += self._read_output(line, answer)
+                elif not (unsent := self._write(unsent)):
+                    self._poll.unregister(self._input)
+            if self._printed_bytes > self._limits.printed_bytes:
+                raise _EndlessError("prints without end")
+            if received > self._limits.answer_bytes or len(answer.actions) > self._limits.actions:
+                raise _EndlessError(f"writes without end: {_quoted(line or json.dumps(answer.actions[-1]))}")
+            if left <= 0 and not answer.end:
+                raise _EndlessError(self._lateness(line))
+        if line or unsent:
+            raise _MisbehaviourError(
+                f"has written more after the line that ends the call: {_quoted(line)}"
+                if line
+                else "has ended a call before it has read it"
+            )
+
+    def _write(self, data: bytes) -> bytes:
+        """Write as much as fits into the pipe, and return the rest."""
+        try:
+            return data[os.write(self._input, data) :]
+        except BlockingIOError:
+            return data
+
+    def _read_output(self, line: bytearray, answer: Answer) -> int:
+        """Add the lines that have arrived to ``answer``, and return the number of bytes."""
+        data = os.read(self._output, _CHUNK_BYTES)
+        if not data:
+            raise _MisbehaviourError(self._ending() + (f", after it wrote {_quoted(line)}" if line else ""))
+        line += data
+        if b"\n" in data:
+            *lines, line[:] = line.split(b"\n")
+            for each in lines:
+                if answer.end:
+                    line[:] = each or b"\n"
+                    break
+                action = _parsed(each)
+                if action["action"] == "done":
+                    answer.end = action
+                else:
+                    answer.actions.append(action)
+        return len(data)
+
+    def _read_errors(self, answer: Answer) -> None:
+        try:
+            data = os.read(self._errors, _CHUNK_BYTES)
+        except BlockingIOError:
+            return
+        if not data:
+            with suppress(KeyError):
+                self._poll.unregister(self._errors)
+        self._printed_bytes += len(data)
+        answer.printed += data
+        if len(answer.printed) > 2 * _KEPT_BYTES:
+            answer.printed = answer.printed[:_KEPT_BYTES] + answer.printed[-_KEPT_BYTES:]
+
+    def _ending(self) -> str:
+        try:
+            status = self._process.wait(self._limits.seconds)
+        except subprocess.TimeoutExpired:
+            raise _EndlessError("has closed its standard output") from None
+        if status < 0:
+            return f"was ended by signal {-status} ({signal.strsignal(-status)})"
+        return f"has exited with status {status}"
+
+    def _lateness(self, line: bytearray) -> str:
+        if self._process.poll() is not None:  # a child of it keeps the pipe open
+            return self._ending()
+        advice = 'Does a loop not end, or is the line {"action":"done"} missing or not flushed'
+        if line:
+            advice = f"Its last line has no newline: {_quoted(line)}"
+        return f"has not ended the call within {self._seconds:g} s. {advice}{'' if line else '?'}"
+
+
+def _parsed(line: bytearray) -> dict[str, Any]:
+    if line == _DONE:  # two of three lines
+        return {"action": "done"}
+    try:
+        text = line.decode().strip()
+        action, end = _decode(text)
+    except (ValueError, RecursionError):
+        action = None
+    if type(action) is not dict or end < len(text) or "action" not in action:
+        raise _MisbehaviourError(
+            f'has written a line that is no JSON object with an "action": {_quoted(line)}.'
+            " Print your own text to standard error"
+        )
+    return action
+
+
+def _quoted(line: bytearray | str) -> str:
+    text = line if isinstance(line, str) else line[:800].decode(errors="replace")
+    return f"`{text[:200]}{'…' if len(text) > 200 else ''}`"

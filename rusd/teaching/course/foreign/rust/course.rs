@@ -1,0 +1,358 @@
+//! The interface of the course: the entries, the messages and the host.  Your work goes into raft.rs.
+//!
+//! The second half of this file speaks the protocol of protocol.md, and you need not read it.
+
+#![allow(dead_code)] // the early stages use only a part
+
+mod json;
+mod raft;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{stdin, BufRead, BufWriter, Write};
+use std::os::unix::io::FromRawFd;
+use std::panic::{self, AssertUnwindSafe};
+
+pub use json::Json;
+use raft::Raft;
+
+/// A leader sends each follower a message at least this often.
+pub const HEARTBEAT_TICKS: usize = 3;
+/// An election timeout is a random number of ticks between this and twice as many.
+pub const ELECTION_TICKS: usize = 10;
+
+/// An entry of the log.  The first one has the index 1.  In a no-op, `command` is `None`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Entry {
+    pub index: usize,
+    pub term: usize,
+    pub command: Option<String>,
+}
+
+/// The state machine after the entry `last_included_index`.  Only the host understands `data`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Snapshot {
+    pub last_included_index: usize,
+    pub last_included_term: usize,
+    pub data: String,
+}
+
+/// The persistent state of figure 2, and the snapshot of stage 6.
+#[derive(Clone, Debug, Default)]
+pub struct Persistent {
+    pub current_term: usize,
+    pub voted_for: Option<usize>,
+    pub log: Vec<Entry>,
+    pub snapshot: Snapshot,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Role {
+    Follower,
+    Candidate,
+    Leader,
+}
+
+/// What the pictures show of a server.  No verdict depends on it.
+pub struct View<'a> {
+    pub role: Role,
+    pub state: &'a Persistent,
+    pub commit_index: usize,
+    pub next_index: &'a BTreeMap<usize, usize>,
+    pub match_index: &'a BTreeMap<usize, usize>,
+}
+
+/// Declares a struct for each message, with the names that its fields have in the protocol.
+macro_rules! messages {
+    ($($name:ident { $($field:ident: $kind:ty = $key:literal),* $(,)? })*) => {
+        $(
+            #[derive(Clone, Debug, Default, PartialEq)]
+            pub struct $name {
+                pub term: usize,
+                $(pub $field: $kind,)*
+                /// Free for your own use.
+                pub extra: Option<usize>,
+            }
+
+            impl From<$name> for Message {
+                fn from(message: $name) -> Message {
+                    Message::$name(message)
+                }
+            }
+        )*
+
+        #[derive(Clone, Debug, PartialEq)]
+        pub enum Message {
+            $($name($name),)*
+            /// A message of your own, such as `object! {"type": "PreVote", "term": 3}`.
+            Own(Json),
+        }
+
+        impl Message {
+            pub fn term(&self) -> usize {
+                match self {
+                    $(Message::$name(message) => message.term,)*
+                    Message::Own(json) => json["term"].number(),
+                }
+            }
+        }
+
+        impl Wire for Message {
+            fn encode(&self) -> Json {
+                match self {
+                    $(Message::$name(message) => object! {
+                        "type": stringify!($name),
+                        "term": message.term,
+                        $($key: message.$field.encode(),)*
+                        "extra": message.extra,
+                    },)*
+                    Message::Own(json) => json.clone(),
+                }
+            }
+
+            fn decode(json: &Json) -> Message {
+                match json["type"].text() {
+                    $(Some(stringify!($name)) => Message::$name($name {
+                        term: json["term"].number(),
+                        $($field: Wire::decode(&json[$key]),)*
+                        extra: Wire::decode(&json["extra"]),
+                    }),)*
+                    _ => Message::Own(json.clone()),
+                }
+            }
+        }
+    };
+}
+
+// Each also has `term` and `extra`.  Leave fields out with `..Default::default()`.
+messages! {
+    RequestVote {
+        candidate_id: usize = "candidateId",
+        last_log_index: usize = "lastLogIndex",
+        last_log_term: usize = "lastLogTerm",
+    }
+    RequestVoteReply {
+        vote_granted: bool = "voteGranted",
+    }
+    AppendEntries {
+        leader_id: usize = "leaderId",
+        prev_log_index: usize = "prevLogIndex",
+        prev_log_term: usize = "prevLogTerm",
+        entries: Vec<Entry> = "entries",
+        leader_commit: usize = "leaderCommit",
+        round: usize = "round",
+    }
+    AppendEntriesReply {
+        success: bool = "success",
+        match_index: usize = "matchIndex",
+        conflict_index: usize = "conflictIndex",
+        conflict_term: usize = "conflictTerm",
+        round: usize = "round",
+    }
+    InstallSnapshot {
+        leader_id: usize = "leaderId",
+        snapshot: Snapshot = "snapshot",
+    }
+    InstallSnapshotReply {
+        match_index: usize = "matchIndex",
+    }
+}
+
+/// The network, the disk and the state machine of one server.  No method calls back into the Raft.
+pub struct Host {
+    disk: RefCell<Persistent>,
+    seed: RefCell<u64>,
+}
+
+impl Host {
+    /// Sends a message at once.  It may be lost, delayed, duplicated or overtaken.
+    pub fn send(&self, to: usize, message: impl Into<Message>) {
+        write(object! {"action": "send", "to": to, "message": message.into().encode()});
+    }
+
+    /// Writes the state to disk and syncs it, all or nothing.
+    pub fn save(&self, state: &Persistent) {
+        self.disk.borrow_mut().clone_from(state);
+        write(object! {"action": "save", "values": state.encode()});
+    }
+
+    /// Returns what was saved last, or the default on a new disk.
+    pub fn load(&self) -> Persistent {
+        self.disk.borrow().clone()
+    }
+
+    /// Gives the next committed entry to the state machine, which is empty after each start.
+    pub fn apply(&self, entry: &Entry) {
+        write(object! {"action": "apply", "entry": entry.encode()});
+    }
+
+    /// Replaces the state machine by a snapshot.
+    pub fn restore(&self, snapshot: &Snapshot) {
+        write(object! {"action": "restore", "snapshot": snapshot.encode()});
+    }
+
+    /// Answers a client's read from the state machine as it is at this moment.
+    pub fn answer(&self, read: usize) {
+        write(object! {"action": "answer", "read": read});
+    }
+
+    /// Returns a random number from `least` to `most`, both included.  A repeated run gets the same numbers.
+    pub fn random(&self, least: usize, most: usize) -> usize {
+        let mut seed = self.seed.borrow_mut();
+        *seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407); // Knuth's generator
+        least + (*seed >> 33) as usize % (most - least + 1)
+    }
+}
+
+// -- The protocol ---------------------------------------------------------------------------------------
+
+trait Wire {
+    fn encode(&self) -> Json;
+    fn decode(json: &Json) -> Self;
+}
+
+macro_rules! wire {
+    ($($name:ident { $($field:ident: $key:literal),* })*) => {$(
+        impl Wire for $name {
+            fn encode(&self) -> Json {
+                object! {$($key: self.$field.encode()),*}
+            }
+            fn decode(json: &Json) -> Self {
+                $name { $($field: Wire::decode(&json[$key])),* }
+            }
+        }
+    )*};
+}
+
+wire! {
+    Entry { index: "index", term: "term", command: "command" }
+    Snapshot { last_included_index: "lastIncludedIndex", last_included_term: "lastIncludedTerm", data: "data" }
+    Persistent { current_term: "currentTerm", voted_for: "votedFor", log: "log", snapshot: "snapshot" }
+}
+
+impl Wire for usize {
+    fn encode(&self) -> Json {
+        Json::Number(*self)
+    }
+    fn decode(json: &Json) -> Self {
+        json.number()
+    }
+}
+
+impl Wire for bool {
+    fn encode(&self) -> Json {
+        Json::Bool(*self)
+    }
+    fn decode(json: &Json) -> Self {
+        json.is_true()
+    }
+}
+
+impl Wire for String {
+    fn encode(&self) -> Json {
+        Json::Text(self.clone())
+    }
+    fn decode(json: &Json) -> Self {
+        json.text().unwrap_or_default().to_string()
+    }
+}
+
+impl<T: Wire> Wire for Option<T> {
+    fn encode(&self) -> Json {
+        self.as_ref().map_or(Json::Null, T::encode)
+    }
+    fn decode(json: &Json) -> Self {
+        (*json != Json::Null).then(|| T::decode(json))
+    }
+}
+
+impl<T: Wire> Wire for Vec<T> {
+    fn encode(&self) -> Json {
+        Json::List(self.iter().map(T::encode).collect())
+    }
+    fn decode(json: &Json) -> Self {
+        json.items().iter().map(T::decode).collect()
+    }
+}
+
+impl View<'_> {
+    fn encode(&self) -> Json {
+        let by_peer = |indexes: &BTreeMap<usize, usize>| {
+            Json::Object(indexes.iter().map(|(peer, index)| (peer.to_string(), index.encode())).collect())
+        };
+        object! {
+            "role": format!("{:?}", self.role).as_str(),
+            "currentTerm": self.state.current_term,
+            "votedFor": self.state.voted_for,
+            "log": self.state.log.encode(),
+            "snapshot": self.state.snapshot.encode(),
+            "commitIndex": self.commit_index,
+            "nextIndex": by_peer(self.next_index),
+            "matchIndex": by_peer(self.match_index),
+        }
+    }
+}
+
+extern "C" {
+    fn dup(descriptor: i32) -> i32;
+    fn dup2(from: i32, to: i32) -> i32;
+}
+
+/// Returns the standard output, and lets `println!` write to standard error, so that it appears in the story.
+fn take_output() -> File {
+    // SAFETY: nothing else owns the new descriptor.
+    unsafe {
+        let output = File::from_raw_fd(dup(1));
+        dup2(2, 1);
+        output
+    }
+}
+
+thread_local! {
+    static OUTPUT: RefCell<BufWriter<File>> = RefCell::new(BufWriter::with_capacity(1 << 16, take_output()));
+    static PANIC: RefCell<String> = RefCell::default();
+}
+
+fn write(action: Json) {
+    OUTPUT.with(|output| writeln!(output.borrow_mut(), "{action}")).expect("the grader reads");
+}
+
+fn flush() {
+    OUTPUT.with(|output| output.borrow_mut().flush()).expect("the grader reads");
+}
+
+fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
+    let (kind, server) = (call["call"].text().unwrap_or_default(), call["server"].number());
+    if kind == "start" {
+        let disk = RefCell::new(Wire::decode(&call["disk"]));
+        let host = Host { disk, seed: RefCell::new(call["seed"].number() as u64) };
+        servers.insert(server, Raft::new(call["me"].number(), Wire::decode(&call["peers"]), host));
+    }
+    let raft = servers.get_mut(&server).expect("the server has started");
+    match kind {
+        "tick" => raft.on_tick(),
+        "message" => raft.on_message(call["sender"].number(), Wire::decode(&call["message"])),
+        "command" => raft.on_command(Wire::decode(&call["command"])),
+        "snapshot" => raft.on_snapshot(Wire::decode(&call["snapshot"])),
+        "read" => raft.on_read(call["read"].number()),
+        _ => {}
+    }
+    if call["show"].is_true() {
+        object! {"action": "done", "state": raft.view().encode()}
+    } else {
+        object! {"action": "done"}
+    }
+}
+
+fn main() {
+    flush(); // takes the standard output before your code can print
+    panic::set_hook(Box::new(|panic| PANIC.with(|text| *text.borrow_mut() = panic.to_string().replace('\n', " "))));
+    let mut servers = BTreeMap::new();
+    for line in stdin().lock().lines() {
+        let call = Json::parse(&line.expect("a line of the grader"));
+        let end = panic::catch_unwind(AssertUnwindSafe(|| serve(&mut servers, &call)));
+        write(end.unwrap_or_else(|_| object! {"action": "done", "error": PANIC.with(RefCell::take).as_str()}));
+        flush();
+    }
+}

@@ -1,0 +1,78 @@
+//! My Raft.  README.md describes the course, course.rs has the interface, and each stage has a page.
+
+#![allow(unused_variables)] // until the last stage
+
+use crate::*;
+use std::collections::BTreeMap; // unlike a HashMap, it has the same order in each run
+
+/// One server.  After a crash, the host creates a new one on the same disk.
+pub struct Raft {
+    me: usize,         // a number from 1
+    peers: Vec<usize>, // the numbers of the other servers
+    host: Host,        // send, save, load, apply, restore, answer, random
+
+    // The state of figure 2.
+    state: Persistent, // current_term, voted_for, log; the first index is 1
+    role: Role,
+    commit_index: usize,
+    last_applied: usize,
+    next_index: BTreeMap<usize, usize>,  // by peer
+    match_index: BTreeMap<usize, usize>, // by peer
+}
+
+impl Raft {
+    /// Called at each start.
+    pub fn new(me: usize, peers: Vec<usize>, host: Host) -> Raft {
+        Raft {
+            me,
+            peers,
+            host,
+            state: Persistent::default(),
+            role: Role::Follower,
+            commit_index: 0,
+            last_applied: 0,
+            next_index: BTreeMap::new(),
+            match_index: BTreeMap::new(),
+        }
+    }
+
+    /// One tick of time has passed.
+    pub fn on_tick(&mut self) {
+        // Stage 1: start an election, or send heartbeats, when it is time.
+    }
+
+    /// A message of the server `sender` has arrived.
+    pub fn on_message(&mut self, sender: usize, message: Message) {
+        // Stage 1: first the rules on terms, which hold for all messages.  See message.term().
+        match message {
+            Message::RequestVote(request) => {}        // stage 1
+            Message::RequestVoteReply(reply) => {}     // stage 1
+            Message::AppendEntries(request) => {}      // stages 1 and 2
+            Message::AppendEntriesReply(reply) => {}   // stage 2
+            Message::InstallSnapshot(request) => {}    // stage 6
+            Message::InstallSnapshotReply(reply) => {} // stage 6
+            Message::Own(_) => {}
+        }
+    }
+
+    /// A client wants `command` in the log.
+    pub fn on_command(&mut self, command: String) {
+        // Stage 2
+    }
+
+    /// The state machine has put the entries up to `snapshot.last_included_index` into a snapshot.
+    pub fn on_snapshot(&mut self, snapshot: Snapshot) {
+        // Stage 6
+    }
+
+    /// A client wants to read.  Call `self.host.answer(read)` as soon as that is safe.
+    pub fn on_read(&mut self, read: usize) {
+        // Stage 7
+    }
+
+    /// Returns what the pictures show.
+    pub fn view(&self) -> View<'_> {
+        let Raft { state, next_index, match_index, .. } = self;
+        View { role: self.role, state, commit_index: self.commit_index, next_index, match_index }
+    }
+}

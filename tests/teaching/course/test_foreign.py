@@ -1,0 +1,259 @@
+"""A Raft in another language gets the same verdicts, and a program that misbehaves gets a clear message."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import shlex
+import sys
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from rusd.teaching.course import grader, mistakes, promises, story
+from rusd.teaching.course.foreign.adapter import Foreign
+from rusd.teaching.course.foreign.encoding import Encoding
+from rusd.teaching.course.foreign.languages import LANGUAGES
+from rusd.teaching.course.foreign.process import Limits
+from rusd.teaching.course.interface import copied
+from rusd.teaching.course.loading import Program
+from rusd.teaching.course.stages import STAGES, read
+from rusd.teaching.course.world import Witness, World
+from rusd.teaching.learn.terminal import Painter
+from tests.support.tools import program as installed
+from tests.teaching.course.test_command import ROOT, Course
+
+SPEAKER = ["env", f"PYTHONPATH={ROOT}", sys.executable, str(Path(__file__).with_name("speaker.py"))]
+PATIENT = Limits(seconds=100, first_seconds=100)
+DONE = """echo '{"action":"done"}'"""
+COMPILED = pytest.mark.parametrize("language", LANGUAGES)
+
+
+@contextmanager
+def speaking(source: str, folder: Path) -> Iterator[Foreign]:
+    (folder / "raft.py").write_text(source, encoding="utf-8")
+    with closing(Foreign("raft.py", [*SPEAKER, "raft.py"], str(folder), PATIENT)) as program:
+        yield program
+
+
+def told(script: str, limits: Limits = PATIENT) -> str:
+    """Return the story of a shell script, in one line."""
+    with closing(Foreign("./mine", ["sh", "-c", script], limits=limits)) as program:
+        case = grader.grade(program, STAGES[0], ["first-election"])
+        assert case and case.broken and case.broken.promise is promises.PROTOCOL
+        text = "\n".join(story.lines(story.tell(program, case), Painter(colours=False)))
+    assert len(text.splitlines()) < 50 and text.replace("\n", "").isprintable()
+    return " ".join(text.split())
+
+
+def verdicts(program, stage, seeds) -> list[object]:
+    broken = (grader.play(program, stage, seed).broken for seed in seeds)
+    return [each and each.promise for each in broken]
+
+
+@pytest.mark.parametrize("stages", [[3, 6], pytest.param(range(7), marks=pytest.mark.long)], ids=str)
+def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
+    with speaking(mistakes.source(), tmp_path) as program:
+        for stage in (STAGES[at] for at in stages):
+            assert grader.grade(program, stage, [*stage.situations, 1]) is None
+        assert program.starts == 1
+
+
+@pytest.mark.parametrize(
+    "numbers",
+    [
+        [22, 31, 37],
+        pytest.param(range(1, len(mistakes.MISTAKES) + 1, 3), marks=pytest.mark.full),
+        pytest.param(range(1, len(mistakes.MISTAKES) + 1), marks=pytest.mark.long),
+    ],
+    ids=str,
+)
+def test_a_mistake_breaks_the_same_promise_as_in_python(numbers, tmp_path: Path) -> None:
+    for number in numbers:
+        source, stage = mistakes.source(number), STAGES[mistakes.MISTAKES[number - 1].stage - 1]
+        inside = Program("raft.py", source)
+        seed = next(seed for seed in grader.seeds_of(stage) if grader.play(inside, stage, seed).broken)
+        with speaking(source, tmp_path) as outside:
+            assert verdicts(outside, stage, [seed]) == verdicts(inside, stage, [seed]), number
+
+
+def test_a_story_has_the_prints_and_the_state_of_the_program(course: Course) -> None:
+    vote = "        granted = "
+    source = mistakes.edited(mistakes.source(1), {vote: f"        print('asked\\x1b')\n{vote}"})
+    Path("raft.py").write_text(source, encoding="utf-8")
+    command = shlex.quote(shlex.join([*SPEAKER, "raft.py"]))
+    status, output = course(f"check --command {command} --seed split-vote --page story.html --debug")
+    calls = Path(output.split()[-1])
+    lines = calls.read_text().splitlines()
+    calls.unlink()
+    assert status == 1 and "One vote per term" in output and "from the record" not in output
+    assert output.count(r"prints: asked\x1b") == 2 and re.search(r"S1 +candidate +1 +S1", output)
+    assert f"rusd course check --command {command} --stage 1 --seed split-vote\n" in output
+    assert "Step 3 of" in Path("story.html").read_text(encoding="utf-8")
+    assert json.loads(lines[-1])["message"]["type"] == "RequestVote"
+
+
+def test_a_program_that_fails_only_once_gets_its_story_from_the_record(course: Course) -> None:
+    once = "(self.votedFor in (None, request.candidateId) or not ONCE and not ONCE.append(1))"
+    source = mistakes.edited(mistakes.source(), {"self.votedFor in (None, request.candidateId)": once})
+    source = mistakes.edited(source, {"or not ONCE": "or self.votedFor != self.me and not ONCE"})
+    Path("raft.py").write_text(f"{source}ONCE = []\n", encoding="utf-8")
+    status, output = course(
+        f"check --seed split-vote --command {shlex.quote(shlex.join([*SPEAKER, 'raft.py']))}"
+    )
+    assert status == 1
+    assert "!! One vote per term: S3 votes for S2" in output and "S3 → S2  RequestVoteReply" in output
+    assert "told from the record" in " ".join(output.split())
+
+
+def answering(line: str) -> str:
+    return f"read call; echo {shlex.quote(line)}; {DONE}; read call"
+
+
+def sending(message: str) -> str:
+    return answering(f'{{"action":"send","to":2,"message":{message}}}')
+
+
+@pytest.mark.parametrize(
+    ("script", "said"),
+    [
+        (r"printf 'no \033[2J luck\n' >&2; exit 3", r"./mine has exited with status 3. | no \x1b[2J luck"),
+        (
+            f"read call; {DONE}; read call; kill -9 $$",
+            'on S2, in the call "start", ./mine was ended by signal 9',
+        ),
+        ("printf half", "has exited with status 0, after it wrote `half`"),
+        (
+            answering("Hello"),
+            'no JSON object with an "action": `Hello`. Print your own text to standard error',
+        ),
+        (answering("[1]"), "no JSON object"),
+        (r"printf '\377\n'; read call; read call", "no JSON object"),
+        ("""printf '{"action":"done"}\n{"action":"done"}\n'; cat >&2""", "has written more after the line"),
+        ("yes", "`y`"),
+        ("yes again >&2", "prints without end. | again"),
+        ("""yes '{"action":"answer","read":1}'""", "writes without end"),
+        ("yes | tr -d '\n'", "writes without end: `yyy"),
+        (answering('{"action":"jump"}'), "the actions are send"),
+        (answering('{"action":"apply","entry":"x"}'), 'an entry must be like {"index":1'),
+        (answering('{"action":"restore","snapshot":{}}'), "a snapshot must have"),
+        (sending("3"), 'a message must be an object with a "type", not 3'),
+        (sending('{"type":"RequestVoteReply","term":1}'), 'lacks the field "voteGranted"'),
+        (sending('{"type":"RequestVoteReply","term":"1"}'), 'term must be a whole number, not "1"'),
+        (sending('{"type":"RequestVoteReply","granted":true}'), 'has no field "granted"'),
+    ],
+)
+def test_a_program_that_misbehaves_is_explained(script: str, said: str) -> None:
+    small = Limits(seconds=100, first_seconds=100, actions=100, answer_bytes=100_000, printed_bytes=100_000)
+    assert said in told(script, small)
+
+
+def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
+    os.mkfifo(pipe := tmp_path / "pipe")
+    reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
+    script = f"exec 3>{pipe}; sleep 1000 & read call; {DONE}; wait"
+    try:
+        assert "has not ended the call within 0.05 s" in told(script, Limits(seconds=0.05, first_seconds=100))
+        assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
+    finally:
+        os.close(reader)
+
+
+def test_a_call_larger_than_a_pipe_arrives(tmp_path: Path) -> None:
+    source = mistakes.source() + "    def on_command(self, command): self.host.save(size=len(command))\n"
+    with speaking(source, tmp_path) as program:
+        world = World(program, 3, Witness())
+        world.start("any")
+        world.machines[1].raft.on_command("x" * 300_000)
+        assert world.machines[1].saved == {"size": 300_000}
+
+
+def test_a_message_of_the_learners_own_type_arrives_as_it_was_sent() -> None:
+    encoding, sent = Encoding(), {"type": "PreVote", "term": 3, "log": [1, {"a": None}]}
+    assert encoding.encode_message(copied(encoding.message(sent))) == sent
+
+
+def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -> None:
+    page = read("protocol.md")
+    with speaking(mistakes.source(), tmp_path) as program:
+        program.start()
+        answers = [program.ask(call, 1) for call in re.findall("    > (.*)", page)]
+    (*_, save, send) = answers[-1].actions
+    shown = [json.loads(line) for line in re.findall("    < (.*)", page)]
+    assert shown[1]["values"].items() <= save["values"].items()
+    assert send == shown[2] | {"message": shown[2]["message"] | {"extra": None}}
+    limits = Limits()
+    assert f"may take {limits.seconds:g} seconds, and the first one {limits.first_seconds:g}" in page
+    assert f"{limits.actions:,} actions with {limits.answer_bytes >> 20} MiB" in page
+
+
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        ("check --command ./missing", "cannot run ./missing: No such file"),
+        ("serve --command ./missing", "cannot run ./missing: No such file"),
+        ("check --command ''", "is no command"),
+        ("check raft.go --command true", "name the folder to run it in"),
+        ("check", "several Rafts: name raft.go or raft.rs"),
+        ("check raft.go", "the command go is not on the PATH"),
+        ("check missing.rs", "cannot read missing.rs"),
+        ("solution --language go --mistake 1", "only in the solution in Python"),
+    ],
+)
+def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str, monkeypatch) -> None:
+    monkeypatch.setenv("PATH", os.getcwd())
+    Path("raft.go").touch()
+    Path("raft.rs").touch()
+    status, output = course(line)
+    assert status == 2 and said in output
+
+
+@pytest.mark.parametrize(
+    ("language", "file"), [("go", "go.mod"), ("rust", "raft.rs"), ("other", "README.md")]
+)
+def test_start_writes_the_protocol_for_other_languages(course: Course, language: str, file: str) -> None:
+    assert course(f"start mine --language {language}")[0] == 0
+    assert {file, "protocol.md", "1-elections.md"} <= set(os.listdir("mine"))
+    assert not os.path.exists("mine/raft.py")
+
+
+def start(course: Course, language: str, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Write the skeleton, with which a build cannot download anything."""
+    installed(LANGUAGES[language].build[0])
+    monkeypatch.setenv("GOPROXY", "off")
+    monkeypatch.setenv("CARGO_NET_OFFLINE", "true")
+    course(f"start mine --language {language}")
+    return Path("mine", LANGUAGES[language].file)
+
+
+@pytest.mark.full
+@COMPILED
+def test_a_skeleton_builds_and_its_errors_are_shown(course: Course, language: str, monkeypatch) -> None:
+    file = start(course, language, monkeypatch)
+    status, output = course("check mine")
+    assert status == 1 and "✗ Stage 1" in output and "there is no leader" in output
+    skeleton = file.read_text(encoding="utf-8")
+    todo = "// Stage 1: start an election"
+    line = skeleton[: skeleton.index(todo)].count("\n") + 1
+    code = {"go": 'println("hello"); _ = r.Log[7]', "rust": 'println!("hello"); let _ = &self.state.log[7];'}
+    file.write_text(skeleton.replace(todo, f"{code[language]} //"), encoding="utf-8")
+    status, output = course("check mine")
+    assert status == 1 and f"{file.name}:{line}" in output and "prints: hello" in output
+    file.write_text(skeleton.replace(todo, "missing() //"), encoding="utf-8")
+    status, output = course("check mine")
+    assert status == 1 and "build` has failed" in output and f"{file.name}:{line}" in output
+
+
+@COMPILED
+@pytest.mark.parametrize(
+    "seeds", [pytest.param("--seed 1-3", marks=pytest.mark.full), pytest.param("", marks=pytest.mark.long)]
+)
+def test_a_solution_passes(course: Course, language: str, seeds: str, monkeypatch) -> None:
+    name = f"solved{start(course, language, monkeypatch).suffix}"
+    Path(name).write_text(course(f"solution --language {language}")[1], encoding="utf-8")
+    status, output = course(f"check {name} {seeds}")
+    assert (status, output.count("✓ Stage")) == (0, 7), output
