@@ -11,6 +11,7 @@ foreign       runs a learner's program in another language, with the same interf
 console       catches what that file prints or logs
 world         the servers, their disks and the network, moved by single steps
 promises      what must never happen; ``progress`` has what must happen in time
+copies        checks a promise about the disk at once, with a server that starts from this disk
 situations    the scripted and the random runs; ``stages`` says which belong to a stage
 grader        runs a stage, and shrinks a failure
 story         tells a run in the terminal, with ``inspection`` and ``wording``; ``film`` shows it

@@ -24,6 +24,7 @@ Seed = int | str
 
 _BOUNDS = Bounds()
 _IMPATIENT = Bounds(ticks=150)  # while shrinking; the result is tried again with the real bounds
+_BRIEF_QUIET_TICKS = 5
 
 
 @attrs.frozen
@@ -44,7 +45,7 @@ class Case:
         """The number of servers."""
         if isinstance(self.seed, str):
             return self.stage.situations[self.seed][0]
-        return 5 if self.seed % 4 == 0 else 3
+        return 5 if self.seed % 3 == 0 else 3
 
     @property
     def chance(self) -> str:
@@ -66,6 +67,11 @@ def grade(program: Code, stage: Stage, seeds: Iterable[Seed]) -> Case | None:
     return None
 
 
+def search(program: Code, stage: Stage, seeds: Iterable[Seed]) -> Case | None:
+    """Return the first of these runs that fails, as it is."""
+    return next(filter(_counts, (play(program, stage, seed) for seed in seeds)), None)
+
+
 def play(program: Code, stage: Stage, seed: Seed) -> Case:
     """Return one whole run."""
     return _play(program, Case(stage, seed))[0]
@@ -73,7 +79,18 @@ def play(program: Code, stage: Stage, seed: Seed) -> Case:
 
 def replay(program: Code, case: Case, witness: Witness, output: Listener | None) -> Case:
     """Take the steps of a case again.  The learner's code prints to ``output``, if there is one."""
-    return _replay(Run(World(program, case.size, witness), case.stage.topics, _BOUNDS), case, output)
+    return _replay(_run(program, case, witness), case, output)
+
+
+def _run(program: Code, case: Case, witness: Witness, bounds: Bounds = _BOUNDS) -> Run:
+    topics = case.stage.topics
+    checks_disks = Topic.CRASHES in topics
+    if Topic.WRITES in topics and isinstance(case.seed, int):
+        # A Raft that fails these two checks fails them in many runs, and they would take half of all calls.
+        checks_disks &= case.seed % 2 == 1
+        if case.seed % 5:
+            bounds = attrs.evolve(bounds, quiet_ticks=_BRIEF_QUIET_TICKS)
+    return Run(World(program, case.size, witness, checks_disks=checks_disks), topics, bounds)
 
 
 def _discard(_: str) -> None:
@@ -81,7 +98,7 @@ def _discard(_: str) -> None:
 
 
 def _play(program: Code, case: Case) -> tuple[Case, Run]:
-    run = Run(World(program, case.size, Witness()), case.stage.topics, _BOUNDS)
+    run = _run(program, case, Witness())
 
     def direct() -> None:
         director = Director(run)
@@ -180,7 +197,7 @@ class _Shrinker:
         """Return how much happens until these steps fail in the same way, or infinity if they don't."""
         if self._work_left <= 0 or self._program.is_slow:
             return inf
-        run = Run(World(self._impatient, self._case.size, Witness()), self._case.stage.topics, _IMPATIENT)
+        run = _run(self._impatient, self._case, Witness(), _IMPATIENT)
         found = _replay(run, attrs.evolve(self._case, steps=steps), _discard)
         self._work_left -= run.world.work + len(steps) + 20
         if not self._is_same(found):

@@ -139,7 +139,7 @@ class Run:
             if served != self._term:
                 served, began, tried = self._term, tick, []
                 self._write()
-            for _, receiver, message, _ in self.world.network.in_flight:
+            for _, receiver, message, *_ in self.world.network.in_flight:
                 is_try = (
                     receiver == step.server and isinstance(message, AppendEntries) and message.term == served
                 )
@@ -199,7 +199,7 @@ class Run:
     def _listen(self, away: tuple[int, ...]) -> None:
         """Tell from the messages of this tick which server leads."""
         self._quiet += 1
-        for sender, _, message, _ in self.world.network.in_flight:
+        for sender, _, message, *_ in self.world.network.in_flight:
             if sender in away:
                 continue
             if isinstance(message, AppendEntries | InstallSnapshot):

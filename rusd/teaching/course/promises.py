@@ -55,6 +55,16 @@ LOG_ORDER = Promise("Log order", "§5.3", "A state machine gets each committed e
 FRESH_READS = Promise(
     "Linearizable reads", "§8", "A read sees every command that was applied anywhere before the client asked."
 )
+CONFIRMED_READS = Promise(
+    "Confirmed reads",
+    "§8",
+    "A server answers a read only when it has heard from a majority since it was asked.",
+)
+SAVE_FIRST = Promise(
+    "Save before you promise",
+    "figure 2",
+    "A server has saved its term, vote and log before it relies on them.",
+)
 PROGRESS = Promise(
     "Availability", "§2", "The cluster works as long as a majority of the servers runs and can communicate."
 )
@@ -109,6 +119,8 @@ class Referee:
         self._snapshots: dict[int, Snapshot] = {}
         self._last_command: Entry | None = None  # that was applied
         self._reads: dict[tuple[int, int], Entry | None] = {}  # what each must see, by server and read
+        # By server and origin: how many reads there were when the origin sent the latest news that has come.
+        self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # of clients: the index at which each was applied, or 0
         self.led: dict[int, int] = {}  # the latest term in which each server has acted as a leader
         self.term = 0  # the highest of them
@@ -121,6 +133,9 @@ class Referee:
             self._shows_log(sender, message)
         elif isinstance(message, InstallSnapshot):
             _check_numbers(message, "term")
+            if not isinstance(message.snapshot, Snapshot):
+                raise Broken(INTERFACE, f"snapshot must be a Snapshot, not {text_of(message.snapshot)}")
+            _check_numbers(message.snapshot, "lastIncludedIndex", "lastIncludedTerm")
             self._leads(sender, message.term)
         elif isinstance(message, Message):
             _check_numbers(message, "term")
@@ -137,6 +152,18 @@ class Referee:
                 self._holders[entry.index, entry.term].update((sender, receiver))
         elif isinstance(message, RequestVoteReply) and message.voteGranted:
             self._voters[receiver, message.term].add(sender)
+
+    def news(self, sender: int) -> tuple[int, ...]:
+        """Return what a message that leaves now can tell about the servers, whatever is in it."""
+        if not self._reads:
+            return ()
+        known = self._news[sender]
+        return (*known[: sender - 1], len(self._reads), *known[sender:])
+
+    def hears(self, receiver: int, news: tuple[int, ...]) -> None:
+        """Note the :meth:`news` of a message that arrives."""
+        if news:
+            self._news[receiver] = tuple(map(max, self._news[receiver], news))
 
     def _leads(self, server: int, term: int) -> None:
         if self.led.get(server) == term:
@@ -175,9 +202,15 @@ class Referee:
                 f"{name(self._commits[index][0])} has applied {label(known)} as entry {index}, but "
                 f"{name(leader)}, the leader of term {led}, shows an entry of term {term} there"
             )
-            raise Broken(LEADER_COMPLETENESS, text, entry=known, is_figure_8=self._is_figure_8(known))
+            raise Broken(LEADER_COMPLETENESS, text, entry=known, is_figure_8=self.is_figure_8(known))
 
-    def _is_figure_8(self, entry: Entry) -> bool:
+    @property
+    def commit_index(self) -> int:
+        """The highest index that any server has applied."""
+        return len(self._commits)
+
+    def is_figure_8(self, entry: Entry) -> bool:
+        """Return whether an applied entry was committed by a leader without an entry of its own term."""
         server, term = self._commits[entry.index]
         led = max(
             (each for each, one in self._facts.leaders.items() if one == server and each <= term), default=0
@@ -197,7 +230,7 @@ class Referee:
             raise Broken(INTERFACE, f"{text}: the command of an entry of your own is None")
         if problem := self._facts.commits(server, entry):
             known = self._facts.committed[entry.index]
-            raise Broken(STATE_MACHINE_SAFETY, problem, entry=known, is_figure_8=self._is_figure_8(known))
+            raise Broken(STATE_MACHINE_SAFETY, problem, entry=known, is_figure_8=self.is_figure_8(known))
         if entry.index in self._commits:
             return
         self._commits[entry.index] = server, self.term
@@ -244,6 +277,11 @@ class Referee:
             raise Broken(
                 FRESH_READS, f"{text}, which {first} had applied before the client asked", entry=needed
             )
+        heard = {each for each, reads in enumerate(self._news[server], 1) if reads >= read} - {server}
+        if 2 * (len(heard) + 1) <= self._size:
+            text = f"{name(server)} answers read {read}, but since the client asked it has heard"
+            whom = f"only from {names(heard)}" if heard else "from no other server"
+            raise Broken(CONFIRMED_READS, f"{text} {whom}. The others could have a new leader and newer data")
 
 
 def _check_entry(entry: object) -> None:

@@ -7,7 +7,7 @@ Raft does not play along, for example because of a pre-vote.  Only the promises 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from rusd.teaching.course.interface import AppendEntries, RequestVote
 from rusd.teaching.course.progress import Run, Topic
@@ -165,6 +165,26 @@ def late_vote(play: Director) -> None:
     play.do(Kind.LOSE)
     play.do(Kind.LATE)
     play.spread(1)
+
+
+def all_candidates(play: Director) -> None:
+    """All servers time out at once, and none of them wins."""
+    for server in play.servers:
+        play.campaign(server)
+    play.do(Kind.LOSE)
+
+
+def late_no(play: Director) -> None:
+    """A request for a vote arrives a term late, and its sender, which had won, gets the refusal."""
+    play.campaign(1)
+    play.do(Kind.DELAY, 1, 3)
+    play.flush()
+    play.cut_off(1)
+    play.elect(2)
+    play.flush()
+    play.cut_off()
+    play.do(Kind.LATE)
+    play.flush()
 
 
 def minority(play: Director) -> None:
@@ -611,11 +631,16 @@ def late_refusal(play: Director) -> None:
 
 
 class Weather:
-    """A random run.  Each seed likes other faults, because a bug needs few kinds of them, but often."""
+    """A random run.  Each seed likes other faults, because a bug needs few kinds of them, but often.
+
+    Some runs lack many kinds altogether, because one fault can undo what another has prepared.  That is swarm
+    testing (Groce et al., 2012).  Some keep copies of messages from the beginning until near the end.
+    """
 
     def __init__(self, play: Director, seed: str) -> None:
         self._play = play
         self._random = random.Random(seed)
+        self._hoards = self._random.random() < 0.3
 
     def blow(self, moves: int = 40) -> None:
         """Make random moves, and perhaps demand progress of a bare majority."""
@@ -627,7 +652,7 @@ class Weather:
             (Topic.ELECTIONS, 3, lambda: self._on_a_link(Kind.LOSE)),
             (Topic.ELECTIONS, 2, lambda: self._on_a_link(Kind.DELAY)),
             (Topic.ELECTIONS, 1, lambda: self._on_a_link(Kind.DUPLICATE)),
-            (Topic.ELECTIONS, 2, lambda: self._on_a_link(Kind.LATE)),
+            (Topic.ELECTIONS, 0 if self._hoards else 2, lambda: self._on_a_link(Kind.LATE)),
             (Topic.ELECTIONS, 1, lambda: play.do(Kind.TIMEOUT, self._any())),
             (Topic.ELECTIONS, 4, lambda: play.do(Kind.TIMEOUT, self._leader())),
             (Topic.ELECTIONS, 3, lambda: play.elect(self._any(), tries=2)),
@@ -636,22 +661,29 @@ class Weather:
             (Topic.ELECTIONS, 2, self._rivals),
             (Topic.WRITES, 2, self._coup),
             (Topic.WRITES, 2, self._overtake),
+            (Topic.WRITES, 2, self._comeback),
+            (Topic.WRITES, 2, self._straggler),
             (Topic.WRITES, 5, lambda: play.do(Kind.WRITE, self._leader(), choose.choice((1, 1, 2)))),
             (Topic.WRITES, 2, lambda: play.commit(self._leader())),
             (Topic.CRASHES, 2, lambda: play.reboot(self._any())),
             (Topic.CRASHES, 1, lambda: play.do(Kind.CRASH, self._leader())),
             (Topic.CRASHES, 1, lambda: play.do(Kind.FAIL_SAVE, self._any(), choose.choice((1, 1, 2)))),
             (Topic.CRASHES, 2, self._forget),
+            (Topic.CRASHES, 1, self._confirm_and_restart),
             (Topic.FIGURE_8, 3, self._brief_reign),
             (Topic.SNAPSHOTS, 4, lambda: play.do(Kind.SNAPSHOT, self._any())),
             (Topic.READS, 4, lambda: play.do(Kind.READ, self._leader())),
             (Topic.READS, 2, self._early_read),
         ]
         possible = [(weight, move) for topic, weight, move in table if topic in play.topics]
-        weights = [weight * choose.choice((1, 1, 4)) for weight, _ in possible]
+        factors = choose.choice(((1, 1, 4), (0, 1, 4), (0, 0, 1)))
+        weights = [weight * choose.choice(factors) for weight, _ in possible]
+        weights[0] = weights[0] or 1
         play.elect(self._any())
-        for _, move in choose.choices(possible, weights, k=moves):
+        for done, (_, move) in enumerate(choose.choices(possible, weights, k=moves)):
             move()
+            if self._hoards:
+                self._on_a_link(Kind.DUPLICATE if done < moves * 2 // 3 else Kind.LATE)
             for number, machine in play.world.machines.items():
                 if not machine.is_up and choose.random() < 0.3:
                     play.do(Kind.RESTART, number)
@@ -692,19 +724,95 @@ class Weather:
         play.do(Kind.LATE, other)
 
     def _coup(self) -> None:
-        """Replace the leader behind its back, while messages to it are under way."""
+        """Replace the leader behind its back, while messages to it are under way.  It keeps a minority."""
         play, old = self._play, self._play.leader
         play.do(Kind.TIMEOUT, old)
         play.do(Kind.DELIVER, old)
         play.do(Kind.DELAY, 0, old)
-        play.cut_off(old)
-        play.elect(self._random.choice(play.others(old)), tries=2)
+        self._replace(old)
         play.commit(play.leader)
-        if Topic.READS in play.topics:
-            play.do(Kind.READ, old)
+        play.do(Kind.READ if Topic.READS in play.topics else Kind.WRITE, old, 1)
+        if self._random.random() < 0.5:
+            play.spread(old)
         if self._random.random() < 0.5:
             play.cut_off()
             play.do(Kind.LATE, 0, old)
+
+    def _side(self, server: int) -> list[int]:
+        """Return the largest minority with a server."""
+        return [server, *self._random.sample(self._play.others(server), len(self._play.servers) // 2 - 1)]
+
+    def _replace(self, old: int, side: Sequence[int] = ()) -> None:
+        """Cut off a server with its side, and elect one of the others."""
+        side = side or self._side(old)
+        self._play.cut_off(*side)
+        self._play.elect(self._random.choice(self._play.others(*side)), tries=3)
+
+    def _comeback(self) -> None:
+        """Let a leader lose its office and some entries, lead again, and get messages of its first reign."""
+        play, choose, old = self._play, self._random, self._play.leader
+        side = self._side(old)
+        play.cut_off(*side)
+        play.write(old, choose.randint(1, 3))
+        if Topic.READS in play.topics:
+            play.do(Kind.READ, old)
+        for _ in range(2):
+            play.do(Kind.DUPLICATE)
+            play.do(Kind.DELIVER)
+        self._replace(old, side)
+        play.cut_off(*side[1:])
+        play.commit(play.leader)
+        play.elect(old, tries=2)
+        play.flush()
+        play.cut_off(*self._side(old))
+        play.commit(old, choose.randint(1, 2))
+        play.cut_off()
+        play.do(Kind.LATE)
+
+    def _straggler(self) -> None:
+        """Let a server fall behind, with entries of its own if it leads.  Then it catches up a little."""
+        play, choose, late = self._play, self._random, self._leader()
+        play.cut_off(late)
+        play.write(late, choose.randint(1, 4))
+        if late == play.leader:
+            self._replace(late, [late])
+        play.commit(play.leader, choose.randint(1, 2))
+        if Topic.SNAPSHOTS in play.topics:
+            play.do(Kind.SNAPSHOT, play.leader)
+        play.cut_off()
+        play.do(Kind.TIMEOUT, play.leader)
+        for _ in range(choose.randint(1, 4)):
+            if choose.random() < 0.3:
+                play.do(Kind.DUPLICATE)
+            play.do(Kind.DELIVER)
+            if choose.random() < 0.25:
+                self._meanwhile(late)
+        if Topic.CRASHES in play.topics and choose.random() < 0.3:
+            play.reboot(late)
+        if choose.random() < 0.5:
+            play.elect(late, tries=2)
+
+    def _meanwhile(self, late: int) -> None:
+        """Hold up the messages from and to a server, while the others go on."""
+        play = self._play
+        play.do(Kind.DELAY, late)
+        play.do(Kind.DELAY, 0, late)
+        play.cut_off(late)
+        play.commit(play.leader)
+        if Topic.SNAPSHOTS in play.topics:
+            play.do(Kind.SNAPSHOT, play.leader)
+        play.cut_off()
+        play.do(Kind.LATE, late)
+        play.do(Kind.LATE, 0, late)
+
+    def _confirm_and_restart(self) -> None:
+        """Restart a follower whose confirmation is on its way."""
+        play, leader = self._play, self._play.leader
+        follower = self._random.choice(play.others(leader))
+        play.write(leader)
+        play.do(Kind.DELIVER, leader, follower)
+        play.reboot(follower)
+        play.do(Kind.DELIVER, follower, leader)
 
     def _overtake(self) -> None:
         """Let a message of the leader arrive after later ones."""

@@ -67,6 +67,8 @@ STAGES = (
             "late-request": (3, scripts.late_request),
             "late-vote": (3, scripts.late_vote),
             "minority": (5, scripts.minority),
+            "all-candidates": (3, scripts.all_candidates),
+            "late-no": (3, scripts.late_no),
         },
     ),
     Stage(
@@ -74,7 +76,7 @@ STAGES = (
         "replication",
         "Replication",
         Topic.WRITES,
-        150,
+        100,
         {
             "first-commands": (3, scripts.first_commands),
             "missed-entry": (3, scripts.missed_entry),
@@ -93,7 +95,7 @@ STAGES = (
         "crashes",
         "Crashes and the disk",
         Topic.WRITES | Topic.CRASHES,
-        150,
+        80,
         {
             "forgotten-vote": (3, scripts.forgotten_vote),
             "vote-and-sync": (3, scripts.vote_and_sync(1)),
@@ -111,7 +113,7 @@ STAGES = (
         "figure-8",
         "The commit rule of figure 8",
         _FIGURE_2,
-        150,
+        80,
         {
             "figure-8-small": (3, scripts.figure_8()),
             "figure-8": (5, scripts.figure_8()),
@@ -123,7 +125,7 @@ STAGES = (
         "repair",
         "Fast repair of logs",
         _FIGURE_2,
-        50,
+        20,
         {
             "short-log": (3, scripts.far_behind(has_conflicts=False)),
             "long-conflict": (3, scripts.far_behind(has_conflicts=True)),
@@ -134,7 +136,7 @@ STAGES = (
         "snapshots",
         "Snapshots",
         _FIGURE_2 | Topic.SNAPSHOTS,
-        200,
+        150,
         {
             "needs-snapshot": (3, scripts.needs_snapshot),
             "late-snapshot": (3, scripts.late_snapshot),

@@ -26,7 +26,7 @@ from rusd.teaching.course.interface import (
 )
 from rusd.teaching.course.loading import Code
 from rusd.teaching.course.progress import Topic
-from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, Broken
+from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, SAVE_FIRST, Broken
 from rusd.teaching.course.wording import name, names
 from rusd.teaching.course.world import Kind, Letter, Machine, Step, Witness, World
 from rusd.teaching.events.wording import listed
@@ -127,7 +127,7 @@ class Story:
                 )
             if before - holders:
                 yield f"Step {number}: {label} disappears from the log of {names(before - holders)}.", ()
-            for voter, candidate, message, _ in scene.letters("sent"):
+            for voter, candidate, message, *_ in scene.letters("sent"):
                 is_vote = isinstance(message, RequestVoteReply) and message.voteGranted
                 if is_vote and suspects_votes and voter in holders and candidate not in holders:
                     vote = f"votes for {name(candidate)}, which does not"
@@ -178,6 +178,8 @@ def tell(program: Code, case: Case) -> Story:
     case = replay(program, case, narrator, narrator.write)
     opening, *rest = narrator.scenes
     crashing = {row.name for scene in rest for row in scene.rows if row.role == DOWN}
+    if case.broken and case.broken.promise is SAVE_FIRST and rest:
+        crashing |= {name(letter.sender) for letter in rest[-1].letters("sent")}  # its copy has started
     for scene in narrator.scenes:  # saves matter only for a snapshot, or where a crash follows
         if scene.step and scene.step.kind is Kind.SNAPSHOT:
             if [what for _, what, _ in scene.happenings] == ["takes"]:
@@ -256,6 +258,7 @@ class _Narrator(Witness):
         self._has_arrived = False  # whether the next call handles a message
         self._applied: set[int] = set()
         self._disks: dict[int, dict[str, str]] = {}  # in words
+        self._is_copy = False  # whether the code that runs is a copy's, whose prints are left out
         self.scenes: list[Scene] = []
         self.calls = 0
         self.originals: dict[int, int] = {}  # the numbers of duplicated messages, by those of their copies
@@ -270,7 +273,7 @@ class _Narrator(Witness):
     def call(self, server: Machine, function: Callable[..., Any], *arguments: Any) -> Any:
         if not self._has_arrived:
             self._separate()
-        self._has_arrived = False
+        self._has_arrived = self._is_copy = False
         self.calls += 1
         self._scene.is_decisive |= self.calls in self._decisive
         self._server = server.number
@@ -281,6 +284,9 @@ class _Narrator(Witness):
             if self._line:
                 self.write("\n")
 
+    def lines(self) -> list[str]:
+        return self._program.trace()
+
     def _separate(self) -> None:
         """Begin a new scene if the last call or the next one is decisive, and a message has arrived."""
         if self._decisive & {self.calls, self.calls + 1} and self._scene.letters("arrived"):
@@ -288,7 +294,7 @@ class _Narrator(Witness):
 
     def write(self, text: str) -> None:
         """Note what the learner's code prints."""
-        if self._prints <= _MOST_PRINTS:
+        if self._prints <= _MOST_PRINTS and not self._is_copy:
             *lines, self._line = (self._line[:1000] + text).split("\n")
             for line in lines[: _MOST_PRINTS + 1 - self._prints]:
                 self._prints += 1
@@ -316,6 +322,9 @@ class _Narrator(Witness):
         self.moved("duplicated", copy)
 
     def happened(self, server: int, what: str, value: Any = None) -> None:
+        if what == "is copied":
+            self._is_copy = True
+            return
         if what == "starts":
             self._terms.pop(server, None)
         elif what == "applies" and value.index not in self._applied:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
+from rusd.teaching.course.copies import Auditor
 from rusd.teaching.course.interface import ELECTION_TICKS, Entry, Snapshot, copied
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.promises import INTERFACE, PROTOCOL, RETURNS, Broken, Referee
@@ -62,6 +63,7 @@ class Letter(NamedTuple):
     receiver: int
     message: Any
     number: int
+    news: tuple[int, ...] = ()  # see Referee.news
 
 
 class Witness:
@@ -70,6 +72,10 @@ class Witness:
     def call(self, server: Machine, function: Callable[..., Any], *arguments: Any) -> Any:
         """Call the learner's code."""
         return function(*arguments)
+
+    def lines(self) -> list[str]:
+        """Return the learner's lines that are running, if they are of interest."""
+        return []
 
     def moved(self, what: str, letter: Letter) -> None:
         """Note that a message was "sent", has "arrived", or was "lost" or "delayed"."""
@@ -91,7 +97,7 @@ class Machine:
         self.number = number
         self.raft: object = None
         self.is_up = False
-        self.disk: dict[str, Any] = {}
+        self.disk: dict[str, Any] = {}  # never changed, but replaced
         self.saves_left = 0  # if not 0, the server crashes in the last of them
         self.applied = 0
         self.snapshot_index = 0
@@ -112,7 +118,7 @@ class Machine:
             self._world.witness.happened(self.number, "fails to save")
             return
         self.saves_left = max(self.saves_left - 1, 0)
-        self.disk.update(copied(state))
+        self.disk = self.disk | copied(state)
         self._world.witness.happened(self.number, "saves", self)
 
     def load(self) -> dict[str, Any]:
@@ -123,7 +129,7 @@ class Machine:
     def apply(self, entry: Entry) -> None:
         """See :class:`~.interface.Host`."""
         world = self._world
-        if self._is_heard() and world.check(world.referee.applied, self.number, entry, self.applied):
+        if self._is_heard() and world.check(world.applied, self.number, entry, self.applied):
             self.applied = entry.index
             world.witness.happened(self.number, "applies", entry)
 
@@ -152,9 +158,12 @@ class Machine:
 
 
 class World:
-    """``size`` servers that run ``program``.  Each method raises :class:`Broken` if a promise is broken."""
+    """``size`` servers that run ``program``.  Each method raises :class:`Broken` if a promise is broken.
 
-    def __init__(self, program: Code, size: int, witness: Witness) -> None:
+    With ``checks_disks``, that includes the promises of :mod:`~.copies`.
+    """
+
+    def __init__(self, program: Code, size: int, witness: Witness, *, checks_disks: bool = False) -> None:
         self.program = program
         self.witness = witness
         self.referee = Referee(size)
@@ -164,6 +173,8 @@ class World:
         self.broken: Broken | None = None
         self.work = 0  # a measure of CPU time that is the same on every machine, in calls
         self._class: Callable[..., Any] = object
+        self._checks_disks = checks_disks
+        self._auditor: Auditor | None = None
         self._letters = 0
         self._load: Counter[tuple[int, int]] = Counter()  # the messages on each link
 
@@ -173,6 +184,8 @@ class World:
             self._class = self.program.load(seed)
         except CodeError as error:
             raise Broken(RETURNS, str(error), error.trace) from error
+        if self._checks_disks:
+            self._auditor = Auditor(self.program, self._class, len(self.machines), self.witness.lines)
         for machine in self.machines.values():
             self._restart(machine)
 
@@ -241,10 +254,12 @@ class World:
         self._letters += 1
         if self._load[sender, receiver] < LINK_CAPACITY:
             self._load[sender, receiver] += 1
-            letter = Letter(sender, receiver, copied(message), self._letters)
+            letter = Letter(sender, receiver, copied(message), self._letters, self.referee.news(sender))
             self.network.in_flight.append(letter)
             self.witness.moved("sent", letter)
             self.referee.sent(sender, receiver, message)
+            if self._auditor is not None:
+                self._auditor.sent(sender, receiver, message, self.machines[sender].disk)
 
     def _move(self, kind: Kind, sender: int, receiver: int) -> None:
         def is_meant(letter: Letter) -> bool:
@@ -274,9 +289,20 @@ class World:
             else:
                 self.witness.moved("arrived", letter)
                 self.referee.arrived(letter.sender, letter.receiver, letter.message)
+                self.referee.hears(letter.receiver, letter.news)
+                if self._auditor is not None:
+                    self._auditor.arrived(letter.sender, letter.receiver, letter.message)
                 self._handle(machine, "on_message", letter.sender, letter.message)
 
     # -- the learner's code ------------------------------------------------------------------
+
+    def applied(self, server: int, entry: Entry, before: int) -> None:
+        """Check an entry for a state machine that has applied everything up to the index ``before``."""
+        known = self.referee.commit_index
+        self.referee.applied(server, entry, before)
+        if self._auditor is not None and entry.index > known:
+            disks = {number: machine.disk for number, machine in self.machines.items()}
+            self._auditor.committed(server, entry, disks, is_figure_8=self.referee.is_figure_8(entry))
 
     def check(self, action: Callable[..., None], *arguments: Any) -> bool:
         """Do something for the learner's code, and return whether all promises still hold.
@@ -317,4 +343,7 @@ class World:
         self.work += 1 + self.program.turns // 50
         if self.broken is not None:
             raise self.broken
+        if self._auditor is not None and self._auditor.waiting:
+            self.witness.happened(machine.number, "is copied")
+            self.work += self._auditor.check()
         return result

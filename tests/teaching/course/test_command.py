@@ -239,7 +239,7 @@ def test_a_folder_stands_for_its_raft(course: Course, command: str) -> None:
         ("raise ValueError(self)", "ValueError: <learners_raft.Raft object>"),
         ("import sys; next(sys.stdin)", "StopIteration"),
         ("1 / 0", "ZeroDivisionError"),
-        full("while True: print('again')", "this loop does not end"),
+        pytest.param("while True: print('again')", "this loop does not end", marks=pytest.mark.long),
         ("while True: self.host.send(self.peers[0], request)", "this loop does not end"),
         ("if", "SyntaxError"),
     ],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import statistics
 from pathlib import Path
 
@@ -86,6 +87,15 @@ def test_a_raft_that_a_model_wrote_from_the_text_alone_passes(file: Path, seeds:
     assert first_failure(file.read_text(encoding="utf-8"), seeds) is None
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("first", range(1000, 1300, 50))
+@pytest.mark.parametrize("raft", [*FEATURES, *INDEPENDENT], ids=lambda raft: getattr(raft, "name", raft))
+def test_no_correct_raft_fails_with_further_seeds(raft: str | Path, first: int) -> None:
+    source = raft.read_text(encoding="utf-8") if isinstance(raft, Path) else variants.source(raft.split())
+    for stage in STAGES[: 4 if isinstance(raft, str) and "plain" in raft else None]:
+        assert grader.search(Program("raft.py", source), stage, range(first, first + 50)) is None
+
+
 @pytest.mark.parametrize(
     ("stage", "promise"), [(5, promises.FAST_REPAIR), (6, promises.COMPACTION), (7, promises.PROGRESS)]
 )
@@ -154,6 +164,56 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
     program = Program("raft.py", mistakes.edited(variants.source(features.split()), wrong.edits))
     stage = STAGES[wrong.stage - 1]
     assert any(grader.play(program, stage, name).broken for name in stage.situations)
+
+
+@pytest.mark.parametrize(
+    ("edits", "promise", "said"),
+    [
+        (
+            mistakes.MISTAKES[20].edits,
+            promises.SAVE_FIRST,
+            "has voted for S\\d in term .* copy .* in this term",
+        ),
+        (mistakes.MISTAKES[24].edits, promises.SAVE_FIRST, "acts as the leader of term .* copy"),
+        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* follows one of term"),
+        (mistakes.MISTAKES[23].edits, promises.COMMITMENT, "not on a majority of the disks"),
+        (
+            {
+                "        if new:\n": "        before = self.last_index\n        if new:\n",
+                "] = new\n": "] = new\n        if self.last_index != before:\n",
+            },
+            promises.SAVE_FIRST,
+            "confirms the entries up to",
+        ),
+        (
+            {
+                "self.on_snapshot(request.snapshot)": (
+                    "self.persist = lambda: None; self.on_snapshot(request.snapshot); del self.persist"
+                )
+            },
+            promises.SAVE_FIRST,
+            "confirms the snapshot up to",
+        ),
+        (
+            {"self.reached_by_majority(self.round, self.answered)": "max(self.answered.values())"},
+            promises.CONFIRMED_READS,
+            "has heard only from S\\d\\.",
+        ),
+    ],
+)
+def test_random_runs_report_a_promise_when_it_is_made(edits, promise: promises.Promise, said: str) -> None:
+    program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
+    found = (grader.play(program, STAGES[6], seed).broken for seed in range(1, 60, 2))
+    assert any(each and each.promise is promise and re.search(said, str(each)) for each in found)
+
+
+def test_a_copy_may_raise_an_exception_and_its_prints_are_left_out() -> None:
+    docstring = '''which hold for all messages, and then handle this one."""\n'''
+    picky = "        if message.term > 1000: print('a copy'); raise ValueError\n"
+    program = Program("raft.py", mistakes.edited(mistakes.source(), {docstring: docstring + picky}))
+    case = grader.play(program, STAGES[2], "power-failure")
+    assert case.broken is None
+    assert "a copy" not in str([scene.news() for scene in story.tell(program, case).scenes])
 
 
 def test_the_first_two_stages_need_no_disk() -> None:

@@ -138,6 +138,59 @@ class Raft(Raft):
         if snapshot.lastIncludedIndex > self.base:
             super().on_snapshot(snapshot)
 """,
+    "followers-save-later": """
+class Raft(Raft):
+    '''Saves a leader's entries only at its next tick, and until then repeats its last confirmation.'''
+
+    confirmed, last_reply = (0, 0), None
+
+    def store(self, entries):
+        self.persist = lambda: None
+        super().store(entries)
+        del self.persist
+
+    def handle_append_entries(self, request):
+        if not self.has(request.prevLogIndex, request.prevLogTerm):
+            return super().handle_append_entries(request)
+        self.follow()
+        self.store(request.entries)
+        self.last_reply = request
+        match = self.confirmed[1] if self.confirmed[0] == self.currentTerm else 0
+        reply = AppendEntriesReply(self.currentTerm, True, match, round=request.round)
+        self.host.send(request.leaderId, reply)
+
+    def on_tick(self):
+        request, self.last_reply = self.last_reply, None
+        if request and request.term == self.currentTerm:
+            self.persist()
+            self.confirmed = request.term, request.prevLogIndex + len(request.entries)
+            super().handle_append_entries(request)
+        super().on_tick()
+
+    def handle_install_snapshot(self, request):
+        self.persist()
+        super().handle_install_snapshot(request)
+""",
+    "match-is-the-next-index": """
+import dataclasses
+
+class Raft(Raft):
+    '''Has its own meaning for matchIndex: the first entry that the follower may lack.'''
+
+    def __init__(self, me, peers, host):
+        import types
+
+        def send(to, message):
+            if hasattr(message, "matchIndex"):
+                message = dataclasses.replace(message, matchIndex=message.matchIndex + 1)
+            host.send(to, message)
+
+        others = {name: getattr(host, name) for name in ("save", "load", "apply", "restore", "answer")}
+        super().__init__(me, peers, types.SimpleNamespace(send=send, **others))
+
+    def record_match(self, peer, index):
+        super().record_match(peer, index - 1)
+""",
     "hidden-state": """
 class Raft:
     '''Has no attribute of figure 2, and saves bytes.'''

@@ -1,0 +1,251 @@
+"""Checks a promise about the disk when it is made, with a copy of the server that starts from this disk.
+
+A learner may save in any form, so the disk is not read.  Instead the copy gets one request that the server
+has promised to refuse.  Only a copy that accepts it proves something.  A refusal, silence and an exception
+all pass, so no correct Raft can fail here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from operator import methodcaller
+from typing import Any, NamedTuple
+
+from rusd.teaching.course.interface import (
+    AppendEntries,
+    AppendEntriesReply,
+    Entry,
+    Host,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    RequestVote,
+    RequestVoteReply,
+    Snapshot,
+    copied,
+)
+from rusd.teaching.course.loading import Code, CodeError, ProtocolError
+from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, Broken
+from rusd.teaching.course.wording import label, name, names, position
+
+Disk = Mapping[str, Any]
+"""A disk at one moment.  A save makes a new one, so the same object has the same content."""
+
+_FAR = 1_000_000  # a term or an index that no run reaches
+
+
+class _Request(NamedTuple):
+    """What a leader has asked a server to confirm: its log up to an entry."""
+
+    leader: int
+    term: int
+    last: tuple[int, int]  # term and index
+    reply: type[AppendEntriesReply | InstallSnapshotReply]
+
+
+class _CopyHost:
+    """The host of a copy.  Nothing that the copy does reaches the cluster."""
+
+    number = 0
+
+    def __init__(self, disk: Disk) -> None:
+        self.sent: list[tuple[int, Any]] = []
+        self._disk = dict(disk)
+
+    def send(self, to: int, message: Any) -> None:
+        self.sent.append((to, message))
+
+    def save(self, **state: Any) -> None:
+        self._disk.update(state)
+
+    def load(self) -> dict[str, Any]:
+        saved: dict[str, Any] = copied(self._disk)
+        return saved
+
+    def apply(self, entry: Entry) -> None:
+        pass
+
+    def restore(self, snapshot: Snapshot) -> None:
+        pass
+
+    def answer(self, read: int) -> None:
+        pass
+
+
+class Auditor:
+    """Notes the promises of one call of the learner's code, and checks them when the call has returned.
+
+    ``create`` is the learner's class.  ``lines`` returns the learner's lines that are running.
+    """
+
+    def __init__(
+        self,
+        program: Code,
+        create: Callable[[int, list[int], Host], Any],
+        size: int,
+        lines: Callable[[], list[str]],
+    ) -> None:
+        self._program = program
+        self._create = create
+        self._servers = range(1, size + 1)
+        self._lines = lines
+        self.waiting: list[tuple[Callable[[], None], list[str]]] = []  # each check with the learner's lines
+        self._work = 0
+        self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
+        self._votes: dict[tuple[int, int], int] = {}  # the candidate, by voter and term
+        self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
+        self._kept: dict[
+            int, tuple[Disk, tuple[int, int]]
+        ] = {}  # by server: a disk, and an entry that it has
+
+    def arrived(self, sender: int, receiver: int, message: object) -> None:
+        """Note a message that the referee has accepted when it left."""
+        if isinstance(message, AppendEntries):
+            last = message.prevLogTerm, message.prevLogIndex
+            if message.entries:
+                last = message.entries[-1].term, message.entries[-1].index
+            request = _Request(sender, message.term, last, AppendEntriesReply)
+        elif isinstance(message, InstallSnapshot):
+            last = message.snapshot.lastIncludedTerm, message.snapshot.lastIncludedIndex
+            request = _Request(sender, message.term, last, InstallSnapshotReply)
+        else:
+            return
+        if request.term >= self._requests.get(receiver, request).term:
+            self._requests[receiver] = request
+
+    def sent(self, server: int, receiver: int, message: object, disk: Disk) -> None:
+        """Note what a message promises."""
+        if isinstance(message, AppendEntries | InstallSnapshot):
+            self._voted(server, disk, message.term, server)
+        elif isinstance(message, RequestVoteReply):
+            if message.voteGranted:
+                self._voted(server, disk, message.term, receiver)
+        elif (request := self._requests.get(server)) and _confirms(message, receiver, request):
+            if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat confirms it again
+                self._note(self._keeps_entry, server, disk, request)
+            if (key := (server, request.term, request.reply)) not in self._followed:
+                self._followed.add(key)
+                if candidate := self._votes.get((server, request.term)):  # following must not undo the vote
+                    self._note(self._keeps_vote, server, disk, request.term, candidate)
+                elif request.term > 1:
+                    self._note(self._keeps_term, server, disk, request)
+
+    def committed(self, server: int, entry: Entry, disks: Mapping[int, Disk], *, is_figure_8: bool) -> None:
+        """Note that a server is the first to apply an entry."""
+        self._note(self._is_durable, server, entry, disks, is_figure_8)
+
+    def check(self) -> int:
+        """Check all that was noted, and return the work in calls.  Raises :class:`Broken`."""
+        waiting, self.waiting, self._work = self.waiting, [], 0
+        for check, lines in reversed(waiting):  # a disk with the last entry needs no copy for the others
+            try:
+                check()
+            except Broken as broken:
+                broken.trace = broken.trace or lines
+                raise
+        return self._work
+
+    def _voted(self, server: int, disk: Disk, term: int, candidate: int) -> None:
+        if (server, term) not in self._votes:
+            self._votes[server, term] = candidate
+            self._note(self._keeps_vote, server, disk, term, candidate)
+
+    def _note(self, check: Callable[..., None], *arguments: Any) -> None:
+        self.waiting.append((partial(check, *arguments), self._lines()))
+
+    # -- the promises ------------------------------------------------------------------------
+
+    def _keeps_vote(self, server: int, disk: Disk, term: int, candidate: int) -> None:
+        rival = self._other(server, candidate)
+        if self._accepts(server, disk, rival, RequestVote(term, rival, _FAR, term)):
+            act = "acts as the leader of" if candidate == server else f"has voted for {name(candidate)} in"
+            text = f"{name(server)} {act} term {term}, but a copy that starts from its disk"
+            raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in this term")
+
+    def _keeps_term(self, server: int, disk: Disk, request: _Request) -> None:
+        old = self._other(server, request.leader)
+        if self._accepts(server, disk, old, AppendEntries(request.term - 1, old, 0, 0, [], 0)):
+            text = f"{name(server)} confirms entries to the leader of term {request.term}, but a copy"
+            raise Broken(
+                SAVE_FIRST, f"{text} that starts from its disk follows one of term {request.term - 1}"
+            )
+
+    def _keeps_entry(self, server: int, disk: Disk, request: _Request) -> None:
+        if self._lacks(server, disk, request.last):
+            what = "the snapshot" if request.reply is InstallSnapshotReply else "the entries"
+            text = f"{name(server)} confirms {what} up to {position(*request.last)} to {name(request.leader)}"
+            vote = "votes for a candidate whose log ends before that"
+            cause = "So the disk lacks something, or the copy compares the logs wrongly"
+            raise Broken(SAVE_FIRST, f"{text}, but a copy that starts from its disk {vote}. {cause}")
+
+    def _is_durable(self, server: int, entry: Entry, disks: Mapping[int, Disk], is_figure_8: bool) -> None:
+        lacking: list[int] = []
+        last = entry.term, entry.index
+        # Those that are known to have it come first, because each of them may save a copy.
+        for asked, each in enumerate(
+            sorted(disks, key=lambda each: not self._is_kept(each, disks[each], last)), 1
+        ):
+            if self._lacks(each, disks[each], last):
+                lacking.append(each)
+            if 2 * (asked - len(lacking)) > len(disks):
+                return
+        text = f"{name(server)} applies {label(entry)} as entry {entry.index}, but it is not on a majority"
+        raise Broken(
+            COMMITMENT,
+            f"{text} of the disks: copies of {names(lacking)} vote for a candidate whose log ends before it",
+            entry=entry,
+            is_figure_8=is_figure_8,
+        )
+
+    # -- the copies --------------------------------------------------------------------------
+
+    def _is_kept(self, server: int, disk: Disk, last: tuple[int, int]) -> bool:
+        known, kept = self._kept.get(server, (None, last))
+        return known is disk and kept >= last
+
+    def _lacks(self, server: int, disk: Disk, last: tuple[int, int]) -> bool:
+        """Return whether a copy votes for a candidate whose log ends just before the entry ``last``."""
+        if self._is_kept(server, disk, last):
+            return False
+        candidate, (term, index) = self._other(server), last
+        if self._accepts(
+            server, disk, candidate, RequestVote(_FAR, candidate, index - 1, term if index > 1 else 0)
+        ):
+            return True
+        self._kept[server] = disk, last
+        return False
+
+    def _other(self, *servers: int) -> int:
+        return next(each for each in self._servers if each not in servers)
+
+    def _accepts(self, server: int, disk: Disk, sender: int, request: RequestVote | AppendEntries) -> bool:
+        host, call = _CopyHost(disk), self._program.call
+        self._work += 3
+        try:
+            raft = call(self._create, server, [each for each in self._servers if each != server], host)
+            host.sent.clear()
+            call(methodcaller("on_message", sender, request), raft)
+            if not host.sent:  # a server may reply in its next tick
+                call(methodcaller("on_tick"), raft)
+        except ProtocolError as error:
+            raise Broken(PROTOCOL, f"on a copy of {name(server)}, {error}", error.trace) from error
+        except CodeError:
+            self._work += self._program.turns // 50
+            return False
+        return any(to == sender and _is_yes(reply, request) for to, reply in host.sent)
+
+
+def _confirms(message: object, receiver: int, request: _Request) -> bool:
+    """Return whether a message says that its sender has all that ``request`` has brought."""
+    return (
+        isinstance(message, request.reply)
+        and getattr(message, "success", True)
+        and (receiver, message.term, message.matchIndex) == (request.leader, request.term, request.last[1])
+        and request.last[1] > 0
+    )
+
+
+def _is_yes(reply: object, request: RequestVote | AppendEntries) -> bool:
+    if isinstance(request, RequestVote):
+        return isinstance(reply, RequestVoteReply) and reply.voteGranted and reply.term == request.term
+    return isinstance(reply, AppendEntriesReply) and reply.success and reply.term == request.term
