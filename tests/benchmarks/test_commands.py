@@ -86,7 +86,9 @@ def test_a_comparison_takes_two_commits() -> None:
     assert (options.before, options.after, options.only[0].name) == ("v1", ".", "get")
 
 
+@pytest.mark.full
 def test_the_error_for_an_unknown_commit_names_it(tmp_path: Path) -> None:
+    program("git")
     with pytest.raises(BenchmarkError, match="no-such-commit"):
         compare.checked_out("no-such-commit", tmp_path)
 
