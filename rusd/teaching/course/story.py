@@ -625,6 +625,8 @@ def lines(story: Story, painter: Painter) -> Iterator[str]:
     broken = story.case.broken
     if broken is not None:
         yield from _verdict(story, broken, painter)
+        if not story.scenes and not story.opening.happenings[1:]:
+            return  # nothing has happened but the first start
         yield ""
     steps = list(_steps(story, painter))
     if any(re.search(r"\d:[#\w·]", line) for line in steps):

@@ -30,7 +30,8 @@ from tests.teaching.course.test_command import ROOT, Course
 SPEAKER = ["env", f"PYTHONPATH={ROOT}", sys.executable, str(Path(__file__).with_name("speaker.py"))]
 PATIENT = Limits(seconds=100, first_seconds=100)
 DONE = """echo '{"action":"done"}'"""
-COMPILED = pytest.mark.parametrize("language", LANGUAGES)
+# Only the long tests may need Cargo.
+COMPILED = pytest.mark.parametrize("language", ["go", pytest.param("rust", marks=pytest.mark.long)])
 
 
 @contextmanager

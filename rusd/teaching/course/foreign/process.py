@@ -193,10 +193,10 @@ class Process:
     def _lateness(self, line: bytearray) -> str:
         if self._process.poll() is not None:  # a child of it keeps the pipe open
             return self._ending()
-        advice = 'Does a loop not end, or is the line {"action":"done"} missing or not flushed'
+        cause = 'A loop may not end, or the line {"action":"done"} is missing or not flushed'
         if line:
-            advice = f"Its last line has no newline: {_quoted(line)}"
-        return f"has not ended the call within {self._seconds:g} s. {advice}{'' if line else '?'}"
+            cause = f"Its last line has no newline: {_quoted(line)}"
+        return f"has not ended the call within {self._seconds:g} s. {cause}"
 
 
 def _parsed(line: bytearray) -> dict[str, Any]:
