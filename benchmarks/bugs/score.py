@@ -1,0 +1,87 @@
+"""What the explorer said about the two versions of each pair, and the totals."""
+
+from __future__ import annotations
+
+import re
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from .pairs import Pair
+
+ANNOUNCEMENT = re.compile(r"^found after ([\d.]+) s: (Warning, )?([\w-]+):", re.MULTILINE)
+
+
+@dataclass(frozen=True)
+class Search:
+    """The result of one search. Each rule comes with the seconds until it was first announced."""
+
+    failures: Mapping[str, float]
+    warnings: Mapping[str, float]
+    has_verdict: bool
+
+    @classmethod
+    def read(cls, status: int, output: str) -> Search:
+        """Make sense of the exit status and the output of `rusd explore`."""
+        failures: dict[str, float] = {}
+        warnings: dict[str, float] = {}
+        for seconds, warning, rule in ANNOUNCEMENT.findall(output):
+            (warnings if warning else failures).setdefault(rule, float(seconds))
+        # Python also exits with 1 when it crashes, so the status must agree with the announcements.
+        return cls(failures, warnings, has_verdict=status == (1 if failures else 0))
+
+    def __str__(self) -> str:
+        words = [f"{rule} ({seconds:.0f} s)" for rule, seconds in self.failures.items()]
+        if not self.has_verdict:
+            words.append("no verdict")
+        return ", ".join([*(words or ["passes"]), *(f"warning {rule}" for rule in self.warnings)])
+
+
+@dataclass(frozen=True)
+class Score:
+    """The searches of both versions of a pair."""
+
+    pair: Pair
+    bad: Search
+    fixed: Search
+
+    @property
+    def seconds(self) -> float | None:
+        """When a rule first told the bad version from the fixed one, or None if no rule did."""
+        if not (self.bad.has_verdict and self.fixed.has_verdict):
+            return None
+        times = [seconds for rule, seconds in self.bad.failures.items() if rule not in self.fixed.failures]
+        return min(times, default=None)
+
+    @property
+    def only_warned(self) -> bool:
+        """Whether nothing but a warning told the versions apart."""
+        differ = bool(self.bad.warnings.keys() - self.fixed.warnings.keys())
+        return differ and self.fixed.has_verdict and self.seconds is None
+
+    @property
+    def false_failures(self) -> list[str]:
+        """The rules that failed the fixed version, although the table knows no such bug in it."""
+        return [rule for rule in self.fixed.failures if rule not in self.pair.remaining]
+
+    def __str__(self) -> str:
+        if self.seconds is not None:
+            verdict = f"found after {self.seconds:.0f} s"
+        else:
+            verdict = "only a warning" if self.only_warned else "not found"
+        return (
+            f"{self.pair.name:22} {verdict:18} {self.pair.bad}: {self.bad}; {self.pair.fixed}: {self.fixed}"
+        )
+
+
+def totals(scores: Sequence[Score]) -> str:
+    """Return the last lines of the report."""
+    times = [score.seconds for score in scores if score.seconds is not None]
+    median = f", after a median of {statistics.median(times):.0f} s" if times else ""
+    lists = {
+        "Only a warning": [score.pair.name for score in scores if score.only_warned],
+        "No verdict": [s.pair.name for s in scores if not (s.bad.has_verdict and s.fixed.has_verdict)],
+        "False failures": [f"{s.pair.name} ({rule})" for s in scores for rule in s.false_failures],
+    }
+    lines = [f"{title}: {', '.join(names) or 'none'}." for title, names in lists.items()]
+    return "\n".join([f"Found {len(times)} of {len(scores)}{median}.", *lines])
