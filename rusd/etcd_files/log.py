@@ -108,7 +108,8 @@ def read_log(directory: str, *, disk: Disk | None = None, after: float = math.in
                     snapshot = number_of(fields, 1), number_of(fields, 2)
                     if snapshot[1] > last[1]:  # it is from a later leader, and replaces the whole log
                         last = snapshot
-                        entries = [entry for entry in entries if entry.number <= snapshot[0]]
+                        # The gap at its index keeps the old entries from being taken for its content.
+                        entries = [entry for entry in entries if entry.number < snapshot[0]]
                     last = max(last, snapshot)
         except (ValueError, IndexError) as error:
             raise RefusedError(f"{path} is damaged ({error}); start this etcd and stop it again") from error

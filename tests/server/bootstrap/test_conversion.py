@@ -10,12 +10,15 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
+import google_crc32c
 import pytest
 
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
+from rusd.base.wire import varint
 from rusd.environment import Disk, RealDisk
 from rusd.environment.memory import MemoryDisk, disk_error
+from rusd.etcd_files.log import read_log
 from rusd.member.storage import FormatError, MissingLogError
 from rusd.server.bootstrap.opening import LocalMember, open_member
 from rusd.store.state import StateMachine
@@ -107,6 +110,24 @@ def test_any_member_can_be_forced_to_continue_alone(name: str) -> None:
 def test_a_write_that_only_an_old_etcd_allows_is_not_dropped_by_force() -> None:
     with pytest.raises(FormatError, match="start it once with --force-new-cluster"):
         start(disk_with(files_of("killed-after-txn")), force_new_cluster=True)
+
+
+def test_entries_that_a_received_snapshot_has_replaced_are_not_applied_by_force() -> None:
+    """etcd notes the snapshot in its log first, and can be killed before it has replaced its database."""
+    files = files_of("last-of-three")
+    log = read_log("/data/member/wal", disk=disk_with(files))
+    snapshot = bytes([0x08, log.last_index, 0x10, log.last_term + 1])
+    checksum = varint(google_crc32c.value(snapshot))
+    (name,) = (name for name in files if name.endswith(".wal"))
+    content = files[name].rstrip(b"\0")
+    content += bytes(-len(content) % 8)
+    for record in (
+        b"\x08\x04",
+        b"\x08\x05\x10" + checksum + b"\x1a\x04" + snapshot,
+    ):  # resets the checksum first
+        content += len(record).to_bytes(8, "little") + record
+    with pytest.raises(FormatError, match="start it once with --force-new-cluster"):
+        start(disk_with(files | {name: content}), force_new_cluster=True)
 
 
 def test_restored_members_begin_with_the_same_log_and_members() -> None:
