@@ -33,7 +33,7 @@ def forgetful_cluster(*names: str, **settings: Any) -> AbstractAsyncContextManag
 
 async def write(machine: Machine, count: int, first: int = 0) -> None:
     for number in range(first, first + count):
-        await machine.put(b"k%d" % (number % 50), b"%d" % number)
+        await machine.put(b"k%d" % (number % 12), b"%d" % number)
 
 
 async def leave_behind(cluster: Cluster, *, running: bool = False) -> tuple[Machine, Machine]:
