@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import subprocess
@@ -10,6 +9,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 import trio
+
+from rusd.testing.commands import Family
 
 from .history import Output, Recorder
 from .words import counted, cut
@@ -35,12 +36,11 @@ async def play_application(
     the exit status was 0.
     """
     pipe = None if on_line is None else subprocess.PIPE
-    # Python would hold back what it prints to a pipe, and lose it if the command is stopped.
-    environment = {"PYTHONUNBUFFERED": "1", **os.environ, **variables}
-    # In a session of its own, all processes that it starts can be stopped together.
+    family = Family()
     process = await trio.lowlevel.open_process(
-        command, shell=True, env=environment, start_new_session=True, stdout=pipe, stderr=pipe
+        command, shell=True, stdout=pipe, stderr=pipe, **family.options(variables)
     )
+    family.adopt(process.pid)
     status = None
     async with trio.open_nursery() as readers:
         for stream in (process.stdout, process.stderr):
@@ -52,8 +52,8 @@ async def play_application(
                 status = await process.wait()
         finally:
             with trio.CancelScope(shield=True):
-                await _stop(process)
-        # A daemon that has left the session may keep the pipes open.
+                await _stop(process, family)
+        # A process of another user may keep the pipes open.
         readers.cancel_scope.deadline = trio.current_time() + DRAIN_SECONDS
     if status is None:
         return TERMINATED
@@ -77,15 +77,14 @@ async def _read_lines(stream: trio.abc.ReceiveStream, is_error: bool, on_line: O
             on_line(rest.decode(errors="replace"), is_error)
 
 
-async def _stop(process: trio.Process) -> None:
+async def _stop(process: trio.Process, family: Family) -> None:
     """Terminate everything that the command has started, and kill what remains."""
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        try:
-            os.killpg(process.pid, number)
-        except ProcessLookupError:
-            break
-        with trio.move_on_after(STOP_SECONDS):
-            await process.wait()
+    family.send(signal.SIGTERM)
+    with trio.move_on_after(STOP_SECONDS):
+        await process.wait()
+    await trio.to_thread.run_sync(family.kill)
+    with trio.move_on_after(STOP_SECONDS):
+        await process.wait()
 
 
 class Transcript:
