@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
             signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         sys.exit(run_course(argv[2:]))
     if argv[1:2] == ["explore"]:
-        from rusd.explore.command import main as explore
+        from rusd.explore.frontends.command import main as explore
 
         sys.exit(explore(argv[2:]))
     if argv[1:2] == ["lab"]:

@@ -1,6 +1,6 @@
-"""The paths under which release 0.1.0 had its modules.  They keep working, and give the same module objects.
+"""The paths under which earlier releases had their modules.  They keep working.
 
-Nothing in rusd uses them.
+They give the same module objects as today's paths.  Nothing in rusd uses them.
 """
 
 from __future__ import annotations
@@ -22,6 +22,31 @@ MOVED = {
     "rusd.control.stale_reads": "rusd.testing.proxy.stale_reads",
     "rusd.durations": "rusd.base.durations",
     "rusd.events": "rusd.teaching.events",
+    "rusd.explore.actors": "rusd.explore.programs.actors",
+    "rusd.explore.command": "rusd.explore.frontends.command",
+    "rusd.explore.director": "rusd.explore.runs.director",
+    "rusd.explore.equivalence": "rusd.explore.schedules.equivalence",
+    "rusd.explore.exploration": "rusd.explore.findings.exploration",
+    "rusd.explore.functions": "rusd.explore.programs.functions",
+    "rusd.explore.hints": "rusd.explore.rules.mistakes",
+    "rusd.explore.jobs": "rusd.explore.frontends.jobs",
+    "rusd.explore.keys": "rusd.explore.schedules.keys",
+    "rusd.explore.ledger": "rusd.explore.runs.ledger",
+    "rusd.explore.leftovers": "rusd.explore.programs.leftovers",
+    "rusd.explore.memory": "rusd.explore.findings.memory",
+    "rusd.explore.narrator": "rusd.explore.findings.narrator",
+    "rusd.explore.party": "rusd.explore.runs.party",
+    "rusd.explore.plugin": "rusd.explore.frontends.plugin",
+    "rusd.explore.progress": "rusd.explore.frontends.progress",
+    "rusd.explore.pytest_runs": "rusd.explore.frontends.pytest_runs",
+    "rusd.explore.quiet": "rusd.explore.runs.quiet",
+    "rusd.explore.report": "rusd.explore.findings.report",
+    "rusd.explore.schedule": "rusd.explore.schedules.schedule",
+    "rusd.explore.script": "rusd.explore.frontends.script",
+    "rusd.explore.search": "rusd.explore.schedules.search",
+    "rusd.explore.sleep": "rusd.explore.programs.sleep",
+    "rusd.explore.story": "rusd.explore.findings.story",
+    "rusd.explore.trial": "rusd.explore.runs.trial",
     "rusd.gateway": "rusd.api.gateway",
     "rusd.gateway.health": "rusd.api.metrics.health",
     "rusd.gateway.histograms": "rusd.api.metrics.histograms",

@@ -6,6 +6,7 @@ Requests and answers are kept as bytes, and are decoded only for a view.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Any, Literal, TypeVar
@@ -161,7 +162,8 @@ class Timeline:
 
     def entries(self, *, last: int | None = None, since: int = 0) -> list[Entry]:
         """Return the entries after the number ``since``, or the ``last`` so many of them."""
-        entries = [entry for entry in self if entry.number > since]
+        entries = list(self)
+        del entries[: bisect_right(entries, since, key=lambda entry: entry.number)]
         if last is None:
             return entries
         return entries[max(0, len(entries) - checked_count("last", last, least=0)) :]

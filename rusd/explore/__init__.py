@@ -3,52 +3,37 @@
 A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repeats it for each schedule, and
 ``rusd explore`` does the same for commands.  See docs/explore.md.
 
-The search, which is sans-IO:
-
-* :mod:`~rusd.explore.schedule`: moves, departures, and the default order.  Start reading here
-* :mod:`~rusd.explore.search`: which schedules to run, and what they have covered
-* :mod:`~rusd.explore.equivalence` and :mod:`~rusd.explore.keys`: skipping equivalent runs
-
-One run:
-
-* :mod:`~rusd.explore.trial`: the run of a test, and :mod:`~rusd.explore.director`: its steps
-* :mod:`~rusd.explore.party`: the held calls of an actor.  :mod:`~rusd.explore.ledger`: keys and leases
-* :mod:`~rusd.explore.actors` and :mod:`~rusd.explore.functions`: threads and processes.
-  :mod:`~rusd.explore.leftovers`: those that a client library leaves behind
-* :mod:`~rusd.explore.quiet` and :mod:`~rusd.explore.sleep`: the evidence that all of them wait
-
-A finding:
-
-* :mod:`~rusd.explore.exploration`: making sure of it, and shrinking it.  :mod:`~rusd.explore.memory` keeps it
-* :mod:`~rusd.explore.narrator`, :mod:`~rusd.explore.hints`, :mod:`~rusd.explore.story` and
-  :mod:`~rusd.explore.report`: telling it
-
-The ways in: :mod:`~rusd.explore.plugin` with :mod:`~rusd.explore.pytest_runs`,
-:mod:`~rusd.explore.script`, and :mod:`~rusd.explore.command` with :mod:`~rusd.explore.jobs`.
+* :mod:`.schedules`: which orders and faults to try.  Start reading here
+* :mod:`.programs`: the threads and processes that are explored
+* :mod:`.runs`: one run, which records its :mod:`.history`
+* :mod:`.rules`: what is wrong with a history
+* :mod:`.findings`: from the first run to the result, and how it is told
+* :mod:`.frontends`: the command, the pytest plugin and :func:`run_test`
 """
 
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from rusd.explore.options import ExploreError
-    from rusd.explore.schedule import FAULTS
-    from rusd.explore.script import run_test
-    from rusd.explore.search import Coverage
-    from rusd.explore.story import Finding
-    from rusd.explore.trial import Run
+    from rusd.explore.fault_kinds import FAULTS
+    from rusd.explore.findings.story import Finding
+    from rusd.explore.frontends.script import run_test
+    from rusd.explore.options import ExploreError, ExploreWarning
+    from rusd.explore.runs.trial import Run
+    from rusd.explore.schedules.coverage import Coverage
 
-__all__ = ["FAULTS", "Coverage", "ExploreError", "Finding", "Run", "run_test"]
+__all__ = ["FAULTS", "Coverage", "ExploreError", "ExploreWarning", "Finding", "Run", "run_test"]
 
 # The names above are imported when they are first used, because pytest imports this package in every project
 # of an environment that has rusd.
 _MODULES = {
-    "FAULTS": "schedule",
-    "Coverage": "search",
+    "FAULTS": "fault_kinds",
+    "Coverage": "schedules.coverage",
     "ExploreError": "options",
-    "Finding": "story",
-    "Run": "trial",
-    "run_test": "script",
+    "ExploreWarning": "options",
+    "Finding": "findings.story",
+    "Run": "runs.trial",
+    "run_test": "frontends.script",
 }
 
 

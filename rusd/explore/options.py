@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from difflib import get_close_matches
 
 import attrs
 
-from rusd.explore.schedule import FAULTS
+from rusd.explore.fault_kinds import FAULTS, KINDS
+from rusd.explore.rules.failure import RULES
 
 RUNS = 300
 DEPTH = 2
@@ -17,6 +19,10 @@ PATIENCE_SECONDS = 12.0
 
 class ExploreError(Exception):
     """Nothing could be explored, for example because no actor has made a call."""
+
+
+class ExploreWarning(UserWarning):
+    """A finding that does not fail its test.  pytest shows it among its warnings."""
 
 
 @attrs.frozen
@@ -29,27 +35,63 @@ class Options:
     prefix: str | bytes = ""
     skip_equivalent: bool = True
     patience: float = PATIENCE_SECONDS
+    time: float | None = None
+    first: bool = True
+    allow: tuple[str, ...] = ()
+    strict: tuple[str, ...] = ()
+    auth: bool = False
+    endpoints: int = 1
+    port: int = 0
+    verbose: bool = False
 
     def __attrs_post_init__(self) -> None:
-        for name, value, least in (("runs", self.runs, 1), ("depth", self.depth, 0)):
+        for name, value, least in (
+            ("runs", self.runs, 1),
+            ("depth", self.depth, 0),
+            ("endpoints", self.endpoints, 1),
+        ):
             if type(value) is not int or value < least:
                 raise ValueError(f"{name} must be a whole number of at least {least}, not {value!r}")
         if not isinstance(self.patience, int | float) or not 0 < self.patience < math.inf:
             raise ValueError(f"patience must be a number of seconds above 0, not {self.patience!r}")
+        if self.time is not None and (not isinstance(self.time, int | float) or not 0 < self.time < math.inf):
+            raise ValueError(f"time must be a number of seconds above 0, not {self.time!r}")
+        if type(self.port) is not int or not 0 <= self.port < 1 << 16:
+            raise ValueError(f"port must be a number from 1 to 65535, not {self.port!r}")
         if not isinstance(self.prefix, str | bytes):
             raise ValueError(f"prefix must be text or bytes, not {self.prefix!r}")  # noqa: TRY004
 
 
 def choose_faults(names: str | Iterable[str] | None) -> tuple[str, ...]:
-    """Return the faults in a list, or in text with commas.  None means all, and "none" none."""
-    if names is None:
-        return FAULTS
-    if not isinstance(names, Iterable):
-        raise ValueError(f"faults must be a list of names, not {names!r}")  # noqa: TRY004
-    chosen = [name.strip() for name in names.split(",")] if isinstance(names, str) else list(names)
-    if chosen == ["none"]:
-        return ()
+    """Return the faults in a list, or in text with commas.  None and "default" mean :data:`FAULTS`."""
+    chosen = ["default"] if names is None else _listed("faults", names)
+    groups = {"none": (), "default": FAULTS, "all": tuple(KINDS)}
     for name in chosen:
-        if name not in FAULTS:
-            raise ValueError(f"there is no fault {name!r}; choose from {', '.join(FAULTS)}, or say none")
-    return tuple(name for name in FAULTS if name in chosen)
+        if name not in KINDS and name not in groups:
+            raise ValueError(
+                f"there is no fault {name!r}; choose from {', '.join(KINDS)}, or say none, default or all"
+                + _guess(name, KINDS)
+            )
+    wanted = {each for name in chosen for each in groups.get(name, (name,))}
+    return tuple(name for name in KINDS if name in wanted)
+
+
+def choose_rules(option: str, names: bool | str | Iterable[str]) -> tuple[str, ...]:
+    """Return the rules in a list, or in text with commas.  True means all."""
+    chosen = list(RULES) * names if isinstance(names, bool) else _listed(option, names)
+    for name in chosen:
+        if name not in RULES:
+            raise ValueError(
+                f"there is no rule {name!r}; choose from {', '.join(RULES)}{_guess(name, RULES)}"
+            )
+    return tuple(chosen)
+
+
+def _listed(option: str, names: str | Iterable[str]) -> list[str]:
+    if not isinstance(names, Iterable):
+        raise ValueError(f"{option} must be a list of names, not {names!r}")  # noqa: TRY004
+    return [name.strip() for name in names.split(",")] if isinstance(names, str) else list(names)
+
+
+def _guess(name: object, known: Iterable[str]) -> str:
+    return "".join(f". Did you mean {each}?" for each in get_close_matches(str(name), list(known), 1))

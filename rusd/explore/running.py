@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 Explorer = Any
-"""A :class:`~rusd.explore.trial.Trial`, which is not imported here because every run of pytest loads this."""
+"""A ``Trial``, which is not imported here because every run of pytest loads this."""
 
 _offers: list[Callable[[], Explorer]] = []
 

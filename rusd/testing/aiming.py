@@ -33,8 +33,13 @@ class Address:
         """The host of the address."""
         self.port = urlsplit(self.url).port or 0
         """The port of the address."""
-        self.env = {**env, "ETCDCTL_ENDPOINTS": ",".join(urls), "RUSD_ENDPOINT": ",".join(self.endpoints)}
-        """Environment variables with which ``etcdctl`` is this client.  ``RUSD_ENDPOINT`` has no scheme."""
+        self.env = {**env, "ETCDCTL_ENDPOINTS": ",".join(urls)}
+        """Environment variables with which ``etcdctl`` is this client."""
+        user, _, password = self.env.get("ETCDCTL_USER", "").partition(":")
+        self.user = user
+        """The name with which this client logs in, or ""."""
+        self.password = password
+        """The password of that user."""
 
     def __repr__(self) -> str:
         return f"<address for {self.name!r}: {', '.join(self.urls)}>"

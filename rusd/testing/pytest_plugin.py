@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from rusd.testing.etcd import Etcd
     from rusd.testing.real_etcd import RealEtcd
 
-pytest_plugins = ["rusd.explore.plugin"]
+pytest_plugins = ["rusd.explore.frontends.plugin"]
 
 ONLY_RUSD = pytest.StashKey[bool]()
 """Set while the explorer searches, which it does on rusd in spite of ``--etcd-binary``."""

@@ -23,7 +23,7 @@ def test_an_address_has_all_forms_and_stays_with_its_name() -> None:
     with Etcd() as etcd:
         worker = etcd.address_for("worker")
         assert worker.url == f"http://{worker.endpoint}" == f"http://{worker.host}:{worker.port}"
-        assert worker.env == {"ETCDCTL_ENDPOINTS": worker.url, "RUSD_ENDPOINT": worker.endpoint}
+        assert worker.env == {"ETCDCTL_ENDPOINTS": worker.url}
         assert etcd.address_for("worker").port == worker.port != etcd.port
         for endpoint in (worker.endpoint, etcd.endpoint):
             JsonClient(endpoint).get(b"k")
@@ -113,7 +113,6 @@ def test_the_endpoints_of_a_client_share_its_name_and_look_like_members(kind: An
     with Etcd() as etcd:
         worker = etcd.address_for("worker#1", endpoints=3)
         assert worker.env["ETCDCTL_ENDPOINTS"].split(",") == worker.urls
-        assert worker.env["RUSD_ENDPOINT"].split(",") == worker.endpoints
         etcd.restart()
         etcd.clear_calls()
         for index in (2, 0, 1):

@@ -13,11 +13,13 @@ def encode(text):
     return b64encode(str(text).encode()).decode()
 
 
-def post(address, path, **request):
+def post(address, path, token="", /, **request):
     """Make one call, and return its answer."""
     connection = HTTPConnection(address.host, address.port)
     try:
-        connection.request("POST", f"/v3/{path}", json.dumps(request))
+        connection.request(
+            "POST", f"/v3/{path}", json.dumps(request), {"Authorization": token} if token else {}
+        )
         answer = json.load(connection.getresponse())
     finally:
         connection.close()

@@ -11,11 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from rusd.explore.command import main
+from rusd.explore.frontends.command import main
 from tests.support.processes import started
 from tests.support.tools import etcd_binary
 
-SECONDS = 300  # only a test that hangs takes this long
+SECONDS = 100  # only a test that hangs takes this long
+
+pytestmark = pytest.mark.full
+
 ROOT = Path(__file__).resolve().parents[2]
 RUSD = [sys.executable, "-m", "rusd"]
 
@@ -39,12 +42,13 @@ def explore(place, *arguments):
 
 @pytest.mark.full
 def test_a_finding_has_status_1_and_a_command_that_replays_it(place):
-    done = explore(place, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html")
-    assert (done.returncode, done.stderr) == (1, "")
+    done = explore(place, *COUNTER, *IS_TWO, "--jobs", "2", "--report", "page.html", "--first")
+    assert done.returncode == 1
+    assert done.stderr.startswith("The first run took ")
     assert done.stdout.startswith("n is 1 (run 3 of the search; no fault)\n")
     assert "b  | OK" in done.stdout
     assert "n is 1" in (place["cwd"] / "page.html").read_text()
-    command = shlex.split(done.stdout.rpartition("Repeat it:  rusd explore")[2])
+    command = shlex.split(done.stdout.rpartition("Repeat it:  rusd explore")[2].splitlines()[0])
     assert explore(place, *command).stdout.startswith("n is 1 (replayed; no fault)\n")
 
 
@@ -61,7 +65,7 @@ def test_the_check_learns_who_gave_up_and_a_terminal_shows_progress(place):
             stderr=stderr,
             check=False,
         )
-        assert b"exploring: run" in shown.read(4096)
+        assert b"exploring: " in shown.read(4096)
     assert done.returncode == 0
     assert done.stdout.startswith("Nothing was found: ")
     assert set((place["cwd"] / "seen").read_text().splitlines()) == {"[]", "[a]", "[b]", "[a b]"}
@@ -115,6 +119,9 @@ def test_status_2_means_that_nothing_was_explored(place, arguments, message):
         (["--faults", "lost,melt"], "no fault 'melt'"),
         (["--runs", "0"], "--runs must be"),
         (["--jobs", "0"], "--jobs must be"),
+        (["--time", "soon"], "such as 90, 90s or 5m"),
+        (["--allow", "no-recovry"], "Did you mean no-recovery?"),
+        (["--port", "2379", "--jobs", "2"], "--port needs --jobs 1"),
         (["--replay", "?"], "no schedule to replay"),
         (["--report", "/no/folder/page.html"], "--report must name a file"),
         (["--etcd-binary", "/no/etcd"], "--etcd-binary must be a program"),
@@ -128,12 +135,13 @@ def test_wrong_flags_are_refused(arguments, message, capsys):
 
 @pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and timeout")
-def test_a_child_with_a_process_group_of_its_own_ends_with_its_actor(place):
+@pytest.mark.parametrize("start", ["timeout 600 sleep 600", "setsid sleep 600", "env -i setsid sleep 600"])
+def test_a_child_with_a_group_or_a_session_of_its_own_ends_with_its_run(place, start):
     os.mkfifo(place["cwd"] / "alive")
     alive = os.open(place["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)
     with open(alive, "rb") as pipe:
         assert not explore(
-            place, "--actor", "timeout 60 sleep 60 > alive & etcdctl put k 1", "--depth=0"
+            place, "--actor", f"etcdctl put k 1; ({start} > alive &); etcdctl put k 2", "--depth=0"
         ).returncode
         hangup = select.poll()
         hangup.register(pipe, select.POLLHUP)
@@ -142,7 +150,7 @@ def test_a_child_with_a_process_group_of_its_own_ends_with_its_actor(place):
 
 SIGNAL_AT_THE_END = """
 import multiprocessing.util, signal
-from rusd.explore.jobs import Jobs
+from rusd.explore.frontends.jobs import Jobs
 
 def play(plan, mode):
     multiprocessing.util.Finalize(None, signal.raise_signal, [signal.SIGTERM], exitpriority=0)
@@ -172,14 +180,16 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
         f"mkdir first || {{ {stay}; }}; etcdctl put k 1",
         f"--jobs={jobs}",
     ]
-    with started(command, **place, stderr=subprocess.PIPE) as process:
+    with started(command, **place, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         with open(os.open(place["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)) as alive:
-            ready, _, _ = select.select([alive, process.stderr], [], [], SECONDS)
+            ready, _, _ = select.select([alive, process.stdout], [], [], SECONDS)
             assert ready == [alive], process.communicate(timeout=10)[1]
             os.set_blocking(alive.fileno(), True)
             folder = alive.readline().strip()
             process.send_signal(number)
             alive.read()
-        assert process.communicate(timeout=SECONDS)[1] == "Interrupted, so there is no verdict.\n"
+        output, errors = process.communicate(timeout=SECONDS)
+    assert output == "Nothing was found so far: 1 schedule of more; an interruption ended the search\n"
+    assert errors.startswith("The first run took ") and "Traceback" not in errors
     assert process.returncode == 128 + number
     assert not os.path.exists(folder)

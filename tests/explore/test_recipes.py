@@ -76,6 +76,7 @@ def test_the_rate_limit_allows_no_more_than_its_slots(recipe, options):
     run_test(test, remember=False)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("faults", ["lost", pytest.param(None, marks=pytest.mark.long)])
 def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
     work_queue = recipe("work_queue")
@@ -92,6 +93,7 @@ def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
     run_test(test, remember=False)
 
 
+@pytest.mark.full
 def test_a_follower_ends_with_the_keys_of_the_server(recipe, options):
     follow = recipe("follow")
 

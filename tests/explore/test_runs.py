@@ -5,6 +5,7 @@ import gc
 import itertools
 import os
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -16,6 +17,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.explore import ExploreError, Finding, run_test
+from rusd.explore.programs.leftovers import interrupt
 from rusd.testing import Etcd
 from tests.explore.programs import (
     EtcdError,
@@ -129,6 +131,7 @@ def test_an_actor_that_polls_with_sleeps_waits_for_ever():
     assert finding_of(lambda etcd: etcd.explore(poll, patience=0.1)).kind == "hang"
 
 
+@pytest.mark.full
 def test_an_actor_may_poll_for_as_long_as_a_service_sleeps():
     def poll(address):
         while not get(address, "k"):
@@ -210,7 +213,9 @@ def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
 def test_runs_in_which_the_program_does_not_repeat_itself_are_shown():
     keys = itertools.cycle("xyz")
     coverage = explore(lambda etcd: etcd.explore(lambda a: put(a, next(keys), 1), faults=["lost"], depth=1))
-    assert str(coverage).endswith("in 1 run the program did not repeat itself")
+    assert str(coverage).endswith('a did not come to "put x", so in 1 run the program did not repeat itself')
+    assert [token.partition("=")[2] for token, _ in coverage.undecided] == ["lost"]
+    assert coverage.untested == ("lost",)
 
 
 def test_keys_with_random_ids_are_the_same_calls_in_each_run():
@@ -293,6 +298,57 @@ def test_a_thread_that_a_client_leaves_spinning_is_ended_and_an_idle_one_is_not(
         assert [thread.is_alive() for thread in threads] == [False, True]
     finally:
         end.set()
+
+
+def test_a_thread_is_ended_although_the_exception_lands_in_a_finalizer():
+    inside, dropped = threading.Event(), threading.Event()
+
+    class Garbage:
+        def __del__(self):
+            inside.set()
+            try:
+                while not dropped.is_set():
+                    pass
+            finally:
+                dropped.set()
+
+    def serve():
+        with suppress(SystemExit):
+            Garbage()
+            while not end.is_set():
+                pass
+
+    end, thread = threading.Event(), threading.Thread(target=serve, daemon=True)
+    thread.start()
+    try:
+        assert inside.wait(60)
+        interrupt(thread)
+        thread.join(60)
+        assert not thread.is_alive()
+    finally:
+        dropped.set()
+        end.set()
+
+
+TRACED = """
+import sys, threading
+from rusd.explore.programs.leftovers import interrupt
+
+asleep = threading.Lock()
+asleep.acquire()
+thread = threading.Thread(target=lambda: asleep.acquire(), daemon=True)
+thread.start()
+sys.settrace(lambda *_: None)
+while sys._current_frames()[thread.ident].f_code.co_name != "<lambda>":
+    thread.join(0.001)
+interrupt(thread)
+(lambda: asleep.release())()
+thread.join()
+"""
+
+
+def test_a_thread_that_sleeps_is_ended_under_coverage_or_a_debugger():
+    subprocess.run([sys.executable, "-c", TRACED], check=True, timeout=60, cwd=Path(__file__).parents[2])
 
 
 def test_a_service_that_polls_sees_the_last_change_before_the_check():
@@ -386,7 +442,7 @@ def test_a_report_has_a_lane_for_each_actor_and_escapes_their_text(tmp_path):
 
     finding_of(counter(shout), report=tmp_path / "page.html")
     page = (tmp_path / "page.html").read_text()
-    assert '<th scope="col">a</th><th scope="col">b</th>' in page
+    assert '<th scope="col">a<code>shout</code></th><th scope="col">b<code>shout</code></th>' in page
     assert "&lt;script&gt;" in page and "<script>" not in page
 
 

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rusd.explore.equivalence import Step, Trace, actor_span, keys_span
-from rusd.explore.schedule import Departure, Kind, Move, Plan, Scheduler
-from rusd.explore.search import Search
+from rusd.explore.schedules.equivalence import Step, Trace, actor_span, keys_span
+from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, Scheduler
+from rusd.explore.schedules.search import Search
 
 KEYS = "xyz"
 OPERATIONS = ("get", "put", "swap", "delete", "oldest", "skip if set", "wait until set")
@@ -205,7 +205,7 @@ def test_actors_that_poll_let_the_others_go_first():
         Plan(),
         Plan(
             (Departure("a.txn.3f2.1", "break-watch"), Departure("a.event.2@2", "b.put.1")),
-            naps=(("a", 0.05),),
+            timers=(("a", 0.05),),
         ),
     ],
 )

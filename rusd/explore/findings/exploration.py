@@ -1,0 +1,225 @@
+"""From the first run of a test to its result: searching, and turning failures into findings.
+
+The pytest plugin, :func:`rusd.explore.run_test` and the command differ only in how they make one run.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterator, Sequence
+from typing import Protocol
+
+import attrs
+
+from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case
+from rusd.explore.findings.confirmation import Play as Play  # noqa: PLC0414 - its earlier path
+from rusd.explore.findings.examiner import Examiner, Listener, StopSearchError
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.result import Result
+from rusd.explore.options import ExploreError
+from rusd.explore.runs.outcome import TIME_IS_UP, Mode, Outcome
+from rusd.explore.runs.trial import Trial
+from rusd.explore.runs.waiting import Habits
+from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.search import Search
+from rusd.explore.schedules.survey import Survey
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+SURVEY_SECONDS = 180.0
+"""The budget for services without actors and without a check, unless the user sets one."""
+
+
+class Workers(Protocol):
+    """Makes several runs at once."""
+
+    @property
+    def count(self) -> int:
+        """How many runs it makes at once."""
+
+    def play_many(self, plans: Sequence[Plan], mode: Mode) -> Sequence[Outcome]:
+        """Make one run for each plan."""
+
+
+@attrs.define
+class Replayed(Coverage):
+    """The coverage of a single schedule that was replayed."""
+
+    def __str__(self) -> str:
+        return "1 run with the replayed schedule"
+
+
+class Exploration:
+    """Explores one test.  ``command`` returns what repeats it, for the token of a schedule.
+
+    With ``replay``, only that schedule is run.  With ``has_etcd``, a finding is tried on a real etcd too.
+    ``seconds`` is a budget that holds for the first run too.
+    """
+
+    def __init__(
+        self,
+        memory: Memory,
+        command: Callable[[str], str],
+        listener: Listener,
+        *,
+        replay: Plan | None = None,
+        has_etcd: bool = False,
+        seconds: float | None = None,
+    ) -> None:
+        self.result = Result()
+        """What was found so far, also after an interruption."""
+        self._memory = memory
+        self._command = command
+        self._listener = listener
+        self._replay = replay
+        self._has_etcd = has_etcd
+        self._habits = Habits()
+        self._remembered = None if replay else memory.recall()
+        self._began = time.monotonic()
+        self._first_deadline = self._began + (seconds or math.inf)
+
+    @property
+    def beginning(self) -> tuple[Plan, Mode]:
+        """The first run.  Only that one shows whether a test explores, and with which options."""
+        known = self._replay or self._remembered
+        return (Plan(), Mode(deadline=self._first_deadline)) if known is None else (known, CAREFUL)
+
+    def trial(self, plan: Plan, mode: Mode) -> Trial:
+        """Return the trial for a run."""
+        needs_rusd = self._has_etcd and not mode.on_etcd
+        return Trial(plan, mode, self._habits, needs_rusd=needs_rusd, note=self._listener.show)
+
+    def finish(self, first: Outcome, play: Play, workers: Workers | None = None) -> Result:
+        """Go on after the run of :attr:`beginning`.  Raises :class:`ExploreError`."""
+        examiner = Examiner(self.result, first.options, play, self._listener, self._command, self._has_etcd)
+        try:
+            if self._replay is not None:
+                self._finish_replay(Case(self._replay, first), play, examiner)
+            else:
+                self._search(first, play, workers, examiner)
+        except StopSearchError:
+            self.result.coverage.stopped_by = "the first failure"
+        finally:
+            self.result.seconds = time.monotonic() - self._began
+            self.result.coverage.warnings = [*self.result.warnings]
+            if self._replay is None and (failures := self.result.failures):
+                self._memory.keep(Plan.from_token(failures[0].replay))
+        return self.result
+
+    def _finish_replay(self, case: Case, play: Play, examiner: Examiner) -> None:
+        plan, outcome = examiner.complete(case)
+        for _ in range(TRIES - 1):
+            if outcome.fails or (outcome.has_departed and not outcome.is_disturbed):
+                break
+            outcome = play(plan, attrs.evolve(CAREFUL, reference=examiner.confirmation.mode.reference))
+        if not outcome.fails and not outcome.has_departed:
+            raise ExploreError(
+                "the schedule to replay does not fit the calls of the program. If the program has changed, "
+                "explore it again without the token"
+            )
+        if not outcome.fails and outcome.doubt:
+            raise ExploreError(outcome.doubt)
+        self.result.coverage = Replayed(len(plan.departures), runs=1)
+        examiner.report_known(Case(plan, outcome), "replayed", REPEATS)
+
+    def _search(self, first: Outcome, play: Play, workers: Workers | None, examiner: Examiner) -> None:
+        options, confirmation = first.options, examiner.confirmation
+        if (plan := self._remembered) is not None:
+            if first.has_departed and len(plan.departures) <= options.depth:
+                case = examiner.complete(Case(plan, first))
+                if repeats := confirmation.repeat(case) if case.outcome.fails else REPEATS:
+                    examiner.report_known(case, "remembered from the last time", repeats)
+            self._memory.forget()
+            first = play(Plan(), Mode())
+        if first.overrun.startswith(TIME_IS_UP):
+            raise ExploreError("the time was up during the first run; give the search more time")
+        if first.overrun:
+            raise ExploreError(f"{first.overrun}. An actor must end; a program that doesn't is a service")
+        is_survey = not first.has_check and len(first.services) == len(first.trace.actors)
+        budget = options.time or (SURVEY_SECONDS if is_survey else None)
+        confirmation.mode = attrs.evolve(confirmation.mode, deadline=self._began + (budget or math.inf))
+        timers: dict[str, float] = {}
+        while True:  # again if the program turns out to have timers, because they change the schedules
+            search = (
+                Survey(options.runs, options.depth)
+                if is_survey
+                else Search(options.runs, options.depth, skip_equivalent=options.skip_equivalent)
+            )
+            coverage = self.result.coverage = search.coverage
+            coverage.silent = tuple(first.silent)
+            examiner.begin(first)
+            for case, tour in self._cases(search, first, timers, play, workers, examiner):
+                if not is_survey and (new := case.outcome.timers.keys() - timers.keys()):
+                    timers |= {name: case.outcome.timers[name] for name in new}
+                    if case.outcome.failure is not None:
+                        examiner.assess(case, tour, search)
+                    break
+                examiner.assess(case, tour, search)
+                if coverage.runs == 1 and not timers:
+                    self._listener.estimate(first, search.expected_runs, budget)
+            else:
+                break
+            first = play(
+                Plan(timers=tuple(timers.items())), attrs.evolve(confirmation.mode, deadline=math.inf)
+            )
+        if coverage.inconclusive == coverage.runs and not self.result.failures:
+            raise ExploreError(
+                f"none of {count(coverage.runs, 'run')} gave a verdict, because clients timed out while they "
+                "were held back, or failures did not repeat. Give the clients longer timeouts"
+                + (coverage.doubt and f". The first failure was: {coverage.doubt}")
+            )
+
+    def _cases(  # noqa: PLR0917
+        self,
+        search: Search | Survey,
+        first: Outcome,
+        timers: dict[str, float],
+        play: Play,
+        workers: Workers | None,
+        examiner: Examiner,
+    ) -> Iterator[tuple[Case, Plan | None]]:
+        """Yield each schedule with its run, and with the tour up to it if it was a later part of one."""
+        yield Case(Plan(timers=tuple(timers.items())), first), None
+        coverage = search.coverage
+        while True:
+            jobs = workers.count if workers else 1
+            # With two runs for each worker, a slow one keeps the others waiting less often.
+            if coverage.stopped_by or not (plans := search.next_plans(2 * jobs if jobs > 1 else 1)):
+                return
+            mode = examiner.confirmation.mode
+            if time.monotonic() >= mode.deadline:
+                coverage.stopped_by = "the time"
+                return
+            plans = [attrs.evolve(plan, timers=tuple(timers.items())) for plan in plans]
+            self._listener.show(f"schedule {coverage.runs + 1} of at most {first.options.runs}")
+            is_parallel = workers is not None and len(plans) > 1
+            outcomes = workers.play_many(plans, mode) if workers and is_parallel else [play(plans[0], mode)]
+            for plan, outcome in zip(plans, outcomes, strict=True):
+                cases = _parts(search, plan, outcome)
+                if cases[1:] and outcome.failure is None and not outcome.doubt and not outcome.warnings:
+                    examiner.confirmation.is_steady |= outcome.seconds >= first.options.patience
+                if outcome.overrun == TIME_IS_UP:  # its last schedule was not tried
+                    coverage.stopped_by = "the time"
+                    cases.pop()
+                yield from cases
+
+
+def _parts(search: Search | Survey, plan: Plan, outcome: Outcome) -> list[tuple[Case, Plan | None]]:
+    """Return the schedules of a run, each with an outcome as if it had been run alone."""
+    parts = search.split(plan, outcome.trace) if isinstance(search, Survey) else []
+    if len(parts) < 2:
+        return [(Case(parts[0][0] if parts else plan, outcome), None)]
+    cases: list[tuple[Case, Plan | None]] = []
+    for number, ((own, trace), episode) in enumerate(zip(parts, outcome.episodes[1:], strict=True)):
+        part = attrs.evolve(outcome, trace=trace, episodes=[episode], data=None)
+        if number < len(parts) - 1:
+            part = attrs.evolve(part, failure=None, overrun="", is_suspicion=False)
+        tour = [
+            each.shifted(i)
+            for i, (earlier, _) in enumerate(parts[: number + 1])
+            for each in earlier.departures
+        ]
+        cases.append((Case(own, part), Plan(tuple(tour)) if number else None))
+    return cases

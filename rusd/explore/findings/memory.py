@@ -1,0 +1,42 @@
+"""Remembers the last finding of a test or a command in a file, so that it is tried first the next time."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+from pathlib import Path
+
+from rusd.explore.schedules.schedule import Plan
+
+FOLDER = ".rusd-explore"
+
+
+class Memory:
+    """The finding for ``subject``, in ``folder``.  Without a folder, nothing is remembered.
+
+    A file that can't be read or written is no error, because the search finds the schedule again.
+    """
+
+    def __init__(self, folder: Path | None, subject: str) -> None:
+        name = hashlib.sha256(subject.encode(errors="surrogateescape")).hexdigest()[:16]
+        self._path = None if folder is None else folder.absolute() / name
+
+    def recall(self) -> Plan | None:
+        """Return the plan of the last finding, or None."""
+        with contextlib.suppress(OSError, ValueError):
+            return None if self._path is None else Plan.from_token(self._path.read_text().strip())
+        return None
+
+    def keep(self, plan: Plan) -> None:
+        """Remember a finding."""
+        if self._path is not None:
+            with contextlib.suppress(OSError):
+                self._path.parent.mkdir(parents=True, exist_ok=True)
+                (self._path.parent / ".gitignore").write_text("*\n")
+                self._path.write_text(plan.token + "\n")
+
+    def forget(self) -> None:
+        """Forget the finding, because it has been repaired."""
+        if self._path is not None:
+            with contextlib.suppress(OSError):
+                self._path.unlink()

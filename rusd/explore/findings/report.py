@@ -1,0 +1,189 @@
+"""The HTML page of ``--report``: the table for services, and each story with one lane for each actor.
+
+The page is one file without scripts.  All text from the program is escaped.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from html import escape
+from pathlib import Path
+
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.story import Finding, Line, shortened, without_logs
+from rusd.explore.findings.summary import last_line, routine_lines, score, undecided_lines
+from rusd.explore.schedules.coverage import Coverage
+
+_SIGNS = {"✓": "pass", "✗": "bug", "!": "warn", "?": "warn", "-": "about"}
+_MOST_MARKED = 4
+
+_STYLE = """
+:root { color-scheme: light dark; --line: #8884; --soft: #8881; --bad: #c8372d; --fault: #d98a1f; }
+body { font: 15px/1.45 system-ui, sans-serif; margin: 0 auto; padding: 1.5em; max-width: 80em; }
+h1 { font-size: 1.4em; margin: 0; overflow-wrap: anywhere; }
+h1 b { color: white; background: var(--bad); border-radius: .25em; padding: .05em .4em; margin-right: .3em; }
+h1 b.pass { background: #2a7d2e; }
+h1 b.warn { background: var(--fault); color: black; }
+section { margin-top: 2.5em; }
+section:first-child { margin-top: 0; }
+th code { display: block; font-weight: normal; opacity: .7; max-height: 4.4em; overflow: hidden; }
+table.rows { width: auto; table-layout: auto; }
+table.rows td { border: 0; padding: .15em 1.2em .15em 0; }
+tr.pass td:first-child { color: #2f9e44; }
+tr.bug { color: light-dark(#b3261e, #ff8f85); font-weight: 600; }
+tr.warn td:first-child { color: var(--fault); font-weight: 700; }
+.gist { display: grid; grid-template-columns: max-content 1fr; gap: .4em 1em; margin: 1em 0; }
+.gist dt { opacity: .7; }
+.gist dd { margin: 0; }
+.gist .fault { padding: 0 .4em; border-radius: .3em; }
+summary { cursor: pointer; margin: 1em 0 .4em; opacity: .8; }
+h2 { font-size: 1.05em; margin: 1.6em 0 .4em; }
+code, pre { font: 13px/1.45 ui-monospace, monospace; white-space: pre-wrap; overflow-wrap: anywhere; }
+pre { background: var(--soft); padding: .7em; border-radius: .3em; margin: 0; }
+pre.command { user-select: all; }
+.about, small, .output, td.step { opacity: .7; }
+.lanes { overflow-x: auto; }
+table { border-collapse: collapse; table-layout: fixed; width: 100%; }
+th { border-bottom: 2px solid var(--line); padding: .3em .6em; text-align: left; vertical-align: top; }
+th:first-child { width: 1.5em; }
+td { padding: .15em .6em; vertical-align: top; border-left: 1px solid var(--line); }
+td.step { border: 0; padding: .5em .4em 0 0; text-align: right; font-size: .85em; }
+td.gap { text-align: center; border: 0; font-style: italic; }
+.move { background: var(--soft); border-left: 3px solid #4c8bc6; border-radius: .3em; padding: .3em .6em; }
+.move > * { display: block; }
+.move.struck { border-color: var(--fault); background: #d98a1f22; }
+.move.wrong { border-color: var(--bad); background: #c8372d1c; }
+.move .fault { float: right; margin-left: .5em; padding: 0 .4em; border-radius: .3em; font-size: .85em; }
+.fault { background: var(--fault); color: black; }
+.outcome { font-size: .92em; overflow-wrap: anywhere; }
+.hint { color: light-dark(#b3261e, #ff8f85); font-weight: 600; }
+"""
+
+
+def write_report(path: str | os.PathLike[str], result: Result | Finding | Coverage) -> None:
+    """Write the page for a result, a single finding or a pass.  Raises :class:`OSError`."""
+    if isinstance(result, Coverage):
+        coverage, result = result, Result()
+        result.coverage = coverage
+    if isinstance(result, Finding):
+        title, sections = result.title, [_finding(result)]
+    else:
+        findings = result.findings
+        title = findings[0].title if findings else "Nothing was found"
+        sections = [_overview(result), *map(_finding, findings)]
+        if len(findings) == 1 and not result.routines:
+            sections = [
+                _finding(findings[0]),
+                f'<p class="about">{escape(last_line(result))}</p>{_undecided(result)}',
+            ]
+    body = "\n".join(f"<section>{section}</section>" for section in sections)
+    Path(path).write_text(
+        '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
+        '<meta name="viewport" content="width=device-width, initial-scale=1">'
+        f"<title>{escape(title)} - rusd explore</title><style>{_STYLE}</style></head>\n"
+        f"<body>{body}</body></html>\n",
+        encoding="utf-8",
+        errors="replace",
+    )
+
+
+def _overview(result: Result) -> str:
+    badge = '<b class="pass">PASS</b>'
+    if result.failures:
+        badge = "<b>FOUND</b>"
+    elif result.has_judged_no_fault or result.coverage.stopped_by in ("an interruption", "an error"):
+        badge = '<b class="warn">NO VERDICT</b>'
+    rows = "".join(
+        f'<tr class="{_SIGNS[row.sign]}"><td>{row.sign}</td><td>{escape(row.title)}</td>'
+        f"<td>{escape(row.text)}</td></tr>"
+        for row in (result.rows() if result.routines else ())
+    )
+    titles = "".join(f"<li>{escape(finding.title)}</li>" for finding in result.findings)
+    return "\n".join(
+        (
+            f"<h1>{badge} {score(result) if result.findings else 'Nothing was found'}</h1>",
+            *(f"<p>{escape(line)}</p>" for line in routine_lines(result)),
+            f'<table class="rows">{rows}</table>' if rows else titles and f"<ol>{titles}</ol>",
+            f'<p class="about">Covered: {escape(str(result.coverage))}</p>',
+            _undecided(result),
+        )
+    )
+
+
+def _undecided(result: Result) -> str:
+    text = "\n".join(undecided_lines(result.coverage))
+    return (
+        text and f"<details><summary>The runs without a verdict</summary><pre>{escape(text)}</pre></details>"
+    )
+
+
+def _finding(finding: Finding) -> str:
+    details = "\n".join(finding.details)
+    badge = '<b class="warn">WARNING</b>' if finding.is_warning else "<b>FOUND</b>"
+    story, whole = shortened(without_logs(finding.lines)), shortened(finding.lines, verbose=True)
+    return "\n".join(
+        (
+            f"<h1>{badge} {escape(finding.title.removeprefix('Warning, ').removeprefix('Warning: '))}</h1>",
+            f'<p class="about">{escape(" ".join((f"{finding.origin.capitalize()}.", *finding.notes)))}</p>',
+            _gist(finding),
+            _lanes(story, finding),
+            ""
+            if story == whole
+            else f"<details><summary>All steps and output</summary>{_lanes(whole, finding)}</details>",
+            details and f"<h2>What failed</h2><pre>{escape(details)}</pre>",
+            f'<h2>Repeat it</h2><pre class="command">{escape(finding.command)}</pre>',
+        )
+    )
+
+
+def _gist(finding: Finding) -> str:
+    """Return the faults and the mistakes, which may be far down in the story."""
+    rows = [
+        (
+            "The fault",
+            f'<span class="fault">{line.fault}</span> <code>{line.actor} {escape(line.text)}</code>',
+        )
+        for line in finding.lines
+        if line.fault
+    ][-_MOST_MARKED:]
+    mistakes = list(dict.fromkeys(finding.hints))[:_MOST_MARKED] or [finding.headline]
+    rows += [
+        ("The mistake" if finding.hints else "The result", f'<span class="hint">{escape(text)}</span>')
+        for text in mistakes
+    ]
+    rows.append(("The advice", escape(finding.advice)))
+    return f'<dl class="gist">{"".join(f"<dt>{name}</dt><dd>{text}</dd>" for name, text in rows)}</dl>'
+
+
+def _lanes(lines: Sequence[Line], finding: Finding) -> str:
+    actors = finding.actors
+    heads = [
+        f'<th scope="col">{name}<code>{escape(finding.commands.get(name, ""))}</code></th>' for name in actors
+    ]
+    rows = [f"<tr><th></th>{''.join(heads)}</tr>"]
+    step = 0
+    for line in lines:
+        if not line.actor:
+            cell = _cell(line) if line.fault else escape(line.text)
+            rows.append(f'<tr><td class="step"></td><td class="gap" colspan="{len(actors)}">{cell}</td></tr>')
+            continue
+        step += not line.is_output
+        cells = "".join(f"<td>{_cell(line) if actor == line.actor else ''}</td>" for actor in actors)
+        rows.append(f'<tr><td class="step">{"" if line.is_output else step}</td>{cells}</tr>')
+    table = "\n".join(rows)
+    return f'<div class="lanes"><table style="min-width: {11 * len(actors)}em">\n{table}</table></div>'
+
+
+def _cell(line: Line) -> str:
+    if line.is_output:
+        return f'<code class="output">| {escape(line.text)}</code>'
+    parts = (
+        line.fault and f'<span class="fault">{line.fault}</span>',
+        f"<code>{escape(line.text)}</code>",
+        line.outcome and f'<span class="outcome">→ {escape(line.outcome)}</span>',
+        line.hint and f'<span class="hint">{escape(line.hint)}</span>',
+        line.source and f"<small>{escape(line.source)}</small>",
+    )
+    kind = " wrong" if line.hint else " struck" if line.fault else ""
+    return f'<div class="move{kind}">{"".join(parts)}</div>'

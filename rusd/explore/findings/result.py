@@ -1,0 +1,211 @@
+"""What an exploration has found: its findings, each cause once, and how each kind of fault went.  Sans-IO."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+
+import attrs
+
+from rusd.base.printable import printable
+from rusd.explore.fault_kinds import FORMS, KINDS
+from rusd.explore.findings.story import OWN_WORDS, Finding
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.recovery import Routine
+from rusd.explore.runs.judge import Episode
+from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules.equivalence import Trace
+from rusd.explore.schedules.schedule import Plan
+
+
+@attrs.define
+class Tally:
+    """How the schedules with one kind of fault have gone.  ``marks`` has a text for each finding."""
+
+    passed: int = 0
+    failed: int = 0
+    undecided: int = 0
+    suspicion: str = ""
+    slowest: float | None = None
+    has_restarts: bool = False
+    marks: dict[tuple[str, str], tuple[bool, str]] = attrs.Factory(dict)
+
+
+@attrs.frozen
+class Row:
+    """A row of the table for services.  ``sign`` is ✓, ✗, ! for a warning, ? without a verdict, or -."""
+
+    sign: str
+    title: str
+    text: str
+
+
+@attrs.frozen
+class _Known:
+    finding: Finding
+    signatures: frozenset[tuple[str, str]]
+    cause: frozenset[str]
+    is_proven: bool  # the rule has failed the run, whatever the options make of that
+
+
+class Result:
+    """The findings and the coverage so far."""
+
+    def __init__(self) -> None:
+        self.coverage = Coverage(0)
+        self.routines: Mapping[str, Routine] = {}
+        """The routines of the services, if there is to be a table."""
+        self.allowed_faults: Sequence[str] = ()
+        self.offered_faults: set[str] = set()
+        """The kinds of faults that could have struck some move."""
+        self.seconds = 0.0
+        self._known: list[_Known] = []
+        self._tallies: defaultdict[str, Tally] = defaultdict(Tally)
+        self._has_caused_faults = False
+
+    @property
+    def findings(self) -> list[Finding]:
+        """The failures, and then the warnings."""
+        return [*self.failures, *self.warnings]
+
+    @property
+    def failures(self) -> list[Finding]:
+        """The findings that fail the search."""
+        return [known.finding for known in self._known if not known.finding.is_warning]
+
+    @property
+    def warnings(self) -> list[Finding]:
+        """The findings that only warn, unless a failure shows the same mistake."""
+        shown = {
+            line.rule for finding in self.failures if finding.kind in OWN_WORDS for line in finding.lines
+        }
+        return [
+            each.finding for each in self._known if each.finding.is_warning and each.finding.kind not in shown
+        ]
+
+    @property
+    def has_judged_no_fault(self) -> bool:
+        """Whether faults were caused, but no run with one has a verdict."""
+        return self._has_caused_faults and not any(
+            each.passed or each.failed for each in self._tallies.values()
+        )
+
+    # -- causes
+
+    def find(self, failure: Failure, plan: Plan, hints: frozenset[str]) -> Finding | None:
+        """Return the finding that has the same cause as ``failure``.
+
+        Most rules name the mistake themselves.  A check can fail for many reasons, so there the mistakes in
+        the story must be the same, or else the kinds of departures.
+        """
+        traits = hints | _families(plan)
+        for known in self._known:
+            if not (known.is_proven or failure.is_warning):
+                continue
+            if failure.signature in known.signatures and (
+                failure.kind not in OWN_WORDS or known.cause <= traits
+            ):
+                return known.finding
+        return None
+
+    def add(self, finding: Finding, failures: Sequence[Failure], plan: Plan, hints: frozenset[str]) -> None:
+        """Add a finding that stands for all these ``failures``.  It replaces a warning about the same."""
+        signatures = frozenset(failure.signature for failure in failures)
+        is_proven = not failures[0].is_warning
+        self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
+        self._known.append(_Known(finding, signatures, hints or _families(plan), is_proven))
+
+    # -- the kinds of faults
+
+    def count_run(
+        self, plan: Plan, episodes: Sequence[Episode], *, has_failed: bool, is_decided: bool
+    ) -> None:
+        """Count a schedule for each kind of fault in it."""
+        hits = [kind for episode in episodes for kind in episode.hits]
+        self._has_caused_faults |= bool(hits)
+        for kind in {*hits} if is_decided else {*_kinds(plan)}:
+            tally = self._tallies[kind]
+            tally.undecided += not is_decided
+            tally.failed += is_decided and has_failed
+            tally.passed += is_decided and not has_failed
+            if is_decided and not has_failed and len(hits) == 1:
+                tally.has_restarts |= any(episode.has_restarts for episode in episodes)
+                times = [tally.slowest, *(episode.recovery_seconds for episode in episodes)]
+                tally.slowest = max((each for each in times if each is not None), default=None)
+        self.coverage.untested = tuple(
+            kind for kind, each in self._tallies.items() if each.undecided and not each.passed + each.failed
+        )
+
+    def note_suspicion(self, plan: Plan, text: str) -> None:
+        """Keep the first fault of ``plan`` from being shown as passed, because a suspicion is still open."""
+        for kind in _kinds(plan)[:1]:
+            self._tallies[kind].suspicion = printable(text)
+
+    def lacks_mark(self, failure: Failure, plan: Plan) -> bool:
+        """Return whether ``plan`` has one fault, and the table does not show ``failure`` for it yet."""
+        kinds = _kinds(plan)
+        return (
+            bool(self.routines) and len(kinds) == 1 and failure.signature not in self._tallies[kinds[0]].marks
+        )
+
+    def mark(self, failure: Failure, plan: Plan, trace: Trace) -> None:
+        """Show ``failure`` in the row of the first fault of ``plan``."""
+        if kinds := _kinds(plan):
+            conditions = [
+                f"if {step.move.text} fails"
+                if KINDS[kind].title == KINDS["lost"].title
+                else f"if {KINDS[kind].title}"
+                for step in [step for step in trace.steps if step.fault][1:]
+                for kind in [FORMS[step.fault].name]
+            ]
+            condition = f"{' and '.join(conditions)} then, " if conditions else ""
+            text = printable(f"{failure.kind}: {condition}{failure.brief or failure.headline}")
+            marks = self._tallies[kinds[0]].marks
+            if marks.get(failure.signature, (True, ""))[0]:
+                marks[failure.signature] = failure.is_warning, text
+
+    def rows(self) -> Iterator[Row]:
+        """Yield the table for services.  It never shows a fault as passed that had nothing to hit."""
+        titles: defaultdict[str, list[str]] = defaultdict(list)
+        for kind in self.allowed_faults:
+            titles[KINDS[kind].title].append(kind)
+        for title, kinds in titles.items():
+            tallies = [self._tallies[kind] for kind in kinds]
+            marks = sorted({key: mark for tally in tallies for key, mark in tally.marks.items()}.values())
+            for is_warning, text in marks:
+                yield Row("!" if is_warning else "✗", title, text)
+            if not marks:
+                yield self._plain_row(title, KINDS[kinds[0]].untried, tallies)
+
+    def _plain_row(self, title: str, untried: str, tallies: Sequence[Tally]) -> Row:
+        if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
+            return Row("?", title, suspicions[0])
+        if passed := sum(tally.passed for tally in tallies):
+            parts = [count(passed, "place")]
+            if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:
+                parts.append(f"recovers within {max(slowest) + 0.05:.1f} s")
+            if any(tally.has_restarts for tally in tallies):
+                parts.append("is started again")
+            return Row("✓", title, ", ".join(parts))
+        if any(tally.failed for tally in tallies):
+            return Row("?", title, "tried only in runs that have failed")
+        if any(tally.undecided for tally in tallies):
+            return Row("?", title, "no run has given a verdict")
+        coverage = self.coverage
+        if coverage.depth < 1:
+            return Row("-", title, "not tried, because the depth is 0")
+        is_cut = coverage.full_depth < coverage.depth and title in {
+            KINDS[kind].title for kind in self.offered_faults
+        }
+        return Row("-", title, f"not tried, because {'the search has ended before' if is_cut else untried}")
+
+
+def _kinds(plan: Plan) -> list[str]:
+    return [FORMS[each.fault].name for each in plan.departures if each.fault]
+
+
+def _families(plan: Plan) -> frozenset[str]:
+    return frozenset(
+        (FORMS[each.fault].family or FORMS[each.fault].name) if each.fault else "order"
+        for each in plan.departures
+    )

@@ -1,0 +1,215 @@
+"""A finding, and its story as text.  Sans-IO."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+
+import attrs
+
+from rusd.base.printable import printable
+from rusd.explore.rules.failure import RULES
+from rusd.explore.rules.failure import Failure as Failure  # noqa: PLC0414 - its earlier path
+from rusd.explore.schedules.coverage import count
+
+OWN_WORDS = ("check", "assertion", "error", "hang")
+"""The headlines of these rules stand without the rule's name, because they say it themselves."""
+
+_REQUEST_WIDTH = 40
+_ROW_WIDTH = 128
+_LONGEST_CYCLE = 6
+_SHORT_STORY = 30
+_CONTEXT_LINES = 6
+"""Of a longer story, so many lines are shown around each fault and mistake, and at the end."""
+_MOST_MARKS = 8
+_MOST_LINES = 2000
+_SHOWN_OUTPUT_LINES = 2
+
+_LOG_LINE = re.compile(
+    r"\s|\{|.*\d\d:\d\d:\d\d|.*\b(DEBUG|INFO|WARN(ING)?|ERROR|SLF4J|level=|Traceback)|.{100}"
+)
+_COUNTER = re.compile(r"\b(watch|revision) \d+")
+
+
+@attrs.frozen
+class Line:
+    """One line of a story: what an actor has asked for and got, or what has happened to it.
+
+    ``source`` is the line of the program that made the call.  ``hint`` points out a mistake, which breaks
+    ``rule``.  With ``is_output``, the actor has printed ``text``.
+    """
+
+    actor: str
+    text: str
+    outcome: str = ""
+    fault: str = ""
+    source: str = ""
+    hint: str = ""
+    is_output: bool = False
+    rule: str = ""
+
+
+class Finding(AssertionError):  # noqa: N818 - it is what the search is for
+    """A schedule with which the program fails.  ``str()`` tells its story."""
+
+    def __init__(
+        self,
+        failure: Failure,
+        lines: Sequence[Line],
+        *,
+        actors: Sequence[str],
+        replay: str,
+        command: str,
+        run: int,
+        origin: str,
+        notes: Sequence[str] = (),
+        on_etcd: bool | None = None,
+        commands: Mapping[str, str] | None = None,
+        verbose: bool = False,
+    ) -> None:
+        self.kind: str = failure.kind
+        """The name of the rule, for example "check", "hang" or "no-recovery"."""
+        self.is_warning = failure.is_warning
+        """Whether it only warns, and does not fail the search."""
+        self.headline = printable(failure.headline)
+        self.details = tuple(printable(line.expandtabs(4)) for line in failure.details)
+        self.actors = sorted(actors)
+        self.commands = {name: printable(text) for name, text in (commands or {}).items()}
+        self.lines = tuple(lines)
+        self.faults = [line.fault for line in lines if line.fault]
+        """The names of the faults that it takes."""
+        self.hints = [line.hint for line in lines if line.hint]
+        """The classic mistakes that the story proves."""
+        self.replay = replay
+        """The token that repeats the schedule."""
+        self.command = command
+        self.run = run
+        """The number of the run that has found it, or 0 if it was replayed or remembered."""
+        self.origin = f"{origin}; {count(len(self.faults), 'fault') if self.faults else 'no fault'}"
+        self.notes = tuple(map(printable, notes))
+        self.on_etcd = on_etcd
+        """Whether it fails on a real etcd too, or None if that was not tried."""
+        self.others: list[Finding] = []
+        """The further findings of a search that has gone on."""
+        self.verbose = verbose
+        super().__init__("\n".join(self._text()))
+
+    @property
+    def title(self) -> str:
+        """The headline, after the name of the rule."""
+        name = "" if self.kind in OWN_WORDS else f"{self.kind}: "
+        return (
+            f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"
+            if self.is_warning
+            else name + self.headline
+        )
+
+    @property
+    def advice(self) -> str:
+        """The name of the rule, and one sentence about the repair."""
+        mistake = next((line.rule for line in self.lines if line.rule in RULES), "")
+        if mistake and self.kind in OWN_WORDS:
+            return f"Rule {self.kind}, after the mistake {mistake}: {RULES[mistake]}"
+        return f"Rule {self.kind}: {RULES[self.kind]}"
+
+    def _text(self) -> Iterator[str]:
+        yield f"{self.title} ({self.origin})"
+        shown = self.lines if self.verbose else without_logs(self.lines)
+        lines = shortened(shown, verbose=self.verbose)
+        requests = [len(line.text) for line in lines if line.outcome]
+        width = max((length for length in requests if length <= _REQUEST_WIDTH), default=_REQUEST_WIDTH // 2)
+        for line in lines:
+            yield from _rows(line, width)
+        if self.kind == "no-recovery":
+            yield f"  {self.headline.replace(' ', '  ', 1)}"
+        yield from (f"  {detail}" for detail in self.details)
+        if folded := len(self.lines) - len(shown):
+            yield f"  ({count(folded, 'line')} of output folded; the option verbose shows all)"
+        yield from self.notes
+        yield self.advice
+        yield f"Repeat it:  {self.command}"
+
+
+def _rows(line: Line, width: int) -> Iterator[str]:
+    """Yield a line as text, with its outcome after ``width`` columns.  What doesn't fit goes under that."""
+    row = f"  {line.actor or ' '}  {'| ' * line.is_output}{line.text}"
+    indent = " " * (width + 5)
+    if line.outcome and len(line.text) > width:
+        yield row
+        row = ""
+    if line.outcome:
+        row = f"{row:{len(indent)}}  → {line.outcome}"
+    notes = (
+        line.fault and f"[{line.fault}]",
+        line.hint and f"← {line.hint}",
+        line.source and f"({line.source})",
+    )
+    for note in filter(None, notes):
+        if len(row) + len(note) > _ROW_WIDTH:
+            yield row
+            row = indent
+        row += f"  {note}"
+    yield row
+
+
+def without_logs(lines: Sequence[Line]) -> list[Line]:
+    """Return a story without log lines and tracebacks.  A line or two of plain output stay."""
+    kept: list[Line] = []
+    for (is_output, _), group in itertools.groupby(lines, lambda line: (line.is_output, line.actor)):
+        block = [line for line in group if line.text]
+        is_log = len(block) > _SHOWN_OUTPUT_LINES or any(_LOG_LINE.match(line.text) for line in block)
+        kept += [] if is_output and is_log else block
+    return kept
+
+
+def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
+    """Return a story without repetitions.  Of a long one, only the faults, mistakes and end are shown."""
+    kept = _without_cycles(lines)
+    if len(kept) <= (_MOST_LINES if verbose else _SHORT_STORY):
+        return kept
+    context = _MOST_LINES // 2 // _MOST_MARKS if verbose else _CONTEXT_LINES
+    marks = [index for index, line in enumerate(kept) if line.fault or line.hint]
+    marks = marks if len(marks) <= _MOST_MARKS else marks[: _MOST_MARKS // 2] + marks[-_MOST_MARKS // 2 :]
+    shown = {index for mark in (*marks, len(kept)) for index in range(mark - context, mark + context + 1)}
+    story: list[Line] = []
+    for is_shown, group in itertools.groupby(range(len(kept)), shown.__contains__):
+        block = [kept[index] for index in group]
+        story += block if is_shown or len(block) < 3 else [Line("", f"… {len(block)} lines are left out")]
+    return story
+
+
+def _without_cycles(lines: Sequence[Line]) -> list[Line]:
+    shapes = list(map(_shape, lines))
+    kept: list[Line] = []
+    index = 0
+    while index < len(lines):
+        cycles = {size: _repeats(shapes, index, size) for size in range(1, _LONGEST_CYCLE + 1)}
+        size, times = max(cycles.items(), key=lambda cycle: cycle[1])
+        if times < 4:
+            size = times = 1
+        kept += lines[index : index + size]
+        if times > 1:
+            what = "the same" if size == 1 else f"the same {size} lines"
+            kept.append(Line("", f"… {what} {times - 1} more times"))
+        index += size * times
+    return kept
+
+
+def _shape(line: Line) -> Hashable:
+    """Return what is equal for the lines of a loop, in which the numbers of watches and revisions grow."""
+    return (
+        line.actor,
+        re.sub(r"watch \d+", "", line.text),
+        _COUNTER.sub("", line.outcome),
+        line.fault,
+        line.hint,
+    )
+
+
+def _repeats(shapes: Sequence[Hashable], start: int, size: int) -> int:
+    """Return how often the ``size`` lines at ``start`` follow each other."""
+    cycle, times = shapes[start : start + size], 1
+    while shapes[start + times * size : start + (times + 1) * size] == cycle:
+        times += 1
+    return times

@@ -1,0 +1,178 @@
+"""The command ``rusd explore``.
+
+The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could be explored.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import shlex
+import signal
+import sys
+import tempfile
+import traceback
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from rusd.base.printable import printable
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.junit import write_junit
+from rusd.explore.findings.memory import FOLDER, Memory
+from rusd.explore.findings.report import write_report
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.flags import parse_flags
+from rusd.explore.frontends.jobs import interrupt_once
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import conduct, player
+from rusd.explore.options import ExploreError
+from rusd.explore.programs.actors import CommandActor
+from rusd.explore.runs.trial import current_trial
+
+_SHOWN_LINES = 20
+_LEAST_COMMAND_SECONDS = 60.0
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Run the command, and return the exit status."""
+    flags = parse_flags(arguments)
+    subject = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
+    progress = Progress(sys.stderr, writes_lines=True, jobs=flags.jobs)
+    exploration = Exploration(
+        Memory(None if flags.no_remember else Path(FOLDER), subject),
+        partial(_replay_command, arguments),
+        progress,
+        replay=flags.replay,
+        has_etcd=bool(flags.etcd_binary),
+        seconds=flags.time,
+    )
+    result, problem = exploration.result, ""
+    try:
+        interrupt_once()
+        with progress:
+            progress.show("run 1")
+            conduct(
+                exploration,
+                player(exploration, partial(_test, flags), {}, flags.etcd_binary),
+                None,
+                flags.jobs,
+            )
+        status = 1 if result.failures else 2 if result.has_judged_no_fault else 0
+    except (ExploreError, OSError) as error:
+        status, problem = 1 if result.failures else 2, str(error)
+        result.coverage.stopped_by = "an error"
+        start = "The search has ended early" if result.coverage.runs > 1 else "Nothing could be explored"
+        sys.stderr.write(f"{start}: {error}\n")
+    except Exception:  # Python would end with status 1, which means a finding
+        traceback.print_exc()
+        status, problem = 2, "the explorer has failed"
+        result.coverage.stopped_by = "an error"
+    except KeyboardInterrupt as interruption:
+        status, problem = 128 + int(next(iter(interruption.args), signal.SIGINT)), "interrupted"
+        result.coverage.stopped_by = "an interruption"
+        if not result.coverage.runs and not result.findings:
+            sys.stderr.write("Interrupted, so there is no verdict.\n")
+    if status == 2 and not problem:
+        problem = "no run with a fault has given a verdict"
+    try:
+        _write(
+            flags,
+            result,
+            problem,
+            is_shown=not problem or bool(result.findings or result.coverage.runs > (status == 2)),
+        )
+    except OSError as error:
+        sys.stderr.write(f"The result could not be written: {error}\n")
+        return status or 2
+    return status
+
+
+def _write(flags: argparse.Namespace, result: Result, problem: str, *, is_shown: bool) -> None:
+    if is_shown:
+        with contextlib.suppress(BrokenPipeError):
+            sys.stdout.write(describe_result(result))
+            sys.stdout.flush()
+        if flags.report:
+            write_report(flags.report, result)
+    if flags.junit:
+        write_junit(flags.junit, result, problem)
+
+
+def _test(flags: argparse.Namespace, etcd: Any) -> None:
+    """Make one run."""
+    seconds = max(5 * flags.patience, _LEAST_COMMAND_SECONDS)
+    with contextlib.ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="rusd-", ignore_cleanup_errors=True))
+        trial = current_trial()
+        variables = trial.variables = {"RUSD_RUN_DIR": folder}
+        variables = variables | {"RUSD_ENDPOINT": etcd.endpoint}
+        trial.has_check = bool(flags.check)
+        stack.callback(trial.stop_actors)  # before their folder goes
+        if flags.setup and (lines := _run("--setup", flags.setup, etcd, variables, stack, seconds)):
+            raise ExploreError("\n  ".join(["--setup has failed:", *map(printable, lines)]))
+        run = etcd.explore(
+            *flags.actor,
+            services=flags.service,
+            faults=flags.faults,
+            runs=flags.runs,
+            depth=flags.depth,
+            prefix=flags.prefix,
+            skip_equivalent=not flags.no_skip,
+            patience=flags.patience,
+            time=flags.time,
+            first=flags.first,
+            allow=flags.allow,
+            strict=flags.strict,
+            auth=flags.auth,
+            endpoints=flags.endpoints,
+            port=flags.port,
+            verbose=flags.verbose,
+        )
+        variables = variables | trial.login | {"RUSD_GAVE_UP": " ".join(run.gave_up)}
+        check = partial(_run, "--check", flags.check, etcd, variables, stack, seconds)
+        if flags.check and (lines := trial.settle(check)):
+            *printed, status = lines
+            headline = _headline(printed) or f"The check has failed with {status}"
+            details = [f"check  | {line}" for line in printed if len(printed) > 1]
+            raise AssertionError("\n".join([headline, *details]))
+
+
+def _run(  # noqa: PLR0917
+    flag: str,
+    command: str,
+    etcd: Any,
+    variables: Mapping[str, str],
+    stack: contextlib.ExitStack,
+    seconds: float,
+) -> list[str]:
+    """Run a command that meets no faults.  If it fails, return its last lines and then its exit status."""
+    actor = CommandActor(flag, command, variables, keeps_children=True)
+    stack.callback(actor.stop)
+    actor.start(etcd)
+    ending = actor.wait(seconds)
+    if ending is None:
+        raise ExploreError(f"{flag} has not ended after {seconds:g} s; --patience gives it more time")
+    lines = [line for line in actor.output.text.splitlines() if line.strip()][-_SHOWN_LINES:]
+    if not ending.has_started:
+        raise ExploreError(
+            "\n  ".join([f"{flag} could not be started: {ending.summary}", *map(printable, lines)])
+        )
+    return [] if ending.error is None else [*lines, ending.summary]
+
+
+def _headline(printed: Sequence[str]) -> str:
+    """Return the line of a check's output that says what is wrong."""
+    messages = [line.partition("AssertionError")[2].partition(": ")[2] for line in printed]
+    return next(filter(None, reversed(messages)), printed[-1] if printed else "").strip()
+
+
+def _replay_command(arguments: Sequence[str], token: str) -> str:
+    kept = [
+        argument
+        for before, argument in zip(("", *arguments), arguments, strict=False)
+        if "--replay" not in (before, argument.partition("=")[0])
+    ]
+    return shlex.join(["rusd", "explore", *kept, "--replay", token])

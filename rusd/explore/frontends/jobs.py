@@ -1,0 +1,137 @@
+"""Worker processes that make several runs at once, for ``--jobs``.
+
+They are processes and not threads, because a run needs all other threads of its process to be asleep.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import multiprocessing
+import os
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from typing import Self, cast
+
+from rusd.explore.findings.exploration import Play
+from rusd.explore.options import ExploreError
+from rusd.explore.runs.trial import Mode, Outcome
+from rusd.explore.schedules.schedule import Plan
+
+_END_SECONDS = 15.0
+_LOAD = 0.75
+"""The share of the cores to use.  On a machine that is too busy, clients would time out."""
+_MOST_PER_CORE = 4
+_MOST_JOBS = 32
+_MEMORY = 0.9
+
+
+class Jobs:
+    """``count`` children that call ``play``, for the duration of a ``with`` block.
+
+    With a ``count`` of 0, there are as many as keep the cores busy, which are more if the runs mostly sleep.
+    """
+
+    def __init__(self, play: Play, count: int) -> None:
+        self._play = play
+        self._count = count
+        self._seconds = self._cpu_seconds = 0.0  # of the latest runs
+        self._pipes: list[Connection] = []
+        self._workers: list[BaseProcess] = []
+
+    @property
+    def count(self) -> int:
+        """How many runs are made at once."""
+        if self._count:
+            return self._count
+        cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+        share = self._cpu_seconds / self._seconds if self._seconds else 1.0
+        return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
+
+    def measure(self, outcome: Outcome) -> None:
+        """Take note of how much of a core a run has used."""
+        self._seconds = _MEMORY * self._seconds + outcome.seconds
+        self._cpu_seconds = _MEMORY * self._cpu_seconds + outcome.cpu_seconds
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for pipe, worker in zip(self._pipes, self._workers, strict=False):
+            pipe.close()
+            worker.terminate()
+        for worker in self._workers:
+            worker.join(_END_SECONDS)
+            worker.kill()
+
+    def play_many(self, plans: Sequence[Plan], mode: Mode) -> list[Outcome]:
+        """Make one run for each plan.  A worker that is done takes the next one."""
+        while len(self._workers) < min(len(plans), self.count):
+            self._add_worker()
+        waiting, free = list(enumerate(plans))[::-1], self._pipes[: self.count]
+        running: dict[Connection, int] = {}
+        answers: dict[int, Outcome | ExploreError] = {}
+        try:
+            while waiting or running:
+                while waiting and free:
+                    pipe = free.pop()
+                    running[pipe], plan = waiting.pop()
+                    pipe.send((plan, mode))
+                for done in cast("list[Connection]", wait(running)):
+                    answers[running.pop(done)] = done.recv()
+                    free.append(done)
+        except (EOFError, OSError):
+            raise ExploreError("a worker of --jobs has ended in the middle of a run") from None
+        outcomes = []
+        for _, answer in sorted(answers.items()):
+            if isinstance(answer, ExploreError):
+                raise answer
+            outcomes.append(answer)
+            if not self._count:
+                self.measure(answer)
+        return outcomes
+
+    def _add_worker(self) -> None:
+        context = multiprocessing.get_context("fork")  # no server runs now, so this is the only thread
+        ours, theirs = context.Pipe()
+        self._pipes.append(ours)
+        worker = context.Process(target=self._work, args=(theirs,), name="rusd explore")
+        with theirs:
+            worker.start()
+        self._workers.append(worker)
+
+    def _work(self, pipe: Connection) -> None:
+        for inherited in self._pipes:
+            inherited.close()  # so that this worker ends with its parent
+        with contextlib.suppress(KeyboardInterrupt):
+            interrupt_once()
+            with contextlib.suppress(EOFError, OSError):
+                while True:
+                    plan, mode = pipe.recv()
+                    try:
+                        pipe.send(self._play(plan, mode))
+                    except ExploreError as error:
+                        pipe.send(error)
+            _ignore_signals()  # the parent sends SIGTERM right after it has closed the pipe
+
+
+def interrupt_once() -> None:
+    """Raise :class:`KeyboardInterrupt` at the first signal to end.  Later ones don't stop the clean-up."""
+
+    def interrupt(number: int, _: object) -> None:
+        _ignore_signals()
+        raise KeyboardInterrupt(number)
+
+    _handle_signals(interrupt)
+
+
+def _ignore_signals() -> None:
+    _handle_signals(lambda *_: None)  # not SIG_IGN, because programs that are started later would inherit it
+
+
+def _handle_signals(handler: Callable[[int, object], None]) -> None:
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, handler)

@@ -1,0 +1,102 @@
+"""The part of the pytest plugin that repeats a test which calls ``etcd.explore``.
+
+pytest imports this module in every project of an environment that has rusd.  So it imports nothing of the
+explorer before a test calls ``explore``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any
+
+import pytest
+
+from rusd.explore import running
+
+PROPERTY = "etcd explore"
+"""The name under which a report has the coverage of its test."""
+
+_runs = pytest.StashKey[Any]()
+"""The :class:`~rusd.explore.frontends.pytest_runs.PytestRuns` of a test that has called ``explore``."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    """Add the options of the explorer."""
+    group = parser.getgroup("etcd", "etcd for tests (rusd)")
+    group.addoption(
+        "--etcd-replay", metavar="TOKEN", help="let etcd.explore run only the schedule of a finding"
+    )
+    group.addoption("--etcd-report", metavar="FILE", help="write a finding of etcd.explore as an HTML page")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Refuse a wrong token before any test runs."""
+    if (token := config.getoption("--etcd-replay")) is not None:
+        from rusd.explore.schedules.schedule import Plan
+
+        try:
+            Plan.from_token(token)
+        except ValueError as error:
+            raise pytest.UsageError(f"--etcd-replay: {error}") from None
+
+
+# The wrappers have the old style, because this module must load with every pytest that a project may have.
+
+
+@pytest.hookimpl(hookwrapper=True, trylast=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+    """Let the test's call of ``explore`` make its first run, and then make the others."""
+
+    def begin() -> running.Explorer:
+        if _runs not in item.stash:
+            from rusd.explore.frontends.pytest_runs import PytestRuns
+
+            item.stash[_runs] = PytestRuns(item)
+        return item.stash[_runs].trial
+
+    with running.offered(begin):
+        outcome = yield
+    if _runs in item.stash:
+        try:
+            coverage = item.stash[_runs].finish(outcome.exception)
+        except BaseException as error:
+            outcome.force_exception(error)
+        else:
+            lines = [
+                f"  no verdict for --etcd-replay={token}: {reason}" for token, reason in coverage.undecided
+            ]
+            item.user_properties.append((PROPERTY, "\n".join([str(coverage), *lines])))
+            outcome.force_result([])
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    """Leave the timeline out of the report, because the story tells the same."""
+    outcome = yield
+    if _runs in item.stash:
+        report = outcome.get_result()
+        report.sections = [
+            each for each in report.sections if not each[0].startswith("Captured etcd timeline")
+        ]
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None, Any, None]:
+    """Wait for the threads of the last run, which the end of its server releases."""
+    yield
+    if _runs in item.stash:
+        item.stash[_runs].trial.join()
+        del item.stash[_runs]
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Say what each test that has passed has covered."""
+    lines = [
+        f"{report.nodeid}: {value}"
+        for report in terminalreporter.stats.get("passed", ())
+        for name, value in getattr(report, "user_properties", ())
+        if name == PROPERTY
+    ]
+    if lines:
+        terminalreporter.section(PROPERTY)
+        terminalreporter.line("\n".join(lines))

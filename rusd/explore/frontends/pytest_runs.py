@@ -1,0 +1,139 @@
+"""Runs a test of pytest again and again, each time with new fixtures.
+
+pytest has no public way to do that.  Like pytest-rerunfailures, this module uses some of its private names.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import warnings
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.report import write_report
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.summary import last_line
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.options import ExploreError, ExploreWarning
+from rusd.explore.runs.trial import Mode, Outcome
+from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.search import Coverage
+from rusd.testing.pytest_plugin import ONLY_RUSD, etcd_binary
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+_reported = pytest.StashKey[bool]()
+
+
+class PytestRuns:
+    """The runs of ``item``.  It is made when the first of them calls ``explore``."""
+
+    def __init__(self, item: pytest.Item) -> None:
+        config = self._config = item.config
+        self._item: Any = item
+        reporter: Any = config.pluginmanager.get_plugin("terminalreporter")
+        self._progress = Progress(reporter and reporter._tw._file)
+        cache = getattr(config, "cache", None)
+        token = config.getoption("--etcd-replay")
+        self._exploration = Exploration(
+            Memory(cache and cache.mkdir("rusd-explore"), item.nodeid),
+            self._command,
+            self._progress,
+            replay=Plan.from_token(token) if token else None,
+            has_etcd=bool(etcd_binary(config)),
+        )
+        self.trial = self._exploration.trial(*self._exploration.beginning)
+        """The latest run."""
+
+    def finish(self, error: BaseException | None) -> Coverage:
+        """Go on after the first run, which has raised ``error``.  Fails the test for a finding."""
+        try:
+            with self._progress:
+                self.trial.end(error or self._take_noted_error())
+                first = (
+                    self._play(*self._exploration.beginning) if self.trial.was_refused else self._outcome()
+                )
+                result = self._exploration.finish(first, self._play)
+        except ExploreError as problem:
+            message = f"Nothing could be explored: {problem}"
+        else:
+            if not result.failures:
+                self._warn(result)
+                return result.coverage
+            message = "\n\n".join(map(str, result.findings)) + self._report(result)
+        finally:
+            self._config.stash[ONLY_RUSD] = False
+        pytest.fail(message, pytrace=False)
+
+    def _warn(self, result: Result) -> None:
+        path, line = str(self._item.path), (self._item.location[1] or 0) + 1
+        texts = [str(finding) for finding in result.warnings]
+        for text in (*texts, *([last_line(result)] if result.has_judged_no_fault else ())):
+            warnings.warn_explicit(text, ExploreWarning, path, line)
+
+    def _play(self, plan: Plan, mode: Mode) -> Outcome:
+        earlier = self.trial.stage
+        self._config.stash[ONLY_RUSD] = not mode.on_etcd
+        self._renew_fixtures()
+        trial = self.trial = self._exploration.trial(plan, mode)
+        with trial.around_test(earlier):
+            self._item.runtest()
+            if error := self._take_noted_error():
+                raise error
+        return self._outcome()
+
+    def _take_noted_error(self) -> BaseException | None:
+        """Return the failure of a test of ``unittest``, which is noted instead of being raised."""
+        noted = vars(self._item).pop("_excinfo", None)
+        return noted[0].value if noted else None
+
+    def _outcome(self) -> Outcome:
+        if self.trial.outcome is None:
+            raise ExploreError("the test has called etcd.explore in one run, but not in another")
+        return self.trial.outcome
+
+    def _renew_fixtures(self) -> None:
+        """End the fixtures of the test function, and set them up again.  Wider scopes stay."""
+        item = self._item
+        stashed = dict(item.stash._storage)
+        item.session._setupstate.teardown_exact(item.parent)
+        item.stash._storage.update(stashed)  # tmp_path takes out what it expects again at its next end
+        self.trial.join()
+        self._drop_output()
+        item._initrequest()
+        item.session._setupstate.setup(item)
+
+    def _drop_output(self) -> None:
+        """Forget what the last run has printed and logged, because a report is only about one run."""
+        plugins = self._config.pluginmanager
+        capture: Any = plugins.get_plugin("capturemanager")
+        if capture is not None and capture.is_globally_capturing():
+            capture.read_global_capture()
+        if (logging := plugins.get_plugin("logging-plugin")) is not None:
+            logging.caplog_handler.clear()
+            logging.report_handler.clear()
+
+    def _command(self, token: str) -> str:
+        path = os.path.relpath(self._item.path, self._config.invocation_params.dir)
+        _, separator, name = self._item.nodeid.partition("::")
+        return shlex.join(["pytest", path + separator + name, f"--etcd-replay={token}"])
+
+    def _report(self, result: Result) -> str:
+        """Write the page if it is wanted, and return a line about it."""
+        if not (option := self._config.getoption("--etcd-report")):
+            return ""
+        path = Path(self._config.invocation_params.dir, option)
+        if self._config.stash.get(_reported, False) or hasattr(self._config, "workerinput"):
+            path = path.with_stem(f"{path.stem}-{re.sub(r'[^A-Za-z0-9_]+', '-', self._item.name)[:100]}")
+        self._config.stash[_reported] = True
+        try:
+            write_report(path, result)
+        except OSError as error:
+            return f"\nThe report could not be written: {error}"
+        return f"\nThe report is {path}"

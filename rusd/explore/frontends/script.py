@@ -1,0 +1,124 @@
+"""Explores a test without pytest."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import shlex
+import sys
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import attrs
+import trio
+
+from rusd.explore.findings.exploration import Exploration, Play
+from rusd.explore.findings.memory import FOLDER, Memory
+from rusd.explore.findings.report import write_report
+from rusd.explore.findings.result import Result
+from rusd.explore.frontends.jobs import Jobs
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.options import ExploreError
+from rusd.explore.programs.functions import guess_library
+from rusd.explore.runs.trial import Mode, Outcome
+from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.search import Coverage
+from rusd.testing.etcd import Etcd
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+
+def run_test(
+    test: Callable[[Any], Any],
+    *,
+    replay: str | None = None,
+    report: str | os.PathLike[str] | None = None,
+    etcd_binary: str | None = None,
+    remember: bool = True,
+    **settings: Any,
+) -> Coverage:
+    """Call ``test(etcd)`` with a new :class:`~rusd.testing.Etcd` for each schedule, and return the coverage.
+
+    The test calls :meth:`~rusd.testing.Etcd.explore` and then checks the result, as it would under pytest.
+    ``settings`` are those of the servers.
+
+    ``replay`` is the token of a finding, by default from the variable ``RUSD_REPLAY``.  ``report`` is the
+    path of an HTML page to write.  With ``etcd_binary``, a finding is replayed on that real etcd.
+    With ``remember``, a finding is kept in the folder ``.rusd-explore``, and is tried first the next time.
+
+    The coverage lists the ``warnings``.  Raises :class:`Finding` for a failure, or :class:`ExploreError` if
+    nothing could be explored.
+    """
+    token = replay or os.environ.get("RUSD_REPLAY")
+    name = f"{getattr(test, '__module__', '')}.{getattr(test, '__qualname__', '')}"
+    script = shlex.join([os.path.basename(sys.executable), *sys.orig_argv[1:]])
+    with Progress(sys.stderr) as progress:
+        exploration = Exploration(
+            Memory(Path(FOLDER) if remember else None, f"{sys.argv[0]} {name}"),
+            lambda token: f"RUSD_REPLAY={token} {script}",
+            progress,
+            replay=Plan.from_token(token) if token else None,
+            has_etcd=bool(etcd_binary),
+        )
+        result = conduct(exploration, player(exploration, test, settings, etcd_binary), report)
+    if result.failures:
+        first, *others = result.findings
+        first.others = others
+        for other in others:
+            first.add_note(f"\n{other}")
+        raise first
+    return result.coverage
+
+
+def player(
+    exploration: Exploration, test: Callable[[Any], Any], settings: Mapping[str, Any], etcd_binary: str | None
+) -> Play:
+    """Return a function that makes one run of ``test`` with a new server."""
+
+    def play(plan: Plan, mode: Mode) -> Outcome:
+        trial = exploration.trial(plan, mode)
+        began, cpu_before = time.monotonic(), sum(os.times()[:4])
+        try:
+            with _server(settings, etcd_binary if mode.on_etcd else None) as server, trial.around_test():
+                _call(test, server)
+        finally:
+            trial.join()
+        if trial.outcome is None:
+            raise ExploreError("the test has not called etcd.explore")
+        seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4]) - cpu_before
+        return attrs.evolve(trial.outcome, seconds=seconds, cpu_seconds=cpu_seconds)
+
+    return play
+
+
+def conduct(
+    exploration: Exploration, play: Play, report: str | os.PathLike[str] | None, jobs: int = 1
+) -> Result:
+    """Make all runs, ``jobs`` at a time or with 0 as many as fit, and write the ``report``."""
+    first = play(*exploration.beginning)
+    with Jobs(play, jobs) as workers:
+        workers.measure(first)
+        result = exploration.finish(first, play, None if jobs == 1 else workers)
+    if report:
+        write_report(report, result)
+    return result
+
+
+def _server(settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
+    if etcd_binary is None:
+        return Etcd(**settings)
+    from rusd.testing.real_etcd import RealEtcd
+
+    return RealEtcd(etcd_binary, **{name: value for name, value in settings.items() if name != "frozen_time"})
+
+
+def _call(test: Callable[[Any], Any], server: object) -> None:
+    if not inspect.iscoroutinefunction(test):
+        test(server)
+    elif guess_library(test) == "trio":
+        trio.run(test, server)
+    else:
+        asyncio.run(test(server))

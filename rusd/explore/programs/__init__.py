@@ -1,0 +1,1 @@
+"""The programs that are explored: threads and processes, and the evidence that they are asleep."""

@@ -1,0 +1,401 @@
+"""Starts and stops the programs that are explored: functions in threads or child processes, and commands."""
+
+from __future__ import annotations
+
+import codecs
+import contextlib
+import os
+import pickle
+import re
+import shlex
+import signal
+import socket
+import stat
+import subprocess
+import sys
+import tempfile
+import threading
+import warnings
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from typing import IO, Any, NoReturn, Protocol
+
+import attrs
+
+from rusd.explore.programs import sleep
+from rusd.explore.programs.functions import Ending, Function
+from rusd.explore.programs.leftovers import interrupt
+from rusd.explore.rules.endings import programming_error
+from rusd.testing.commands import Family
+
+_ASSERTION = re.compile(r"AssertionError|assertion\b.*\bfailed", re.IGNORECASE)
+
+_NOT_FOUND = (126, 127)
+"""The exit statuses of a shell that can't execute a command."""
+
+_LAST_LINES = 6
+
+_forking = threading.Lock()
+"""Held while a child's pipe is open in this process, because another child would keep it open."""
+
+
+class Address(Protocol):
+    """Where an actor finds the server."""
+
+    @property
+    def env(self) -> dict[str, str]: ...
+
+
+class Output:
+    """The last ``most`` characters that an actor has printed."""
+
+    def __init__(self, most: int = 65536) -> None:
+        self.text = ""
+        self._most = most
+        self._unread = 0
+        self._of_life = 0  # how much the actor has printed since its last start
+        self._lock = threading.Lock()
+
+    def write(self, text: str) -> int:
+        with self._lock:
+            self.text = (self.text + text)[-self._most :]
+            self._unread += len(text)
+            self._of_life += len(text)
+        return len(text)
+
+    def begin_life(self) -> None:
+        """Note that the actor starts."""
+        self._of_life = 0
+
+    def last_lines(self) -> list[str]:
+        """Return the lines that are not empty, since the actor has last started."""
+        text = self.text[-self._of_life :] if self._of_life else ""
+        return [line.rstrip() for line in text.splitlines() if line.strip()]
+
+    def take_lines(self) -> list[str]:
+        """Return the lines that have come since the last call."""
+        with self._lock:
+            unread, self._unread = self._unread, 0
+            return self.text[-unread:].splitlines() if unread else []
+
+
+class Actor:
+    """A program that runs in the background.  It can be started again after it has ended."""
+
+    can_crash = False
+
+    def __init__(self, name: str, text: str) -> None:
+        self.name = name
+        self.text = text
+        """The command, or the name of the function."""
+        self.output = Output()
+        self.ending: Ending | None = None
+        self._thread: threading.Thread | None = None
+
+    def start(self, address: Address, on_end: Callable[[], object] = lambda: None) -> None:
+        """Start the program, and return at once.  ``on_end`` is called in another thread."""
+
+        def live() -> None:
+            try:
+                self.ending = self._live(address)
+            except OSError as error:
+                self.ending = Ending(error=error, summary=str(error), has_started=False)
+            on_end()
+
+        self.ending = None
+        self.output.begin_life()
+        self._thread = threading.Thread(target=live, name=f"actor {self.name}", daemon=True)
+        self._thread.start()
+
+    def wait(self, seconds: float) -> Ending | None:
+        """Wait until the program has ended, and return how.  Return None if it takes longer."""
+        if self._thread is not None:
+            self._thread.join(seconds)
+        return self.ending
+
+    def look(self) -> Hashable | None:
+        """Return evidence that the program's own processes are asleep, see :mod:`.sleep`."""
+        return ()
+
+    def timed_sleep(self) -> Hashable | None:
+        """Return a value that identifies the call of ``sleep`` in which the program is, if it is in one."""
+        raise NotImplementedError
+
+    def line(self) -> str:
+        """Return the line of the program that waits for an answer, or "" if that is unknown."""
+        return ""
+
+    def kill(self) -> None:
+        """End the program at once, if it is a process."""
+
+    def has_daemons(self) -> bool:
+        """Return whether processes that the program has started still run."""
+        return False
+
+    def stop(self) -> None:
+        """End the program for good, as far as that is possible."""
+        raise NotImplementedError
+
+    def _live(self, address: Address) -> Ending:
+        raise NotImplementedError
+
+
+class ThreadActor(Actor):
+    """A function in a thread."""
+
+    def __init__(self, name: str, function: Function) -> None:
+        super().__init__(name, function.name)
+        self._function = function
+
+    def look(self) -> Hashable | None:
+        return sleep.look_at_children(self._thread.native_id or 0) if self._thread else ()
+
+    def timed_sleep(self) -> Hashable | None:
+        thread = self._thread.native_id if self._thread else None
+        return None if thread is None else sleep.timed_sleep(os.getpid(), thread)
+
+    def line(self) -> str:
+        return self._function.line()
+
+    def stop(self) -> None:
+        if self._thread is not None and self.ending is None and not self._function.cancel():
+            interrupt(self._thread)  # a service that reconnects for ever would outlive the test
+
+    def _live(self, address: Address) -> Ending:
+        _this_thread.output = self.output
+        return self._function.call(address)
+
+
+class _ProcessActor(Actor):
+    """A process in a session of its own, so that all its descendants can be found and killed."""
+
+    can_crash = True
+
+    def __init__(self, name: str, text: str) -> None:
+        super().__init__(name, text)
+        self._family = Family()
+        self._is_stopped = False
+        self._starting = threading.Lock()
+        self._reader: threading.Thread | None = None
+
+    def look(self) -> Hashable | None:
+        if self.ending is not None or self._thread is None:
+            return ()
+        return sleep.look_at_processes(leader) if (leader := self._family.leader) else None
+
+    def timed_sleep(self) -> Hashable | None:
+        return sleep.timed_sleep(leader) if (leader := self._family.leader) else None
+
+    def kill(self, *, daemons: bool = True) -> None:
+        with self._starting:
+            self._family.kill(daemons=daemons)
+
+    def has_daemons(self) -> bool:
+        return bool(self._family.send(0))
+
+    def stop(self) -> None:
+        self._is_stopped = True
+        self.kill()
+        self.wait(10)
+        self._join_reader()
+
+    def _launch(self, spawn: Callable[[int], int]) -> bool:
+        """Call ``spawn`` with the descriptor for the output, unless the actor was stopped."""
+        self.kill()  # the daemons of its former life would keep their ports
+        with self._starting, _forking:
+            if self._is_stopped:
+                return False
+            source, sink = os.pipe()
+            self._reader = threading.Thread(target=self._read, args=(source,), name="output", daemon=True)
+            try:
+                self._family.adopt(spawn(sink))
+            finally:
+                os.close(sink)
+                self._reader.start()
+        return True
+
+    def _read(self, source: int) -> None:
+        decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+        while data := os.read(source, 65536):
+            self.output.write(decoder.decode(data))
+        os.close(source)
+
+    def _join_reader(self) -> None:
+        if (reader := self._reader) is not None:
+            reader.join(0.05)
+            if reader.is_alive() and not self.has_daemons():  # a daemon may keep the pipe open
+                reader.join(1)
+
+    def _ending(self, status: int, command: str) -> Ending:
+        """Describe an exit ``status``, which is negative for a signal."""
+        if not status:
+            return Ending()
+        lines = self.output.last_lines()
+        assertion = next(filter(_ASSERTION.search, reversed(lines)), "").strip()
+        how = f"exit status {status}" if status > 0 else f"signal {-status}"
+        return Ending(
+            error=subprocess.CalledProcessError(status, command, self.output.text),
+            is_assertion=bool(assertion),
+            summary=assertion or how,
+            has_started=status not in _NOT_FOUND,
+            bug=programming_error(status, lines),
+            last_lines=tuple(lines[-_LAST_LINES:]),
+        )
+
+
+class CommandActor(_ProcessActor):
+    """A command for ``sh -c``, or a list of arguments, with these ``variables`` in its environment.
+
+    What it leaves in the background is killed at its end.  Daemons, and with ``keeps_children`` all its
+    processes, run on until :meth:`stop`.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        command: str | Sequence[Any],
+        variables: Mapping[str, str],
+        *,
+        keeps_children: bool = False,
+    ) -> None:
+        self._arguments = ["sh", "-c", command] if isinstance(command, str) else list(map(str, command))
+        super().__init__(name, command if isinstance(command, str) else shlex.join(self._arguments))
+        self._variables = variables
+        self._keeps_children = keeps_children
+
+    def _live(self, address: Address) -> Ending:
+        started = []
+
+        def spawn(output: int) -> int:
+            process = subprocess.Popen(  # noqa: S603 - the user's own command
+                self._arguments,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                **self._family.options({**address.env, **self._variables}),
+            )
+            started.append(process)
+            return process.pid
+
+        if not self._launch(spawn):
+            return Ending()
+        status = started[0].wait()
+        if status or not self._keeps_children:
+            self.kill(daemons=False)
+            self._join_reader()
+        self._family.forget_leader()
+        return self._ending(status, self.text)
+
+
+class ForkedActor(_ProcessActor):
+    """A function in a child process.  The child closes the server's sockets, which are at ``ports``."""
+
+    def __init__(self, name: str, function: Function, ports: Collection[int]) -> None:
+        super().__init__(name, function.name)
+        self._function = function
+        self._ports = ports
+        self._questions: socket.socket | None = None
+
+    def line(self) -> str:
+        with contextlib.suppress(OSError):
+            if (questions := self._questions) is not None:
+                questions.send(b"?")
+                return questions.recv(4096).decode().strip()
+        return ""
+
+    def _live(self, address: Address) -> Ending:
+        questions, answers = socket.socketpair()
+        questions.settimeout(1)
+        children = []
+
+        def spawn(output: int) -> int:
+            with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about the threads
+                children.append(os.fork())
+            if not children[0]:
+                self._be_child(address, output, answers, result)
+            return children[0]
+
+        with questions, answers, tempfile.TemporaryFile() as result:
+            if not self._launch(spawn):
+                return Ending()
+            self._questions = questions
+            status = os.waitstatus_to_exitcode(os.waitpid(children[0], 0)[1])
+            self.kill(daemons=False)
+            self._join_reader()
+            result.seek(0)
+            if status or not (data := result.read()):
+                return self._ending(status, self.name)
+            ending: Ending = pickle.loads(data)  # noqa: S301 - written by the child
+            return ending
+
+    def _be_child(self, address: Address, output: int, answers: socket.socket, result: IO[bytes]) -> NoReturn:
+        status = 1
+        try:
+            os.setsid()
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            os.dup2(output, 1)
+            os.dup2(output, 2)
+            sys.stdout = sys.stderr = open(output, "w", buffering=1, errors="replace")  # noqa: SIM115
+            _drop_sockets(self._ports)
+            os.environ.update(address.env | self._family.variables)
+            threading.Thread(target=self._answer, args=(answers,), daemon=True).start()
+            result.write(_pickled(self._function.call(address)))
+            result.flush()
+            sys.stdout.flush()
+            status = 0
+        finally:
+            os._exit(status)
+
+    def _answer(self, answers: socket.socket) -> None:
+        while answers.recv(1):
+            answers.send(self._function.line().encode() + b"\n")
+
+
+def _drop_sockets(ports: Collection[int]) -> None:
+    """Give up inherited sockets, because a connection ends only when every process has closed it."""
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                with socket.socket(fileno=os.dup(descriptor)) as copy:
+                    if copy.family == socket.AF_INET and copy.getsockname()[1] in ports:
+                        os.dup2(null, descriptor)  # keeps the number, which an object still refers to
+
+
+def _pickled(ending: Ending) -> bytes:
+    """Return ``ending`` for the parent.  What can't be pickled is replaced by its text."""
+    try:
+        data = pickle.dumps(ending)
+        pickle.loads(data)  # noqa: S301 - many exceptions can be written, but not read
+    except Exception:
+        if ending.error is None:
+            return pickle.dumps(Ending(repr(ending.result)))
+        return pickle.dumps(attrs.evolve(ending, error=RuntimeError(ending.summary)))
+    return data
+
+
+_this_thread = threading.local()
+
+
+class _SharedStream:
+    """Stands in for ``stream``, and gives what an actor's thread writes to that actor."""
+
+    def __init__(self, stream: IO[str]) -> None:
+        self.stream = stream
+
+    def write(self, text: str) -> int:
+        return getattr(_this_thread, "output", self.stream).write(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.stream, name)
+
+
+def capture_threads(stack: contextlib.ExitStack) -> None:
+    """Collect what :class:`ThreadActor` prints, until ``stack`` is closed."""
+
+    def restore(name: str, shared: _SharedStream) -> None:
+        if getattr(sys, name) is shared:
+            setattr(sys, name, shared.stream)
+
+    for name in ("stdout", "stderr"):
+        setattr(sys, name, shared := _SharedStream(getattr(sys, name)))
+        stack.callback(restore, name, shared)

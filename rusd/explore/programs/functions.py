@@ -1,0 +1,257 @@
+"""Calls the function of an actor, whether it is plain, for asyncio or for Trio, and tells where it is."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dis
+import functools
+import gc
+import inspect
+import os
+import sys
+import sysconfig
+import threading
+import traceback
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from types import CodeType, FrameType, ModuleType
+from typing import Any
+
+import attrs
+import trio
+
+from rusd.explore.rules.endings import PROGRAMMING_ERRORS
+
+ASYNC_LIBRARIES = ("asyncio", "trio")
+
+_RUNNERS = ("rusd", "_pytest", "pytest_trio", "unittest", "asyncio", "trio")
+"""The packages that call tests."""
+
+_PROJECT = os.path.abspath(os.path.join(__file__, *[os.pardir] * 4))
+_LIBRARY_FOLDERS = tuple(
+    os.path.join(folder, "")
+    for folder in (sysconfig.get_path("stdlib"), f"{_PROJECT}/rusd", f"{_PROJECT}/etcdpb")
+)
+
+
+@attrs.frozen
+class Ending:
+    """How an actor has ended: with a ``result``, or with an ``error``.
+
+    ``summary`` is one line about the error, and ``details`` are further ones.
+    """
+
+    result: Any = None
+    error: BaseException | None = None
+    is_assertion: bool = False
+    summary: str = ""
+    details: tuple[str, ...] = ()
+    place: str = ""
+    has_started: bool = True
+    """False if the program does not exist, or can't be executed."""
+    bug: str = ""
+    """The programming error of which it has died, if any."""
+    last_lines: tuple[str, ...] = ()
+    """What a command has printed last."""
+
+    @classmethod
+    def of_error(cls, error: BaseException) -> Ending:
+        """Describe an exception.  Of a group, this is the failed assertion or else the first one."""
+        leaves = list(_leaves(error))
+        leaf = next(filter(_is_assertion, leaves), leaves[0])
+        first, *rest = str(leaf).strip().splitlines() or [""]
+        frames = [
+            frame for frame in traceback.extract_tb(leaf.__traceback__) if _is_of_program(frame.filename)
+        ]
+        if not _is_assertion(leaf):
+            first = f"{type(leaf).__name__}: {first}".removesuffix(": ")
+        elif not first:
+            first = frames[-1].line or "" if frames else ""
+        places = [f"{_short(frame.filename)}:{frame.lineno}: {frame.line}" for frame in frames[-3:]]
+        place = " ".join([type(leaf).__name__, *places[-1:]])
+        summary = first or "an assertion failed"
+        bug = summary if isinstance(leaf, PROGRAMMING_ERRORS) else ""
+        return cls(None, error, _is_assertion(leaf), summary, (*rest[:20], *places), place, bug=bug)
+
+
+class Function:
+    """One call of an actor's ``function``.  A coroutine gets an event loop of ``library``."""
+
+    def __init__(self, function: Callable[[Any], Any], library: str) -> None:
+        self.name = getattr(getattr(function, "func", function), "__name__", "")
+        self._function = function
+        self._library = library
+        self._thread = 0
+        self._coroutine: Coroutine[Any, Any, Any] | None = None
+        self._cancel: Callable[[], object] | None = None
+
+    def call(self, address: object) -> Ending:
+        """Call the function in this thread.  Raises nothing."""
+        self._thread = threading.get_ident()
+        try:
+            result = self._function(address)
+            if inspect.iscoroutine(result):
+                self._coroutine = result
+                if self._library == "trio":
+                    result = trio.run(self._await_in_trio, result)
+                else:
+                    result = asyncio.run(self._await_in_asyncio(result))
+        except SystemExit as error:
+            if error.code:
+                return Ending.of_error(error)
+            traceback.clear_frames(error.__traceback__)  # or a cycle keeps its sockets until another test
+            return Ending()
+        except BaseException as error:
+            return Ending.of_error(error)
+        return Ending(result)
+
+    def cancel(self) -> bool:
+        """Cancel the coroutine from another thread.  Return False if the function is a plain one."""
+        if self._cancel is not None:
+            with contextlib.suppress(RuntimeError):  # its loop has ended
+                self._cancel()
+        return self._cancel is not None
+
+    def line(self) -> str:
+        """Return the lines at which the function waits, outermost first: ``a.py:9 > b.py:31 > 12``."""
+        if self._coroutine is not None:
+            frames = list(_awaiting(self._coroutine))
+        else:
+            innermost = innermost_frame(self._thread)
+            frames = [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
+        own = [frame for frame in frames if _is_of_program(frame.f_code.co_filename)]
+        places, last_file = [], ""
+        for frame in own[:1] + own[1:][-2:]:
+            file = os.path.basename(frame.f_code.co_filename)
+            places.append(str(frame.f_lineno) if file == last_file else f"{file}:{frame.f_lineno}")
+            last_file = file
+        return " > ".join(places)
+
+    async def _await_in_trio(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        with trio.CancelScope() as scope:
+            self._cancel = functools.partial(trio.lowlevel.current_trio_token().run_sync_soon, scope.cancel)
+            return await coroutine
+
+    async def _await_in_asyncio(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
+        task = asyncio.current_task()
+        assert task is not None
+        self._cancel = functools.partial(task.get_loop().call_soon_threadsafe, task.cancel)
+        return await coroutine
+
+
+def innermost_frame(thread: int) -> FrameType | None:
+    """Return the frame that the thread with this id runs, or None if it has ended."""
+    # Python 3.11 can deadlock if it collects garbage in this call:
+    # https://github.com/python/cpython/issues/106883
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        return sys._current_frames().get(thread)
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+def has_code_afterwards(frame: FrameType | None) -> bool:
+    """Return whether the test that runs in ``frame`` may check something after its current call."""
+    while frame is not None and frame.f_globals.get("__name__", "").partition(".")[0] not in _RUNNERS:
+        if _goes_on(frame.f_code, frame.f_lasti):
+            return True
+        frame = frame.f_back
+    return False
+
+
+@functools.lru_cache(maxsize=64)
+def _goes_on(code: CodeType, offset: int) -> bool:
+    """Return whether ``code`` has a call, a branch or a loop after the instruction at ``offset``."""
+    later = [each.opname for each in dis.get_instructions(code) if each.offset > offset]
+    # Python 3.11 may already have made the call in the PRECALL before it.
+    current = next((each.opname for each in dis.get_instructions(code) if each.offset == offset), "")
+    later = later[current == "PRECALL" :]
+    return any(
+        name.startswith(("CALL", "POP_JUMP", "RAISE", "JUMP"))
+        and "INTRINSIC" not in name
+        and "NO_INTERRUPT" not in name
+        for name in later
+    )
+
+
+def guess_library(function: Callable[..., Any]) -> str:
+    """Return the library that ``function`` needs, if it is a coroutine function or returns a coroutine.
+
+    That is the first one that its code uses, or code that it refers to.  Otherwise it is the library of the
+    caller, or the one that the function's module imports.
+    """
+    objects: list[Any] = [function]
+    modules: list[dict[str, Any]] = []
+    for each in objects:  # grows meanwhile
+        home = each.__name__ if isinstance(each, ModuleType) else getattr(each, "__module__", None)
+        if isinstance(home, str) and home.partition(".")[0] in ASYNC_LIBRARIES:
+            return home.partition(".")[0]
+        if inspect.isfunction(each) and _is_of_program(each.__code__.co_filename):
+            modules.append(each.__globals__)
+        if len(objects) < 200:
+            objects += [used for used in _used_by(each) if not any(used is seen for seen in objects)]
+    if trio.lowlevel.in_trio_run():
+        return "trio"
+    imported = [value for names in modules for value in names.values() if value is trio or value is asyncio]
+    return "trio" if imported and not any(value is asyncio for value in imported) else "asyncio"
+
+
+def _used_by(thing: Any) -> Iterator[Any]:
+    """Yield the functions, classes and modules that a function or a class of the program refers to."""
+    if isinstance(thing, functools.partial):
+        yield thing.func
+    elif inspect.ismethod(thing):
+        yield thing.__func__
+    elif inspect.isclass(thing):
+        yield from filter(inspect.isfunction, vars(thing).values())
+    elif inspect.isfunction(thing):
+        if wrapped := getattr(thing, "__wrapped__", None):
+            yield wrapped
+        if not _is_of_program(thing.__code__.co_filename):
+            return
+        for name in _names(thing.__code__):
+            yield thing.__globals__.get(name, sys.modules[name] if name in ASYNC_LIBRARIES else None)
+        for cell in thing.__closure__ or ():
+            with contextlib.suppress(ValueError):  # it has no value yet
+                yield cell.cell_contents
+
+
+def _names(code: CodeType) -> Iterator[str]:
+    yield from code.co_names
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _names(constant)
+
+
+def _awaiting(awaitable: Any) -> Iterable[FrameType]:
+    """Yield the frames of a suspended coroutine, the outermost first."""
+    while frame := getattr(awaitable, "cr_frame", None) or getattr(awaitable, "gi_frame", None):
+        yield frame
+        awaitable = getattr(awaitable, "cr_await", None) or getattr(awaitable, "gi_yieldfrom", None)
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for each in error.exceptions:
+            yield from _leaves(each)
+    else:
+        yield error
+
+
+def _is_assertion(error: BaseException) -> bool:
+    pytest = sys.modules.get("pytest")
+    return isinstance(error, AssertionError) or (
+        pytest is not None and isinstance(error, pytest.fail.Exception)
+    )
+
+
+def _is_of_program(path: str) -> bool:
+    is_installed = "/site-packages/" in path or "/dist-packages/" in path
+    return not is_installed and not path.startswith((*_LIBRARY_FOLDERS, "<frozen")) and path.endswith(".py")
+
+
+def _short(path: str) -> str:
+    relative = os.path.relpath(path)
+    return path if relative.startswith("..") else relative

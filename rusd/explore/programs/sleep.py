@@ -1,0 +1,128 @@
+"""Evidence that threads and processes are asleep, and not only slow.
+
+A thread that waits for a processor or a disk is not asleep.  So the explorer waits for an actor however busy
+the machine is, and needs no fixed pause when the machine is fast.
+
+One look is not enough, because a thread that was seen asleep can be woken by one that is seen later.  If two
+looks are equal, no thread has run between them.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import threading
+import time
+from collections.abc import Hashable
+
+_ASLEEP = (b"S", b"Z", b"I")
+_HAS_PROC = os.path.exists(f"/proc/self/task/{os.getpid()}/schedstat")
+_HAS_CHILDREN = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
+
+HAS_EXACT_EVIDENCE = _HAS_PROC
+"""Without Linux's ``/proc``, processor time is known only to 10 ms, so looks must be farther apart."""
+
+
+def look_at_threads() -> Hashable | None:
+    """Return how long the other threads of this process have run, or None if one of them is awake."""
+    if not _HAS_PROC:
+        return round(time.process_time() - time.thread_time(), 3)
+    own = str(threading.get_native_id())
+    try:
+        return _look([f"/proc/self/task/{each}" for each in os.listdir("/proc/self/task") if each != own])
+    except OSError:  # a thread has just ended
+        return None
+
+
+def look_at_thread(thread: int) -> Hashable | None:
+    """Return how long a thread of this process has run, or None if it is awake.  It is () if unknown."""
+    try:
+        return _look([f"/proc/self/task/{thread}"])
+    except OSError:
+        return ()
+
+
+def look_at_processes(leader: int) -> Hashable | None:
+    """Return how long the process ``leader`` and its descendants have run, or None if one is awake."""
+    if not _HAS_PROC:
+        return _ask_ps(leader)
+    try:
+        return _look(_threads_under(leader))
+    except OSError:  # a process has just ended
+        return None
+
+
+def look_at_children(thread: int) -> Hashable | None:
+    """Like :func:`look_at_processes`, for all processes that a thread of this process has started."""
+    try:
+        children = _read(f"/proc/self/task/{thread}/children").split()
+    except OSError:
+        return ()
+    looks = tuple(look_at_processes(int(child)) for child in children)
+    return None if None in looks else looks
+
+
+def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
+    """Return a value that identifies the call of ``sleep`` in which a thread is, or None if it is in none.
+
+    Without ``thread``, this looks at the main threads of ``process`` and its descendants.
+    """
+    try:
+        if thread is not None:
+            paths = [f"/proc/{process}/task/{thread}"]
+        else:
+            paths = [path for path in _threads_under(process) if path.split("/")[2] == path.split("/")[4]]
+        return _look([path for path in paths if b"nanosleep" in _read(f"{path}/wchan")]) or None
+    except OSError:
+        return None
+
+
+def _look(threads: list[str]) -> tuple[bytes, ...] | None:
+    times = []
+    for path in threads:
+        if _after_name(_read(f"{path}/stat"))[:1] not in _ASLEEP:
+            return None
+        times.append(_read(f"{path}/schedstat"))
+    return tuple(times)
+
+
+def _threads_under(leader: int) -> list[str]:
+    processes = [str(leader)] if _HAS_CHILDREN else _session(leader)
+    threads = []
+    for process in processes:  # grows meanwhile
+        for thread in os.listdir(f"/proc/{process}/task"):
+            threads.append(path := f"/proc/{process}/task/{thread}")
+            if _HAS_CHILDREN:
+                processes += _read(f"{path}/children").decode().split()
+    return threads
+
+
+def _session(leader: int) -> list[str]:
+    members = []
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            if os.getsid(int(name)) == leader:
+                members.append(name)
+        except OSError:
+            continue
+    return members
+
+
+def _ask_ps(leader: int) -> Hashable | None:
+    listing = subprocess.run(
+        ["/bin/ps", "-A", "-o", "pgid=,state=,time="], capture_output=True, check=False
+    ).stdout
+    rows = [row for row in map(bytes.split, listing.splitlines()) if row and int(row[0]) == leader]
+    return tuple(row[2] for row in rows) if all(row[1][:1] in _ASLEEP for row in rows) else None
+
+
+def _after_name(stat: bytes) -> bytes:
+    return stat[stat.rfind(b")") + 2 :]
+
+
+def _read(path: str) -> bytes:
+    descriptor = os.open(path, os.O_RDONLY)  # three times as fast as open()
+    try:
+        return os.read(descriptor, 65536)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,76 @@
+"""The rules for an actor that ends with an error: ``assertion``, ``error`` and ``bad-error-path``."""
+
+from __future__ import annotations
+
+import re
+
+from rusd.explore.history import End, History
+from rusd.explore.rules.failure import Failure
+
+PROGRAMMING_ERRORS = (NameError, TypeError, AttributeError)
+"""The exceptions that no program raises on purpose when it gives up."""
+
+_PYTHON = re.compile(r"(NameError|UnboundLocalError|TypeError|AttributeError): ")
+_FATAL = re.compile(
+    r"panic: (runtime error: |assignment to entry in nil map|(close of|send on) (closed|nil) channel)"  # Go
+    r"|fatal error: (concurrent map|sync: )"
+    r'|Exception in thread "main" java\.lang\.(NullPointer|ClassCast|\w*IndexOutOfBounds)Exception'
+    r"|.*\((NoMethodError|NameError)\)$"  # Ruby
+)
+_NODE = re.compile(
+    r"(TypeError|ReferenceError): (?!fetch failed|terminated)"
+)  # fetch uses it for the network
+_RUST = re.compile(r"called `Option::unwrap\(\)` on a `None` value|index out of bounds: ")
+_SHELL = re.compile(r".*: (command )?not found$")
+_SIGNALS = {11: "a segmentation fault", 8: "an arithmetic error", 7: "a bus error"}
+_LAST_LINES = 3
+
+
+def programming_error(status: int, lines: list[str]) -> str:
+    """Return the line in which a command says that it dies of a programming error, or "".
+
+    Only what a runtime prints at the death of a program counts, because a program may log an exception that
+    it has handled.  ``status`` is the exit status, and is negative for a signal.
+    """
+    if found := _SIGNALS.get(-status) or _SIGNALS.get(status - 128):
+        return found
+    last = lines[-_LAST_LINES:]
+    candidates = [
+        *(
+            line
+            for line in lines[-1:]
+            if _PYTHON.match(line) and "Traceback (most recent call last):" in lines
+        ),
+        *filter(_FATAL.match, lines),
+        *(filter(_NODE.match, lines) if any(line.startswith("Node.js v") for line in last) else ()),
+        *(filter(_RUST.match, last) if status == 101 else ()),
+        *(filter(_SHELL.match, last) if status == 127 else ()),
+    ]
+    return candidates[-1] if candidates else ""
+
+
+def judge_end(history: History, end: End) -> Failure | None:
+    """Return what is wrong with the ``end`` of an actor, after the run so far."""
+    name = end.actor
+    if end.how == "asserted":
+        return Failure("assertion", end.summary, end.details, end.place, name, end.summary)
+    if end.how != "failed":
+        return None
+    if not history.strikes:
+        if end.is_restarted:  # a service that has not connected yet
+            return None
+        headline = f"{name} fails without any fault: {end.summary}"
+        return Failure("error", headline, end.details, end.place, name, end.summary)
+    has_reason = any(name in strike.victims for strike in history.strikes) or any(
+        other.actor != name and other.how in ("failed", "killed") for other in history.of(End)
+    )
+    if has_reason and not end.bug:
+        return None
+    what = end.bug or end.summary
+    headline = (
+        f"{name} dies of a programming error after a fault: {what}"
+        if has_reason
+        else f"{name} fails although only another actor has met a fault: {what}"
+    )
+    place = end.place or re.sub(r"0x[0-9a-f]+|\d+", "", what)
+    return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=not has_reason)

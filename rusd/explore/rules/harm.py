@@ -1,0 +1,68 @@
+"""Whether ``applied-twice`` or ``lost-update`` has done harm, by the data at the end of several runs.
+
+Comparing with undisturbed runs is the oracle of Sieve (Sun et al., 2022), and comparing with runs in which
+the actors come one after the other that of Line-Up (Burckhardt et al., 2010).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from hashlib import blake2b
+
+from rusd.control.values import show_value
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.schedules.keys import without_ids
+
+RULES_OF_DATA = ("applied-twice", "lost-update")
+
+Data = Mapping[str, tuple[str, ...]]
+"""The values of the keys that a run has changed, by their names without ids."""
+
+_SHOWN_CHARACTERS = 40
+
+
+def data_of(changed: Mapping[bytes, bytes | None]) -> Data:
+    """Return the data for the last value of each changed key, which is None if the key was deleted."""
+    values = defaultdict(list)
+    for key, value in changed.items():
+        values[_name(key)].append("deleted" if value is None else _short(value))
+    return {name: tuple(sorted(each)) for name, each in values.items()}
+
+
+def view(mistake: Mistake, data: Data) -> tuple[tuple[str, ...], ...]:
+    """Return the part of the data that ``mistake`` has written."""
+    return tuple(data.get(_name(key), ()) for key in sorted(mistake.keys))
+
+
+def judge_data(mistake: Mistake, data: Data, references: Sequence[Data], *, is_complete: bool) -> Failure:
+    """Return the verdict for a run in which all actors have succeeded, and which has ended with ``data``.
+
+    ``references`` are the data of runs without the mistake.  With ``is_complete``, they show all that can
+    come of such runs.  Without harm, the verdict is a warning that has no details.
+    """
+    got, expected = view(mistake, data), {view(mistake, each) for each in references}
+    details: tuple[str, ...] = ()
+    if got not in expected:
+        usual = " or ".join(sorted(map(_text, expected))[:3])
+        when = "without a fault" if mistake.rule == "applied-twice" else "when the actors take turns"
+        details = (f"In the end, {mistake.place} is {_text(got)}. It is {usual} {when}.",)
+    brief = mistake.text.removeprefix(f"{mistake.actor} ")
+    is_warning = not details or not is_complete
+    return Failure(mistake.rule, mistake.text, details, mistake.place, mistake.actor, brief, is_warning)
+
+
+def _name(key: bytes) -> str:
+    return without_ids(key.decode(errors="backslashreplace"))
+
+
+def _short(value: bytes) -> str:
+    text = show_value(value)
+    if len(text) <= _SHOWN_CHARACTERS:
+        return text
+    return f"{text[:_SHOWN_CHARACTERS]}… (hash {blake2b(value, digest_size=4).hexdigest()})"
+
+
+def _text(values: Iterable[tuple[str, ...]]) -> str:
+    return ", ".join(" and ".join(each[:3]) or "unchanged" for each in values)

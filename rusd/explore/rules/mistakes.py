@@ -1,0 +1,325 @@
+"""The classic mistakes with keys, where the calls and changes of a run prove them.
+
+A story points them out.  Whether they have done harm is decided here for ``missed-events``, and in
+:mod:`.harm` for ``applied-twice`` and ``lost-update``.  One pass over the history finds them all.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Any
+
+import attrs
+from sortedcontainers import SortedDict
+
+from etcdpb import rpc_pb2
+from rusd.control.calls import KeyRange, inner_call, show
+from rusd.control.methods import WATCH
+from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
+from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.schedules.keys import pattern, without_ids
+
+_MOST_AHEAD = 100
+
+
+@attrs.frozen
+class Mistake:
+    """A mistake of ``actor`` with ``keys``, in the record with this ``index`` and time.
+
+    ``unseen`` are the changes that fell into the gap before a watch, and that the actor has never read.
+    ``victim`` is the actor whose update is lost.  An idempotent repetition writes the same values again.
+    """
+
+    rule: str
+    actor: str
+    text: str
+    keys: tuple[bytes, ...]
+    index: int
+    at: float
+    unseen: tuple[Change, ...] = ()
+    victim: str = ""
+    is_idempotent: bool = False
+
+    @property
+    def place(self) -> str:
+        """The keys, as they are in every run."""
+        return without_ids(show(self.keys[0]))
+
+
+def find_mistakes(history: History) -> list[Mistake]:
+    """Return the mistakes of a run, in order."""
+    reader = _Reader()
+    for index, record in enumerate(history.records):
+        match record:
+            case Call():
+                reader.read_call(index, record)
+            case Event():
+                for event in record.entry.response.events:
+                    reader.actors[record.actor].known.add(KeyRange(event.kv.key), event.kv.mod_revision)
+            case Incident():
+                reader.read_incident(record)
+            case Rewind():
+                reader.rewind(record.revision)
+            case Start():
+                reader.actors[record.actor] = _Actor()
+            case End(how="failed" | "killed" | "asserted"):
+                reader.actors[record.actor].has_given_up = True
+    return reader.finish()
+
+
+def missed_events(mistakes: Iterable[Mistake]) -> Iterator[Suspicion]:
+    """Yield a suspicion for each watch with a gap, if the actor has not read the changed key since."""
+    for mistake in mistakes:
+        if mistake.unseen:
+            name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
+            brief = f"never learns of a change of {key} between its read and its watch"
+            place = f"{name} {mistake.place}"
+            yield Suspicion(Failure("missed-events", f"{name} {brief}", (), place, name, brief), mistake.at)
+
+
+def unfenced_writes(mistakes: Iterable[Mistake]) -> Iterator[Failure]:
+    """Yield a warning for each write after the end of the writer's lease.  Only a check can tell its harm."""
+    for mistake in mistakes:
+        if mistake.rule == "unfenced-write":
+            brief = f"writes {mistake.place} after its lease has ended"
+            headline = f"{mistake.actor} {brief}"
+            yield Failure(mistake.rule, headline, (), mistake.place, mistake.actor, brief, is_warning=True)
+
+
+class _Knowledge:
+    """The revision up to which an actor knows each key."""
+
+    def __init__(self) -> None:
+        self._keys: dict[bytes, int] = {}
+        self._prefixes: dict[bytes, int] = {}
+        self._ranges: dict[KeyRange, int] = {}
+
+    def add(self, keys: KeyRange, revision: int) -> None:
+        table: dict[Any, int]
+        if not keys.end:
+            table, name = self._keys, keys.key
+        elif keys.end != b"\0" and keys == KeyRange.of_prefix(keys.key):
+            table, name = self._prefixes, keys.key
+        else:
+            self._ranges[keys] = max(self._ranges.get(keys, 0), revision)
+            return
+        table[name] = max(table.get(name, 0), revision)
+
+    def of(self, key: bytes) -> int:
+        """Return the revision, or 0 if the actor has never asked for the key."""
+        ends = range(1, len(key) + 1) if self._prefixes else ()
+        return max(
+            self._keys.get(key, 0),
+            *(self._prefixes.get(key[:end], 0) for end in ends),
+            *(revision for keys, revision in self._ranges.items() if keys.contains(key)),
+            0,
+        )
+
+    def rewind(self, revision: int) -> None:
+        tables: list[dict[Any, int]] = [self._keys, self._prefixes, self._ranges]
+        for table in tables:
+            table.update({name: min(known, revision) for name, known in table.items()})
+
+
+@attrs.define
+class _Actor:
+    """What one life of an actor has done so far."""
+
+    known: _Knowledge = attrs.Factory(_Knowledge)
+    followed: _Knowledge = attrs.Factory(_Knowledge)  # up to the starts of its watches
+    starts: dict[KeyRange, int] = attrs.Factory(dict)  # of its last watch of each range
+    writes: dict[Hashable, tuple[Call, int]] = attrs.Factory(dict)  # the last one of each kind of keys
+    failed_at: dict[int, int] = attrs.Factory(dict)  # the index for each call that is late, by its id
+    lost_keys: set[bytes] = attrs.Factory(set)  # with leases that have expired, until it has a new one
+    has_given_up: bool = False
+
+
+@attrs.define
+class _Gap:
+    """The changes that a watch has not reported, because it starts at the later revision ``start``."""
+
+    life: _Actor
+    index: int
+    record: Call
+    start: int
+    changes: list[Change]
+
+
+class _Reader:
+    """Follows a history."""
+
+    def __init__(self) -> None:
+        self.actors: defaultdict[str, _Actor] = defaultdict(_Actor)
+        self._mistakes: list[Mistake] = []
+        self._changes: list[Change] = []
+        self._last: SortedDict[bytes, Change] = SortedDict()
+        self._gaps: list[_Gap] = []
+        self._ahead: list[_Gap] = []  # watches from a revision that has not come yet, after a restore
+
+    def read_call(self, index: int, record: Call) -> None:
+        life, call = self.actors[record.actor], record.call
+        if record.fault == "late":
+            life.failed_at[id(call)] = index
+        if not record.entry.applied:
+            return
+        if call == WATCH:
+            if call.access.reads and not record.entry.response.canceled:
+                self._read_watch(index, record, life)
+            return
+        if record.changes and call.startswith("KV/"):
+            self._read_write(index, record, life)
+        self._note(record.changes)
+        if call == "Lease/LeaseGrant":
+            life.lost_keys.clear()
+        if record.is_answered and not (call == "KV/Range" and call.request.count_only):
+            for keys in call.access.reads:
+                life.known.add(keys, (call == "KV/Range" and call.request.revision) or record.revision)
+
+    def read_incident(self, record: Incident) -> None:
+        self._note(record.changes)
+        if record.fault == "expire":
+            self.actors[record.actor].lost_keys |= {change.key for change in record.changes}
+
+    def rewind(self, revision: int) -> None:
+        self._last.clear()
+        self._changes.clear()
+        for life in self.actors.values():
+            life.known.rewind(revision)
+            life.followed.rewind(revision)
+            life.starts.clear()
+
+    def finish(self) -> list[Mistake]:
+        for gap in self._gaps:
+            if not gap.changes:
+                continue
+            name, first = gap.record.actor, gap.changes[0]
+            verb = "deletion" if first.is_deletion else "put"
+            more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
+            text = (
+                f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
+                "between what it has read and this watch"
+            )
+            is_over = gap.life.has_given_up or gap.life is not self.actors[name]
+            unseen = tuple(
+                change
+                for change in gap.changes
+                if not is_over and gap.life.known.of(change.key) < change.revision
+                if self._last.get(change.key, change).actor != name
+            )
+            watched = (gap.record.call.access.reads[0].key,)
+            self._mistakes.append(
+                Mistake("missed-events", name, text, watched, gap.index, gap.record.at, unseen)
+            )
+        return sorted(self._mistakes, key=lambda mistake: mistake.index)
+
+    def _note(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            self._changes.append(change)
+            self._last[change.key] = change
+            for gap in self._ahead:
+                gap.changes += [change] if self._is_missed(gap, change) else []
+
+    def _read_watch(self, index: int, record: Call, life: _Actor) -> None:
+        (watched,) = record.call.access.reads
+        start = record.call.request.create_request.start_revision or record.revision + 1
+        gap = _Gap(life, index, record, start, [])
+        if watched in life.starts:
+            first = bisect_left(self._changes, life.starts[watched], key=_revision)
+            candidates = self._changes[first : bisect_left(self._changes, start, key=_revision)]
+        elif watched.end:
+            keys = self._last.irange(watched.key, None if watched.end == b"\0" else watched.end)
+            candidates = sorted((self._last[key] for key in keys), key=_revision)
+        else:
+            candidates = [self._last[watched.key]] if watched.key in self._last else []
+        gap.changes = [change for change in candidates if self._is_missed(gap, change)]
+        self._gaps.append(gap)
+        if start > record.revision + 1:
+            self._ahead = [*self._ahead[-_MOST_AHEAD:], gap]
+        life.starts[watched] = start = min(start, record.revision + 1)
+        life.followed.add(watched, start - 1)
+
+    def _is_missed(self, gap: _Gap, change: Change) -> bool:
+        request = gap.record.call.request.create_request
+        filters, life = rpc_pb2.WatchCreateRequest, gap.life
+        return (
+            change.actor != gap.record.actor
+            and gap.record.call.access.reads[0].contains(change.key)
+            and (filters.NODELETE if change.is_deletion else filters.NOPUT) not in request.filters
+            and 0 < max(life.known.of(change.key), life.followed.of(change.key)) < change.revision < gap.start
+        )
+
+    def _read_write(self, index: int, record: Call, life: _Actor) -> None:
+        name, keys = record.actor, tuple(change.key for change in record.changes)
+        compared = [
+            KeyRange(each.key, each.range_end) for each in getattr(record.call.request, "compare", ())
+        ]
+
+        def note(rule: str, text: str, keys: tuple[bytes, ...] = keys, **more: Any) -> None:
+            self._mistakes.append(Mistake(rule, name, text, keys, index, record.at, **more))
+
+        is_fenced = any(each.contains(key) for each in compared for key in life.lost_keys)
+        is_cleanup = all(change.is_deletion for change in record.changes)
+        if life.lost_keys and not is_fenced and not is_cleanup:
+            note("unfenced-write", f"{name} writes after its lease has ended")
+        target = frozenset(map(pattern, keys))
+        last, last_index = life.writes.get(target, (None, -1))
+        life.writes[target] = record, index
+        is_same_target = last is not None and {change.key for change in last.changes} == set(keys)
+        if record.is_late:
+            if is_same_target and last_index > life.failed_at.get(id(record.call), index):
+                note("late-write", f"this write had failed for {name}, and replaces a later one")
+                return
+        elif last is not None and _is_repetition(last, record, life):
+            is_idempotent = is_same_target and _values(last) == _values(record)
+            note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
+            return
+        for key in keys:
+            other = self._last.get(key)
+            is_unread = other and other.actor not in (name, "") and 0 < life.known.of(key) < other.revision
+            if other and is_unread and not any(each.contains(key) for each in compared):
+                text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"
+                note("lost-update", text, (key,), victim=other.actor)
+                return
+
+
+def _revision(change: Change) -> int:
+    return change.revision
+
+
+def _is_repetition(last: Call, record: Call, life: _Actor) -> bool:
+    """Return whether ``record`` does again what ``last`` has done, although that was reported as failed."""
+    if not (last.fault == "applied" or last.is_late) or _shape(last) != _shape(record):
+        return False
+    keys = {change.key for change in record.changes}
+    if keys != {change.key for change in last.changes}:  # such as a job that is queued again with a new id
+        is_leased = any(change.lease for change in record.changes)
+        return (
+            not is_leased
+            and _values(last) == _values(record)
+            and all(without_ids(show(key)) != show(key) for key in keys)
+        )
+    has_reread = any(life.known.of(key) >= last.revision for key in keys)
+    return has_reread or bool(last.call.request == record.call.request)
+
+
+def _operations(record: Call) -> list[tuple[str, Any]]:
+    """Return the methods and requests that a call has carried out."""
+    if record.call != "KV/Txn":
+        return [(record.call, record.call.request)]
+    txn = record.call.request
+    return list(map(inner_call, txn.success if record.entry.response.succeeded else txn.failure))
+
+
+def _shape(record: Call) -> Hashable:
+    """Return what a call does, without the values and revisions that a repetition may have read anew."""
+    compared = [
+        (each.target, each.result, pattern(each.key)) for each in getattr(record.call.request, "compare", ())
+    ]
+    done = [(name, pattern(getattr(request, "key", b""))) for name, request in _operations(record)]
+    return str(record.call), record.call != "KV/Txn" or record.entry.response.succeeded, *compared, *done
+
+
+def _values(record: Call) -> list[bytes]:
+    return [request.value for name, request in _operations(record) if name == "KV/Put"]

@@ -1,0 +1,477 @@
+"""One run: waits until the actors are quiet, lets the scheduler choose a move, makes it, and so on.
+
+The director only connects the parts: :mod:`.waiting` says when to go on, :mod:`.steps` and :mod:`.faults`
+make the moves, :mod:`.supervisor` restarts services, and :mod:`.judge` applies the rules to the history.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+
+import attrs
+import trio
+
+from rusd.control.methods import QUEUEING
+from rusd.explore.history import RENEWAL, End, Start, Strike, Wait
+from rusd.explore.programs.functions import Ending
+from rusd.explore.rules.hangs import names
+from rusd.explore.runs import faults
+from rusd.explore.runs.judge import Judge
+from rusd.explore.runs.party import Offer, Party
+from rusd.explore.runs.quiet import Quiet
+from rusd.explore.runs.steps import Doing, Steps
+from rusd.explore.runs.supervisor import Supervisor
+from rusd.explore.runs.waiting import LINGER_SECONDS as LINGER_SECONDS  # noqa: PLC0414 - its earlier path
+from rusd.explore.runs.waiting import TIMER_SECONDS, Habits, Limits, State, Waiting
+from rusd.explore.schedules.equivalence import Step, Trace, actor_span
+from rusd.explore.schedules.keys import span
+from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler
+
+
+@attrs.frozen
+class Script:
+    """What a run is to do: its ``plan``, with the ``faults`` that are allowed.
+
+    With ``turns``, the actors start one after the other in this order.  With ``tells``, the history has the
+    lines of the program.  ``stays`` are the services that don't end by themselves.  ``note`` gets a text
+    while the run waits for something.
+    """
+
+    plan: Plan
+    faults: Sequence[str]
+    limits: Limits
+    habits: Habits
+    turns: Sequence[str] = ()
+    tells: bool = False
+    stays: Sequence[str] = ()
+    note: Callable[[str], None] = lambda text: None
+
+
+@attrs.define
+class Observations:
+    """What a run has shown besides its history."""
+
+    timers: dict[str, float]
+    """The actors that have gone on by themselves although they seemed to wait, with the seconds."""
+    sleepers: set[str] = attrs.Factory(set)
+    """The actors that have slept for so long that the others went on without them."""
+    is_disturbed: bool = False
+    """Whether a client has timed out while the explorer was holding it or another actor back."""
+    overrun: str = ""
+    """Why the run was ended early, without a verdict."""
+    unconnected: Party | None = None
+    """A service that has never made a call."""
+
+
+class Director:
+    """Runs the parties of ``steps`` as ``script`` says, in the event loop of their server."""
+
+    def __init__(self, steps: Steps, judge: Judge, script: Script) -> None:
+        self.seen = Observations(dict(script.plan.timers))
+        self._steps = steps
+        self._judge = judge
+        self._script = script
+        self._parties = {
+            each.name: each for each in sorted(steps.parties, key=lambda each: not each.is_service)
+        }
+        parties = list(self._parties.values())
+        self._supervisors = {
+            each.name: Supervisor(stays=each.name in script.stays) for each in parties if each.is_service
+        }
+        self._scheduler = Scheduler(script.plan.departures, list(self._parties))
+        self._quiet = Quiet([party.actor for party in parties], steps.server.faults.timeline, self._absorb)
+        timers, is_real_etcd = dict(script.plan.timers), steps.server.is_real_etcd
+        self._waiting = Waiting(parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd)
+        self._began = trio.current_time()
+        self._expected = script.plan.expected
+        self._first: tuple[Move, ...] = ()
+        self._made: list[Step] = []
+        self._doing: Doing | None = None
+        self._lasting: list[Doing] = []  # the faults of this episode
+        self._passed_over: set[str] = set()  # asleep while others have moved
+        self._rested: set[str] = set()  # the services whose idle move was made in this episode
+
+    @property
+    def trace(self) -> Trace:
+        """The run so far, for the search."""
+        doing = self._doing  # if the time was up in the middle of a step
+        last = [Step(doing.move, doing.fault, frozenset(), frozenset(), ())] if doing else []
+        return Trace(tuple(self._parties), self._first, (*self._made, *last))
+
+    @property
+    def has_departed(self) -> bool:
+        """Whether all departures of the plan were taken."""
+        return not self._scheduler.left
+
+    async def run(self) -> None:
+        """Start the actors, and make moves until they have ended or something has gone wrong."""
+        actors = [name for name, party in self._parties.items() if not party.is_service]
+        for party in self._parties.values():
+            party.is_live = False
+        await self._start_services(has_actors=bool(actors))
+        for group in [[name] for name in self._script.turns] or [actors]:
+            for name in group if not self._is_over else ():
+                self._start(self._parties[name])
+            while moves := await self._next_moves():
+                await self._make(*self._scheduler.choose(moves))
+        self._steps.flush()
+        self._judge.review(trio.current_time(), is_at_rest=False)
+
+    @property
+    def _is_over(self) -> bool:
+        return self._judge.failure is not None or bool(self.seen.overrun)
+
+    # -- waiting
+
+    async def _start_services(self, *, has_actors: bool) -> None:
+        """Start the services.  The actors follow at the first call, or their own would time out meanwhile."""
+        services, script = [self._parties[name] for name in self._supervisors], self._script
+        for party in services:
+            self._start(party)
+        while services and has_actors and not script.habits.connects_late:
+            await self._quiet.look()
+            if any(party.has_connected for party in services) or not self._waits_for_start() or self._is_over:
+                return
+            script.habits.connects_late = self._quiet.slept >= script.limits.head_start
+
+    async def _settle(self) -> None:
+        """Wait until each actor has made a call, has ended, or waits."""
+        self._quiet.restart()
+        self._waiting.begin_settling()
+        while True:
+            await self._quiet.look()
+            if self._waiting.has_settled(self._quiet, self._pass_renewals):
+                break
+        for party in self._parties.values():
+            party.is_blocked = True
+
+    async def _next_moves(self) -> tuple[Move, ...]:
+        """Return the possible moves as soon as there are any, or none at the end of the run."""
+        await self._settle()
+        doing = self._doing
+        if doing is not None:
+            await self._steps.finish(doing)
+            if doing.has_changed_keys:
+                self._quiet.note_progress()
+        while (moves := await self._decide()) is None:
+            await self._quiet.look()
+            self._pass_renewals()
+            if not all(party.is_blocked for party in self._parties.values()):
+                await self._settle()
+        if self._expected_now not in (None, {move.name for move in moves}):
+            self._expected = ()  # the program does not repeat itself, so later moves would not come either
+        self._doing = None
+        if doing is None:
+            self._first = moves
+        else:
+            reads = frozenset(doing.reads | set(map(span, doing.party.awaited)))
+            self._made.append(Step(doing.move, doing.fault, reads, frozenset(doing.writes), moves))
+        return moves
+
+    async def _decide(self) -> tuple[Move, ...] | None:
+        """Return the possible moves, none at the end of the run, or None to wait."""
+        waiting, limits, now = self._waiting, self._script.limits, trio.current_time()
+        self._steps.flush()
+        self._steps.note_holdings()
+        moves = tuple(move for party in self._parties.values() for move in party.moves(self._faults_for))
+        if is_suspended := self._judge.review(now, is_at_rest=False):
+            waiting.forgive_steps()
+        if self._is_over:
+            return ()
+        state = waiting.decide(self._quiet, moves, now, is_missing=self._misses(moves))
+        who = names(party.name for party in waiting.actors or self._parties.values())
+        if state in (State.IDLE, State.STUCK, State.STALLED) and (self._waits_for_start() or is_suspended):
+            state = State.BLOCKED
+        match state:
+            case State.EXPECTING | State.SETTLING:
+                return None
+            case State.READY | State.BLOCKED:
+                return () if self._is_over else moves or None
+            case State.ORPHANED:
+                ends = [self._parties[party.name].leases_end() for party in waiting.orphaned]
+                return (*(() if waiting.is_routine else moves), *ends)
+            case State.IDLE:
+                return self._at_rest(moves)
+            case State.STUCK:
+                return await self._unblock(moves)
+            case State.TOO_LONG:
+                self.seen.overrun = f"{who} did not end within {limits.steps} calls"
+            case State.STALLED:
+                self.seen.overrun = f"{who} neither ended nor made progress for {limits.stall:g} s"
+        return ()
+
+    def _waits_for_start(self) -> bool:
+        """Return whether a service has yet to be started again, or to make its first call."""
+        script = self._script
+        for name, supervisor in self._supervisors.items():
+            party = self._parties[name]
+            # A service may wait for an actor, which a fault may have stopped.
+            is_excused = script.habits.connects_late and bool(self._steps.history.strikes)
+            if party.has_connected or (is_excused and not script.limits.is_patient):
+                continue
+            may_come = party.is_live or supervisor.is_pending or party.actor.has_daemons()
+            if may_come and trio.current_time() - self._began < script.limits.connect:
+                script.note(f"waiting for the first call of {name}")
+                return True
+            self._steps.flush()
+            self._judge.review(trio.current_time(), is_at_rest=False)
+            if self._judge.failure is None and not is_excused:
+                self.seen.unconnected, self.seen.overrun = party, f"{name} has never connected"
+        return any(supervisor.is_pending for supervisor in self._supervisors.values())
+
+    def _at_rest(self, moves: tuple[Move, ...]) -> tuple[Move, ...] | None:
+        """Go on when only idle services are left: wait for their recovery, and offer further faults."""
+        judge = self._judge
+        if self._is_over:
+            return ()
+        must_wait = judge.review(trio.current_time(), is_at_rest=True)
+        for party in self._parties.values():
+            if leases := [lease for lease in self._steps.leases(party) if lease in judge.expiring]:
+                party.orphans = leases
+                return (party.leases_end(),)
+        self.seen.overrun = judge.doubt if judge.failure is None else ""
+        if judge.failure is not None or judge.doubt:
+            return ()
+        if must_wait:
+            assert judge.waits_for is not None
+            if (failure := judge.waits_for.failure) is not None:
+                self._script.note(f"it looks as if {failure.headline}")
+            self._waiting.forgive_steps()
+            self._quiet.extend()
+            return moves or None
+        services = [self._parties[name] for name in self._supervisors]
+        idle = [party for party in services if party.is_live and party.name not in self._rested]
+        if not idle or judge.has_new_roles or self._script.turns:
+            return ()
+        return (idle[0].idle(self._faults_for(idle[0], None, Kind.IDLE)),)
+
+    async def _unblock(self, moves: tuple[Move, ...]) -> tuple[Move, ...]:
+        """Let the leases run out that a real etcd would end next, or else judge the hang."""
+        actors = [self._parties[party.name] for party in self._waiting.actors]
+        if leases := await self._blocking_leases(actors):
+            actors[0].orphans = leases
+            return (*moves, actors[0].leases_end())
+        for party in actors:
+            accesses = [offer.held.call.access for offer in party.offers]
+            polled = [keys for access in accesses for keys in access.reads]
+            wanted = [*party.queues, *(keys for access in accesses for keys in access.writes)]
+            found = await self._steps.ledger.read([*party.awaited, *polled, *wanted])
+            source = party.actor.line() if self._script.tells else ""
+            wait = Wait(
+                party.name,
+                trio.current_time(),
+                party.awaited,
+                polled,
+                wanted,
+                list(found),
+                bool(accesses),
+                source,
+            )
+            self._steps.history.add(wait)
+        self._judge.note_hang(self._script.limits.patience)
+        return ()
+
+    async def _blocking_leases(self, actors: Sequence[Party]) -> list[int]:
+        polled = [offer.held.call.access for party in actors for offer in party.offers]
+        keys = [keys for access in polled for keys in (*access.reads, *access.writes)]
+        found = await self._steps.ledger.read([*keys, *(keys for party in actors for keys in party.awaited)])
+        live = [party for party in self._parties.values() if party.is_live]
+        ended = self._parties.keys() - {party.name for party in live}
+        renewed = {
+            entry.call.request.ID
+            for entry in self._steps.server.faults.timeline
+            if entry.call is not None and entry.call == RENEWAL and entry.client not in ended
+        }
+        leases = [each.lease for each in sorted(found.values()) if each.lease and each.lease not in renewed]
+        in_use = {lease for party in live for lease in self._steps.leases(party)}
+        if others := list(dict.fromkeys(lease for lease in leases if lease not in in_use)):
+            return others
+        # A live actor may only be late with its first renewal, which a short wait would not show.
+        is_planned = actors[0].leases_end().name in (self._expected_now or ())
+        return leases[:1] if self._script.limits.is_patient or is_planned else []
+
+    @property
+    def _expected_now(self) -> frozenset[str] | None:
+        step = len(self._scheduler.offered)
+        return self._expected[step] if step < len(self._expected) else None
+
+    def _misses(self, moves: Sequence[Move]) -> bool:
+        """Return whether a move is missing that the plan counts on."""
+        present = {move.name for move in moves}
+        if (expected := self._expected_now) is not None:
+            return any(".leases." not in name and ".idle." not in name for name in expected - present)
+        return bool(moves) and self._scheduler.wanted(moves) not in {"", *present}
+
+    def _pass_renewals(self) -> bool:
+        """Let the renewals through that are no moves.  Return whether an actor may have waited for one."""
+        may_have_waited = False
+        for party in self._parties.values():
+            had_offers = bool(party.offers)
+            party.pass_background_renewals(self._expected_now)
+            may_have_waited |= had_offers and not party.offers
+        return may_have_waited
+
+    # -- what the actors do
+
+    def _start(self, party: Party) -> None:
+        token, timeline = trio.lowlevel.current_trio_token(), self._steps.server.faults.timeline
+
+        def notify() -> None:
+            with contextlib.suppress(trio.RunFinishedError):
+                token.run_sync_soon(timeline.notify)
+
+        party.is_live, party.was_crashed = True, False
+        party.wake("")
+        party.stop_observing()
+        self._steps.later(Start(party.name, trio.current_time()))
+        party.actor.start(party.address, notify)
+
+    def _absorb(self) -> bool:
+        """Deal with what the actors have done.  Return whether the server is still working on a call."""
+        is_busy, doing, is_real_etcd = False, self._doing, self._steps.server.is_real_etcd
+        for party in self._parties.values():
+            self._absorb_answers(party)
+            was_waiting = party.is_blocked and not party.offers
+            new, passed = party.take_calls()
+            if doing is not None:  # what a call outside the prefix does is not followed
+                doing.writes |= {span(keys) for call in passed for keys in call.access.writes}
+                doing.reads |= {span(keys) for call in passed for keys in call.access.reads}
+            if any(call.startswith("KV/") for call in passed):
+                self._quiet.note_progress()
+            ending = party.actor.ending if party.is_live else None
+            if ending is not None or any(offer.held.call != RENEWAL for offer in new):
+                if was_waiting and party.awaited and not party.gets_unheld_events:
+                    self._note_timer(party)
+                if new and self._waiting.state is not State.SETTLING and party.name in self._passed_over:
+                    self.seen.sleepers.add(party.name)
+                self._passed_over.discard(party.name)
+                party.is_blocked = False
+            if ending is not None:
+                self._note_end(party, ending)
+                is_busy = True  # its connections may still be open
+            supervisor = self._supervisors.get(party.name)
+            if supervisor and supervisor.take_start(
+                trio.current_time(), has_former_leases=bool(party.orphans)
+            ):
+                self._start(party)
+            is_busy |= any(
+                not entry.is_waiting and not (is_real_etcd and entry.call in QUEUEING)
+                for entry in party.unanswered
+            )
+        return is_busy
+
+    def _absorb_answers(self, party: Party) -> None:
+        doing = self._doing
+        for entry in self._steps.take_answers(party, doing.entry if doing else None):
+            if entry.gave_up and party.is_live and not party.was_crashed:
+                self._note_timer(party)
+            party.wake()
+            party.note_progress()
+            if doing is not None and entry.call is not None:
+                doing.writes |= {actor_span(party.name), *map(span, entry.call.access.writes)}
+        for offer in party.take_withdrawn():
+            is_timeout = party.is_blocked or trio.current_time() - offer.since > TIMER_SECONDS
+            self.seen.is_disturbed |= is_timeout and offer.held.call != RENEWAL
+            party.wake()
+
+    def _note_timer(self, party: Party) -> None:
+        """Note that an actor which seemed to wait for an event has gone on without one."""
+        seconds = trio.current_time() - party.woken_at
+        if seconds > TIMER_SECONDS:
+            others = [each for each in self._parties.values() if each.is_live and each is not party]
+            could_move = party.events.pending or any(each.offers or not each.is_blocked for each in others)
+            self.seen.is_disturbed |= bool(could_move) and not party.is_service
+        elif party.name not in self.seen.timers and not any(
+            each.is_slow for each in self._script.plan.departures
+        ):
+            self.seen.timers[party.name] = round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3)
+
+    def _note_end(self, party: Party, ending: Ending) -> None:
+        now, has_failed = trio.current_time(), ending.error is not None
+        if has_failed:  # it may have stopped waiting without withdrawing its call
+            self.seen.is_disturbed |= any(now - each.since > TIMER_SECONDS for each in party.offers)
+        party.is_live = False
+        party.orphans = self._steps.ledger.leases_of(party.name)
+        self._quiet.note_progress()
+        strikes, supervisor = len(self._steps.history.strikes), self._supervisors.get(party.name)
+        is_fatal = not party.was_crashed and (
+            ending.is_assertion or (not strikes and (ending.bug or not ending.has_started))
+        )
+        is_restarted = (
+            supervisor is not None
+            and not is_fatal
+            and supervisor.note_end(
+                now, has_failed=has_failed, has_connected=party.has_connected, faults=strikes
+            )
+        )
+        party.gave_up |= bool(strikes) and (has_failed or is_restarted)
+        self._steps.later(party)
+        self._steps.later(
+            End(
+                party.name,
+                now,
+                "killed"
+                if party.was_crashed
+                else "asserted"
+                if ending.is_assertion
+                else "failed"
+                if has_failed
+                else "returned",
+                ending.summary,
+                ending.details or tuple(f"{party.name}  | {line}" for line in ending.last_lines),
+                ending.place,
+                ending.bug,
+                is_restarted,
+            )
+        )
+
+    # -- moves
+
+    def _faults_for(self, party: Party, offer: Offer | None, kind: Kind) -> tuple[str, ...]:
+        target = faults.Target(
+            kind,
+            offer.held.call if offer else None,
+            party.is_live,
+            is_first=not self._rested if kind is Kind.IDLE else offer is not None and offer.number == 1,
+            is_opening=not party.has_steps,
+            can_crash=party.actor.can_crash,
+            has_leases=bool(self._steps.leases(party)),
+            has_watches=kind is Kind.IDLE and bool(self._steps.server.faults.watches(party.name)),
+            has_logged_in=party.has_logged_in,
+            has_endpoints=party.has_endpoints,
+        )
+        return faults.faults_for(target, self._script.faults)
+
+    async def _make(self, move: Move, fault: str) -> None:
+        party, now = self._parties[move.actor], trio.current_time()
+        if self._waiting.note_move(move, fault, now):
+            self._quiet.note_progress()
+        for each in self._parties.values() if move.kind <= Kind.POLL else ():
+            if each.is_live and not (each.is_service or each.offers or each.awaited or each is party):
+                (self.seen.sleepers if each.is_in_sleep() else self._passed_over).add(each.name)
+        has_source = self._script.tells and len(party.offers) == 1 and move.kind is not Kind.LATE
+        source = party.actor.line() if has_source else ""
+        doing = self._doing = Doing(move, fault, party, party.begin(move, fault), now, fault, source=source)
+        doing.reads |= set(map(span, party.awaited))
+        if move.kind is Kind.IDLE:
+            self._rested.add(party.name)
+        if not fault:
+            await self._steps.make(doing)
+            return
+        if move.kind is Kind.IDLE:
+            self._begin_episode()
+        self._lasting.append(doing)
+        victims = tuple(self._parties) if faults.CLASSES[fault].is_global else (party.name,)
+        self._steps.history.add(Strike(party.name, now, fault, victims))
+        await faults.CLASSES[fault].begin(doing, self._steps, self._script.limits.fault)
+        self._quiet.note_progress()
+
+    def _begin_episode(self) -> None:
+        for doing in self._lasting:
+            faults.CLASSES[doing.fault].end(doing.party)
+        self._lasting.clear()
+        self._rested.clear()
+        self._judge.close_episode()
+        for party in self._parties.values():
+            party.begin_episode(len(self._judge.episodes))

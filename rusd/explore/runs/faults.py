@@ -1,0 +1,469 @@
+"""The faults: where each of them applies, how it begins, and how it ends.
+
+A fault is something that a correct etcd, or its network, can do to a client.  The exception is ``bystander``,
+which stands for other clients.  Each class has a row in :mod:`rusd.explore.fault_kinds`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+
+import attrs
+import trio
+
+from rusd.api.services import errors
+from rusd.control.calls import KeyRange, SeenCall, show
+from rusd.control.describing import describe_request
+from rusd.control.methods import QUEUEING, WATCH
+from rusd.explore.fault_kinds import FORMS
+from rusd.explore.history import RENEWAL, Call, Rewind
+from rusd.explore.rules.retries import FAST_REPEATS
+from rusd.explore.runs.party import OBSERVE, Party
+from rusd.explore.runs.steps import Doing, Steps
+from rusd.explore.schedules.equivalence import EVERYTHING
+from rusd.explore.schedules.schedule import Kind
+from rusd.rpc.grpc import StatusError
+
+_STREAMS = (WATCH, RENEWAL, OBSERVE)
+_LOOK_SECONDS = 0.02
+
+
+@attrs.frozen
+class Target:
+    """A move that a fault might strike: a ``call``, an event, or an idle service.
+
+    ``is_first`` says that the actor makes such a call for the first time, and for an idle service that it is
+    the first of the services.  With ``is_opening``, the actor has made no move yet.
+    """
+
+    kind: Kind
+    call: SeenCall | None = None
+    is_live: bool = True
+    is_first: bool = False
+    is_opening: bool = False
+    can_crash: bool = False
+    has_leases: bool = False
+    has_watches: bool = False
+    has_logged_in: bool = False
+    has_endpoints: bool = False
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether this is a service with nothing to do."""
+        return self.kind is Kind.IDLE
+
+    @property
+    def is_request(self) -> bool:
+        """Whether this is a call with one answer."""
+        return self.call is not None and self.call not in (WATCH, RENEWAL)
+
+    @property
+    def is_write(self) -> bool:
+        """Whether this is a call that can change keys."""
+        return self.call is not None and self.call.access.kind == "write"
+
+
+class Fault:
+    """A fault.  With ``is_global``, it hits all actors."""
+
+    is_global = False
+
+    def applies(self, target: Target) -> bool:
+        """Return whether the fault can strike a move."""
+        raise NotImplementedError
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        """Make the move with the fault, and note in ``doing`` which keys that touches."""
+        raise NotImplementedError
+
+    def end(self, party: Party) -> None:
+        """End a fault that lasts until the services are at rest again."""
+
+
+class Lost(Fault):
+    """A call fails before it is carried out."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_request
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.party.release(steps.take_call(doing).held, "lost")
+
+
+class Applied(Fault):
+    """A write fails after it was carried out."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_write or target.call == "Lease/LeaseGrant"
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        await steps.carry_out(doing, "applied")
+
+
+class Late(Fault):
+    """A write fails for its client, and is carried out by a later move."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_write and target.call not in QUEUEING  # the server stops waiting with its client
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        offer = steps.take_call(doing)
+        offer.held.fail_now(errors.TIMEOUT())
+        doing.party.late.append(attrs.evolve(offer, name=f"{offer.name}.late"))
+
+
+class Expire(Fault):
+    """The leases of an actor end, as after a long pause."""
+
+    def applies(self, target: Target) -> bool:
+        return target.has_leases and target.is_live
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        await steps.end_leases(doing, steps.leases(doing.party), "is paused until its leases have expired")
+
+
+class BreakWatch(Fault):
+    """The stream of an actor's watches ends."""
+
+    def applies(self, target: Target) -> bool:
+        return target.call == WATCH or target.kind is Kind.EVENT or (target.is_idle and target.has_watches)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        error = _stream_error(doing.party)
+        if doing.offer is not None:
+            steps.take_call(doing).held.release(error=error)
+            return
+        when = ", before their next event" if doing.move.kind is Kind.EVENT else ""
+        steps.tell(doing, f'its watches end with "{error.message.removeprefix("etcdserver: ")}"{when}')
+        await steps.server.faults.break_watches(
+            error.message, steps.server.control.compact, client=doing.party.name
+        )
+
+
+class Compact(Fault):
+    """The history that a watch or a read needs is compacted."""
+
+    def applies(self, target: Target) -> bool:
+        if (call := target.call) is None:
+            return target.kind is Kind.EVENT or target.has_watches
+        if call == WATCH:
+            return bool(call.request.create_request.start_revision)
+        return call == "KV/Range" and bool(call.request.revision > 0)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.writes.add(EVERYTHING)
+        faults, ledger = steps.server.faults, steps.ledger
+        watched = faults.watches()
+        if doing.offer is not None:
+            await ledger.lose_history(watched)
+            await steps.carry_out(doing)
+        else:
+            name = doing.party.name
+            await faults.break_watches(
+                errors.COMPACTED.text, lambda: ledger.lose_history(watched), client=name
+            )
+
+
+class Stale(Fault):
+    """A serializable read gets an older state."""
+
+    def applies(self, target: Target) -> bool:
+        call = target.call
+        return (
+            call is not None
+            and call == "KV/Range"
+            and call.request.revision <= 0
+            and call.request.serializable
+        )
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        assert doing.offer is not None
+        revision = steps.ledger.older_revision(doing.offer.held.call.access.reads[0])
+        doing.label = doing.label if revision else ""  # the keys have not changed in this run
+        await steps.carry_out(doing, revision=revision)
+
+
+class Crash(Fault):
+    """The process of an actor is killed."""
+
+    def applies(self, target: Target) -> bool:
+        return target.can_crash and target.is_live and not target.is_idle and target.call != RENEWAL
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        party, offer = doing.party, doing.offer
+        before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
+        steps.tell(doing, f"is killed before {before}")
+        party.was_crashed = True
+        party.actor.kill()
+        for each in list(party.offers):
+            party.drop(each)
+
+
+class Outage(Fault):
+    """etcd has no leader for a while: all streams end, and all calls fail.  No move is made meanwhile."""
+
+    is_global = True
+    what = "has no leader"
+    share = 0.25
+    """How long it lasts, as a share of the patience."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_first and target.is_live and target.call != RENEWAL
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.writes.add(EVERYTHING)
+        began, first_record = trio.current_time(), len(steps.history.records)
+        steps.tell(doing, f"etcd {self.what}", is_outside=True)
+        try:
+            await self._go_down(doing, steps)
+            while trio.current_time() - began < patience * self.share:
+                for party in steps.parties:
+                    party.take_withdrawn()
+                    self._meet(party)
+                await trio.lowlevel.checkpoint()
+                with trio.move_on_after(_LOOK_SECONDS):
+                    await steps.server.faults.timeline.changed()
+                for party in steps.parties:
+                    steps.take_answers(party)
+                steps.flush()
+                if _has_shown_enough(steps, first_record):
+                    break
+        finally:
+            with trio.CancelScope(shield=True):
+                await self._come_back(steps)
+        steps.tell(doing, "etcd is back", is_outside=True)
+        for party in steps.parties:
+            party.take_withdrawn()
+            party.note_progress()
+            party.wake(f"{doing.fault} of {doing.move.kind.name}", expects_retry=not party.is_service)
+            for offer in party.offers:
+                offer.since = trio.current_time()
+
+    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+        for party in steps.parties:
+            _break_streams(party, steps)
+
+    def _meet(self, party: Party) -> None:
+        party.refuse_calls(errors.NO_LEADER(), "outage")
+
+    async def _come_back(self, steps: Steps) -> None:
+        pass
+
+
+class IdleOutage(Outage):
+    """A form of outage that is tried only on idle services, because each one takes seconds."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_idle and target.is_first
+
+
+class RefusedOutage(IdleOutage):
+    """etcd is down for a while: its connections are closed, and new ones are refused."""
+
+    what = "is down, and refuses connections"
+
+    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+        for party in steps.parties:
+            steps.server.faults.refuse_connections(party.name)
+            party.stop_observing()
+
+    async def _come_back(self, steps: Steps) -> None:
+        await steps.server.faults.accept_connections()
+
+
+class SilentOutage(IdleOutage):
+    """etcd answers nothing for a while, although the connections stay open."""
+
+    what = "stops answering"
+    share = 0.5  # longer than the timeout of 5 s that many clients have
+
+    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+        pass
+
+    def _meet(self, party: Party) -> None:
+        party.hold_calls()
+
+
+class LongOutage(IdleOutage):
+    """An outage during which all leases expire."""
+
+    def applies(self, target: Target) -> bool:
+        return target.is_idle and target.has_leases
+
+    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+        await super()._go_down(doing, steps)
+        await steps.end_leases(doing, steps.leases(doing.party), "its leases expire meanwhile")
+
+
+class BreakRenewals(Fault):
+    """The stream that renews an actor's leases ends.  Without such a stream, the next renewal fails."""
+
+    def applies(self, target: Target) -> bool:
+        return (
+            target.has_leases
+            and target.is_live
+            and (target.is_idle or (target.is_first and target.is_request))
+        )
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        party = doing.party
+        if steps.server.faults.break_streams(RENEWAL, errors.NO_LEADER(), client=party.name):
+            steps.tell(doing, 'the stream that renews its leases ends with "no leader"')
+        else:
+            party.loses_renewal, doing.label = True, ""
+        await steps.make(doing)
+
+    def end(self, party: Party) -> None:
+        party.loses_renewal = False
+
+
+class Token(Fault):
+    """The login of an actor has expired when its call arrives."""
+
+    def applies(self, target: Target) -> bool:
+        return target.has_logged_in and target.call is not None and target.call != RENEWAL
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        await steps.server.control.expire_logins(doing.party.name)
+        steps.tell(doing, "its login expires")
+        doing.party.expects_retry = True
+        await steps.make(doing)
+
+
+class BadMember(Fault):
+    """The member that an actor uses has no leader from now on.  Its other addresses work."""
+
+    def applies(self, target: Target) -> bool:
+        is_new = target.is_idle or (target.is_first and target.call is not None and target.call != RENEWAL)
+        return target.has_endpoints and target.is_live and is_new
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        party, offer = doing.party, doing.offer
+        party.bad_endpoint = party.endpoint if offer is None else offer.held.entry.endpoint
+        steps.tell(doing, f"the member at its address {party.bad_endpoint + 1} has no leader from now on")
+        _break_streams(party, steps, party.bad_endpoint)
+        if offer is not None:
+            party.offers.remove(offer)
+            party.refuse(offer.held, errors.NO_LEADER(), "bad-member")
+
+    def end(self, party: Party) -> None:
+        party.bad_endpoint = None
+
+
+class Bystander(Fault):
+    """Another client writes an unrelated key, so that the revisions differ."""
+
+    def applies(self, target: Target) -> bool:
+        return target.call is not None and (target.is_opening or target.call == WATCH)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.writes.add(EVERYTHING)
+        if await steps.ledger.write_unrelated(steps.server.faults.watches()):
+            steps.tell(doing, "another client writes an unrelated key", is_outside=True)
+        doing.label = ""
+        await steps.make(doing)
+
+
+class Rewrite(Fault):
+    """Another client writes a key that the actor watches, with the same value and lease."""
+
+    def applies(self, target: Target) -> bool:
+        return target.call == WATCH or (target.is_idle and target.has_watches)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        watched = doing.party.explored_waits if doing.offer is None else doing.offer.held.call.access.reads
+        await _rewrite(doing, steps, watched)
+        await steps.make(doing)
+
+
+class Restore(Fault):
+    """etcd is restored from a backup of the beginning of the run, so its revision goes back."""
+
+    is_global = True
+
+    def applies(self, target: Target) -> bool:
+        return target.is_idle and target.is_first
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.writes.add(EVERYTHING)
+        leases = [lease for party in steps.parties for lease in steps.leases(party)]
+        watched = doing.party.explored_waits
+        for party in steps.parties:
+            party.refuse_calls(errors.STOPPED(), "outage")
+            party.stop_observing()
+        revision = await steps.server.restore()
+        steps.history.add(Rewind(doing.party.name, trio.current_time(), revision))
+        steps.tell(
+            doing, f"etcd is restored from a backup at revision {revision}", leases=leases, is_outside=True
+        )
+        await _rewrite(doing, steps, watched)
+        for party in steps.parties:
+            party.take_withdrawn()
+            party.wake("restore")
+
+
+CLASSES: dict[str, Fault] = {
+    "lost": Lost(),
+    "applied": Applied(),
+    "late": Late(),
+    "expire": Expire(),
+    "break-watch": BreakWatch(),
+    "compact": Compact(),
+    "stale": Stale(),
+    "crash": Crash(),
+    "outage": Outage(),
+    "outage.refused": RefusedOutage(),
+    "outage.silent": SilentOutage(),
+    "outage.long": LongOutage(),
+    "break-renewals": BreakRenewals(),
+    "token": Token(),
+    "bad-member": BadMember(),
+    "bystander": Bystander(),
+    "bystander.rewrite": Rewrite(),
+    "restore": Restore(),
+}
+
+
+def faults_for(target: Target, allowed: Collection[str]) -> tuple[str, ...]:
+    """Return those faults of the ``allowed`` kinds that can strike a move."""
+    if target.kind is Kind.SPIN:  # they were tried on the earlier repetitions
+        return ()
+    return tuple(
+        name for name, fault in CLASSES.items() if FORMS[name].name in allowed and fault.applies(target)
+    )
+
+
+def _stream_error(party: Party) -> StatusError:
+    return errors.NO_LEADER() if party.requires_leader else errors.STOPPED()
+
+
+def _break_streams(party: Party, steps: Steps, endpoint: int | None = None) -> None:
+    for method in _STREAMS:
+        error = _stream_error(party) if method == WATCH else errors.NO_LEADER()
+        is_broken = steps.server.faults.break_streams(method, error, client=party.name, endpoint=endpoint)
+        if is_broken and method == OBSERVE:
+            party.stop_observing()
+
+
+def _has_shown_enough(steps: Steps, first_record: int) -> bool:
+    """Return whether a longer outage would show nothing new, because each actor has ended or hammers."""
+    if steps.history.services:
+        return False
+    failures = Counter(record.actor for record in steps.history.of(Call, first_record))
+    return all(
+        party.actor.ending is not None or failures[party.name] >= FAST_REPEATS for party in steps.parties
+    )
+
+
+async def _rewrite(doing: Doing, steps: Steps, watched: Collection[KeyRange]) -> None:
+    """Rewrite one of the ``watched`` keys if there is any, and prefer one that is not the actor's own."""
+    doing.writes.add(EVERYTHING)
+    found, own = await steps.ledger.read(watched), steps.ledger.keys_of(doing.party.name)
+    if found:
+        key = min(found, key=lambda key: (key in own, found[key].revision))
+        changes = await steps.ledger.rewrite(key, found[key])
+        steps.tell(
+            doing, f"another client writes {show(key)} again, with the same value", changes, is_outside=True
+        )
+    doing.label = ""

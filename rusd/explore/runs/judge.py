@@ -1,0 +1,194 @@
+"""Applies the rules while a run goes on, and decides how long the run waits for a suspicion.  Sans-IO."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+import attrs
+
+from rusd.explore.fault_kinds import FORMS
+from rusd.explore.history import Call, End, Event, History, Holding, Incident, Strike
+from rusd.explore.rules.endings import judge_end
+from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.hangs import judge_hang
+from rusd.explore.rules.mistakes import Mistake, find_mistakes, missed_events, unfenced_writes
+from rusd.explore.rules.recovery import Routine, have_own_routines, keeps_exiting, missing_routines
+from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff
+
+_SECONDS_PER_RECORD = 1e-4
+"""The rules read the whole history, so a long one is reviewed less often."""
+
+
+@attrs.frozen
+class Reference:
+    """What an undisturbed run has shown: the routines, and the patterns of the keys that it deletes."""
+
+    routines: Mapping[str, Routine] = attrs.Factory(dict)
+    temporary: frozenset[bytes] = frozenset()
+
+
+@attrs.frozen
+class Waits:
+    """For how many seconds a suspicion must last.
+
+    ``usual`` holds for a service that lacks its routine and for a slow retry, ``fast`` for a retry without a
+    pause, ``warning`` for a mere warning, and ``gap`` for a service that has missed an event.
+    """
+
+    usual: float
+    fast: float
+    warning: float
+    gap: float
+
+
+@attrs.frozen
+class Episode:
+    """What came of the faults between two times at which the services were at rest.
+
+    ``hits`` are the kinds of the faults that had something to hit.  ``recovery_seconds`` is None unless a
+    service had to set something up again.
+    """
+
+    hits: tuple[str, ...] = ()
+    recovery_seconds: float | None = None
+    has_restarts: bool = False
+    warnings: tuple[Failure, ...] = ()
+
+
+class Judge:
+    """The verdict on ``history`` so far.  The run goes on if an actor dies by an ``allowed`` rule."""
+
+    def __init__(
+        self, history: History, reference: Reference, waits: Waits, allowed: Collection[str] = ()
+    ) -> None:
+        self.failure: Failure | None = None
+        self.is_suspicion = False
+        """Whether a longer wait might refute :attr:`failure`."""
+        self.doubt = ""
+        """Why the run can have no verdict."""
+        self.waits_for: Suspicion | None = None
+        """The suspicion that was open at the last review."""
+        self.expiring: tuple[int, ...] = ()
+        """The leases that a service has not renewed in time."""
+        self.longest_wait = 0.0
+        """For how many seconds a suspicion was open that has been refuted."""
+        self.episodes: list[Episode] = []
+        self.mistakes: list[Mistake] = []
+        """The mistakes of the last episode that was closed."""
+        self._history = history
+        self._reference = reference
+        self._waits = waits
+        self._allowed = allowed
+        self._warnings: dict[tuple[str, str], Failure] = {}
+        self._read = 0  # so many records
+        self._has_loops = False  # whether a call was hopeless or a service has ended in this episode
+        self._next_review = 0.0
+
+    def review(self, now: float, *, is_at_rest: bool) -> bool:
+        """Apply the rules, and return whether the run must wait.  The routines count only ``is_at_rest``."""
+        history = self._history
+        for record in history.records[self._read :]:
+            self._has_loops |= is_hopeless(record) or (isinstance(record, End) and record.is_restarted)
+            if isinstance(record, End):
+                failure = judge_end(history, record)
+                self._note(failure, is_allowed=failure is not None and failure.kind in self._allowed)
+        self._read = len(history.records)
+        if self.failure is not None or not (is_at_rest or self._has_loops):
+            return False
+        if now < self._next_review and (self.waits_for is not None or not is_at_rest):
+            return self.waits_for is not None
+        self._next_review = now + self._read * _SECONDS_PER_RECORD
+        suspicions = [*endless_retries(history, now), *keeps_exiting(history, now)] if self._has_loops else []
+        if is_at_rest and history.services:
+            suspicions += missing_routines(history, self._reference.routines)
+            suspicions += [each for each in missed_events(self._find_mistakes()) if self._is_of_service(each)]
+        return self._weigh(suspicions, now)
+
+    @property
+    def has_new_roles(self) -> bool:
+        """Whether a fault has changed what a service does, so that a further one could not be judged."""
+        return bool(self._history.strikes) and not have_own_routines(self._history, self._reference.routines)
+
+    def note_hang(self, patience: float) -> None:
+        """Judge a history that ends with the actors that wait."""
+        self.failure = judge_hang(self._history, patience, self._reference.temporary)
+        self.is_suspicion = True
+
+    def close_episode(self) -> None:
+        """Sum up the faults so far, because another one strikes the idle services, or the run ends."""
+        history = self._history
+        records = history.records[history.episode :]
+        self.mistakes = self._find_mistakes()
+        for suspicion in missed_events(self.mistakes):
+            if not self._is_of_service(suspicion) and self.failure is None and _has_ended(history, suspicion):
+                self._note(suspicion.failure)
+        for warning in (*unfenced_writes(self.mistakes), *missing_backoff(history)):
+            self._note(warning)
+        hits = [each.fault for each in records if isinstance(each, Call | Event | Incident) and each.fault]
+        over = max((each.at for each in records if isinstance(each, Strike | Incident)), default=None)
+        back = max((each.at for each in records if isinstance(each, Holding)), default=None)
+        self.episodes.append(
+            Episode(
+                tuple(FORMS[fault].name for fault in hits),
+                None if over is None or back is None or back < over else back - over,
+                any(isinstance(each, End) and each.is_restarted for each in records),
+                tuple(self._warnings.values()),
+            )
+        )
+        self._warnings, self._has_loops = {}, False
+        history.episode = len(history.records)
+
+    def _find_mistakes(self) -> list[Mistake]:
+        return [each for each in find_mistakes(self._history) if each.index >= self._history.episode]
+
+    def _is_of_service(self, suspicion: Suspicion) -> bool:
+        return suspicion.failure is not None and suspicion.failure.actor in self._history.services
+
+    def _weigh(self, suspicions: list[Suspicion], now: float) -> bool:
+        """Give the verdict for the suspicions that have lasted, and return whether others are open."""
+        suspicions = [
+            each
+            for each in suspicions
+            if each.failure is None or each.failure.signature not in self._warnings
+        ]
+        if self.waits_for is not None and self.waits_for.failure is not None:
+            self.longest_wait = max(self.longest_wait, now - self.waits_for.since)
+        self.waits_for = None
+        for suspicion in suspicions:
+            if min(now, suspicion.last) < suspicion.since + self._seconds_for(suspicion):
+                self.waits_for = self.waits_for or suspicion
+            elif (failure := suspicion.failure) is not None:
+                # An endless retry explains why the same service doesn't recover.
+                first = next(
+                    each.failure
+                    for each in suspicions
+                    if each.failure and each.failure.actor == failure.actor
+                )
+                is_explained = (first.kind, failure.kind) == ("endless-retry", "no-recovery")
+                self._note(first if is_explained else failure)
+                self.is_suspicion = True
+            else:
+                self.doubt = self.doubt or suspicion.doubt
+                self.expiring += suspicion.leases
+        return self.failure is None and self.waits_for is not None
+
+    def _seconds_for(self, suspicion: Suspicion) -> float:
+        waits, failure = self._waits, suspicion.failure
+        if failure is None:
+            return waits.warning if suspicion.doubt else 0.0
+        if failure.is_warning:
+            return waits.warning
+        if failure.kind == "missed-events":
+            return waits.gap
+        return waits.fast if suspicion.is_fast else waits.usual
+
+    def _note(self, failure: Failure | None, *, is_allowed: bool = False) -> None:
+        if failure is not None and (failure.is_warning or is_allowed):
+            self._warnings.setdefault(failure.signature, failure)
+        else:
+            self.failure = self.failure or failure
+
+
+def _has_ended(history: History, suspicion: Suspicion) -> bool:
+    assert suspicion.failure is not None
+    return any(end.actor == suspicion.failure.actor for end in history.of(End))

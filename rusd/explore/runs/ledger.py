@@ -1,0 +1,191 @@
+"""What the steps of a run have done to keys and leases, and the faults that change these."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from etcdpb import rpc_pb2
+from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.data import Backend
+from rusd.control.timeline import Entry
+from rusd.explore.history import Change
+from rusd.explore.schedules.equivalence import EVERYTHING, Span, leases_span
+from rusd.explore.schedules.keys import span
+
+ALL_KEYS = KeyRange.of_prefix(b"")
+
+_SCRATCH_KEY = b"\xffrusd explore"
+
+
+class Stored(NamedTuple):
+    """The state of a key."""
+
+    revision: int
+    lease: int
+    value: bytes
+
+
+Snapshot = dict[bytes, Stored]
+
+
+class Ledger:
+    """Follows the server behind ``backend``.  ``compact`` compacts all its history."""
+
+    def __init__(self, backend: Backend, compact: Callable[[], Awaitable[int]]) -> None:
+        self.backend = backend
+        self._changed_at: dict[bytes, int] = {}
+        self._values: dict[bytes, tuple[bytes | None, bytes | None]] = {}  # the first and the last
+        self._leased: dict[bytes, int] = {}
+        self._compact = compact
+        self.revision = 0
+        """The latest revision that a step has shown."""
+        self._compacted = 0
+        self._owners: dict[int, str] = {}  # also of the leases that have ended
+        self._live: set[int] = set()
+        self._attached: dict[int, set[bytes]] = {}  # the keys that each lease has ever had
+
+    # -- keys
+
+    async def read(self, ranges: Iterable[KeyRange]) -> Snapshot:
+        """Return the state of the keys in ``ranges``."""
+        found: list[Any] = []
+        for keys in ranges:
+            if keys.key:  # the server refuses an empty key
+                found += await self.backend.read(keys.key, keys.end)
+        return {item.key: Stored(item.mod_revision, item.lease, item.value) for item in found}
+
+    def note_changes(self, actor: str, before: Snapshot, after: Snapshot, revision: int) -> list[Change]:
+        """Record the difference between two snapshots.  ``revision`` is that of the step, if it is known."""
+        deleted_at = revision or self.revision + 1
+        changes = [
+            Change(actor, key, deleted_at, True, old.lease) for key, old in before.items() if key not in after
+        ]
+        for key, new in after.items():
+            if before.get(key) != new:
+                changes.append(Change(actor, key, new.revision, False, new.lease))
+                if new.lease:
+                    self.adopt(actor, new.lease)
+                    self._attached.setdefault(new.lease, set()).add(key)
+        for change in changes:
+            key = change.key
+            self.revision = max(self.revision, change.revision)
+            self._changed_at[key] = change.revision
+            first = self._values[key][0] if key in self._values else _value(before, key)
+            self._values[key] = first, _value(after, key)
+            if change.lease and not change.is_deletion:
+                self._leased[key] = change.lease
+            else:
+                self._leased.pop(key, None)
+        return changes
+
+    @property
+    def changed(self) -> dict[bytes, bytes | None]:
+        """The keys that differ from the beginning of the run, with their values, or None if deleted."""
+        return {key: last for key, (first, last) in self._values.items() if first != last}
+
+    def keys_of(self, actor: str) -> dict[bytes, int]:
+        """Return the keys that the leases of an actor hold, each with its lease."""
+        return {key: lease for key, lease in self._leased.items() if self._owners.get(lease) == actor}
+
+    async def write_unrelated(self, watched: Sequence[KeyRange]) -> bool:
+        """Advance the revision without a trace, unless a client would see that.  Return whether it has."""
+        if any(keys.contains(_SCRATCH_KEY) for keys in watched):
+            return False
+        put = rpc_pb2.PutRequest(key=_SCRATCH_KEY)
+        delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=_SCRATCH_KEY))
+        revision = await self.backend.change([put, rpc_pb2.TxnRequest(success=[delete])])
+        self.revision = max(self.revision, revision + 1)
+        return True
+
+    async def rewrite(self, key: bytes, old: Stored) -> list[Change]:
+        """Write a key again with the same value and lease, as a bystander."""
+        await self.backend.change([rpc_pb2.PutRequest(key=key, value=old.value, lease=old.lease)])
+        return self.note_changes("", {key: old}, await self.read([KeyRange(key)]), 0)
+
+    def rewind(self, backend: Backend) -> None:
+        """Follow a server that was restored to the beginning of the run."""
+        self.backend = backend
+        self.revision = self._compacted = 0
+        for table in (self._changed_at, self._values, self._leased, self._live):
+            table.clear()
+
+    def note_call(self, entry: Entry) -> None:
+        """Record a call that is done."""
+        if not entry.applied or entry.call is None:
+            return
+        self.revision = max(self.revision, entry.revision)
+        match entry.call:
+            case "Lease/LeaseGrant":
+                self._owners.pop(entry.response.ID, None)
+                self.adopt(entry.client, entry.response.ID)
+            case "Lease/LeaseKeepAlive" if entry.response.TTL > 0:
+                self.adopt(entry.client, entry.response.ID)
+            case "Lease/LeaseRevoke":
+                self._live.discard(entry.call.request.ID)
+            case "KV/Compact":
+                self._compacted = entry.call.request.revision
+
+    def older_revision(self, keys: KeyRange) -> int:
+        """Return the revision before the last change of ``keys`` in this run, or 0 if there is none."""
+        last = max((revision for key, revision in self._changed_at.items() if keys.contains(key)), default=1)
+        return last - 1 if last > self._compacted else 0
+
+    async def lose_history(self, watched: Sequence[KeyRange]) -> int:
+        """Compact away every change so far, and return the revision of the compaction."""
+        # A compaction keeps the changes of its own revision.  So another client must have written since.
+        await self.write_unrelated(watched)
+        self.revision = self._compacted = await self._compact()
+        return self._compacted
+
+    # -- leases
+
+    def adopt(self, actor: str, lease: int) -> None:
+        """Count a lease as one of ``actor``, unless another actor has used it before."""
+        if lease not in self._owners:
+            self._owners[lease] = actor
+            self._live.add(lease)
+
+    def leases_of(self, actor: str) -> list[int]:
+        """Return the leases of an actor that have not ended, oldest first."""
+        return [lease for lease, owner in self._owners.items() if owner == actor and lease in self._live]
+
+    async def end_leases(self, leases: Sequence[int]) -> None:
+        """Let leases expire."""
+        self._live -= set(leases)
+        await self.backend.change([rpc_pb2.LeaseRevokeRequest(ID=lease) for lease in leases])
+
+    async def renew_leases(self) -> None:
+        """Renew all leases of the actors, for a server whose time can't be stopped."""
+        for lease in list(self._live):
+            await self.backend.renew(lease)
+
+    # -- what steps depend on
+
+    def footprint(self, call: SeenCall) -> tuple[set[Span], set[Span]]:
+        """Return what a call reads, and what it writes besides the keys that it changes."""
+        access = call.access
+        reads = {span(keys) for keys in (*access.reads, *access.writes)}
+        reads |= {
+            leases_span(owner) for lease in access.leases for owner in ("", self._owners.get(lease, ""))
+        }
+        match call:
+            case "KV/Compact" | "Lease/LeaseLeases" | "Lease/LeaseTimeToLive":
+                return reads, {EVERYTHING}
+            case "Lease/LeaseRevoke":
+                return reads, self.lease_footprint(access.leases)
+            case "Lease/LeaseGrant" if access.leases:  # the client has chosen the id
+                return reads, {leases_span("")}
+        return reads, set()
+
+    def lease_footprint(self, leases: Iterable[int]) -> set[Span]:
+        """Return what the end of these leases writes."""
+        spans = set()
+        for lease in leases:
+            spans.add(leases_span(self._owners.get(lease, "")))
+            spans |= {span(KeyRange(key)) for key in self._attached.get(lease, ())}
+        return spans
+
+
+def _value(snapshot: Snapshot, key: bytes) -> bytes | None:
+    return snapshot[key].value if key in snapshot else None

@@ -1,0 +1,144 @@
+"""How a run is to be made, and what has come of it.  Both travel between processes with ``--jobs``."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+
+import attrs
+
+from rusd.explore.findings.story import Line
+from rusd.explore.options import Options
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.harm import Data
+from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.runs.judge import Episode, Reference, Waits
+from rusd.explore.runs.waiting import LINGER_SECONDS, Limits
+from rusd.explore.schedules.equivalence import Trace
+
+TIME_IS_UP = "the time was up"
+
+CONFIRMATION = 3.75
+"""A service gets so many times the patience to recover.  That is 45 s, because 30 s are usual."""
+
+_GRACE_SECONDS = 3.0
+_LEAST_STALL_SECONDS = 30.0
+_LEAST_CONNECT_SECONDS = 60.0
+
+
+@attrs.frozen
+class Mode:
+    """How a run is made.  The search waits briefly and tells no story, because most of its runs pass.
+
+    ``confirms`` names the rule whose suspicion this run is to confirm or refute.  It waits for ``patiences``
+    times the patience.  Other runs wait briefly, or for the seconds that ``grace`` has for a rule, because
+    the program has proved to be that slow.
+
+    With ``is_long``, the services are watched for the whole patience after they have become idle.
+    With ``turns``, the actors come one after the other in this order.  ``deadline`` is a monotonic time.
+    """
+
+    tells: bool = False
+    waits_for_actors: bool = False
+    waits_for_services: bool = False
+    on_etcd: bool = False
+    is_long: bool = False
+    confirms: str = ""
+    patiences: float = CONFIRMATION
+    grace: Mapping[str, float] = attrs.Factory(dict)
+    reference: Reference | None = None
+    turns: tuple[str, ...] = ()
+    deadline: float = math.inf
+
+    def limits(self, patience: float, *, has_check: bool, retries_check: bool) -> Limits:
+        """Return how long the run waits for its actors."""
+        idles = self.is_long or (self.waits_for_services and not (retries_check and self.confirms))
+        # The first run shows the routines, of which a service may set up a part a moment later.
+        quiet = min(patience, LINGER_SECONDS) if self.reference is None and not has_check else 0.0
+        return Limits(
+            patience=patience if self.waits_for_actors else min(patience, LINGER_SECONDS),
+            idle=patience if idles else 0.0,
+            stall=max(5 * patience, _LEAST_STALL_SECONDS),
+            is_patient=self.waits_for_actors,
+            quiet=patience if self.is_long else quiet,
+            connect=max(5 * patience, _LEAST_CONNECT_SECONDS),
+            head_start=patience,
+            fault=patience,
+            chatter=math.inf if has_check else patience,
+        )
+
+    def waits(self, patience: float, *, has_check: bool) -> Waits:
+        """Return how long the run waits for a suspicion."""
+        if self.confirms:
+            usual, fast, warning = patience * self.patiences, patience, patience
+        else:
+            slowest = max((seconds for rule, seconds in self.grace.items() if rule != "check"), default=0.0)
+            usual = warning = max(min(patience, _GRACE_SECONDS), slowest)
+            fast = self.grace.get("endless-retry", 0.0)
+        # A check that fails shows the harm of a missed event without a long wait.
+        return Waits(
+            usual, fast, warning, usual if self.confirms == "missed-events" or not has_check else 0.0
+        )
+
+    def check_seconds(self, patience: float) -> float:
+        """Return for how long a check is tried again."""
+        return patience if self.confirms else max(min(patience, LINGER_SECONDS), self.grace.get("check", 0.0))
+
+
+@attrs.frozen
+class Outcome:
+    """What has come of a run.  :class:`~rusd.explore.runs.director.Observations` explains some attributes."""
+
+    options: Options
+    trace: Trace
+    failure: Failure | None
+    lines: Sequence[Line]
+    timers: Mapping[str, float]
+    has_departed: bool
+    is_disturbed: bool
+    overrun: str
+    services: Sequence[str]
+    has_check: bool
+    on_etcd: bool
+    sleepers: set[str]
+    silent: Sequence[str]
+    """The actors that have made no call."""
+    commands: Mapping[str, str]
+    is_suspicion: bool
+    """Whether a longer wait might refute the failure."""
+    longest_wait: float
+    """How long the services have taken to recover, or the check to pass."""
+    episodes: Sequence[Episode]
+    """The beginning of the run, and what came of each fault at an idle service."""
+    hints: frozenset[str]
+    """The rules of the mistakes in the last episode."""
+    mistakes: Sequence[Mistake]
+    """The mistakes whose harm only other runs can show."""
+    data: Data | None
+    """The data at the end, if all actors have succeeded."""
+    reference: Reference | None
+    """What the run has shown, if it had no fault."""
+    is_waiting: bool = False
+    """Whether the run has ended while a suspicion was open."""
+    seconds: float = 0.0
+    cpu_seconds: float = 0.0
+
+    @property
+    def has_services(self) -> bool:
+        """Whether there are services."""
+        return bool(self.services)
+
+    @property
+    def fails(self) -> bool:
+        """Whether the run has failed by the program's own fault."""
+        return self.failure is not None and not self.is_disturbed
+
+    @property
+    def warnings(self) -> list[Failure]:
+        """The warnings of a run that has gone on in spite of them."""
+        return [warning for episode in self.episodes for warning in episode.warnings]
+
+    @property
+    def doubt(self) -> str:
+        """Why the run has no verdict, or ""."""
+        return self.overrun or ("a client has timed out while it was held back" if self.is_disturbed else "")

@@ -1,0 +1,347 @@
+"""One actor as the server sees it: its held calls and events, and the moves that they offer."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Hashable
+
+import attrs
+import trio
+
+from rusd.api.services import errors
+from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.faults import Faults
+from rusd.control.holds import HeldCall
+from rusd.control.methods import QUEUEING, WATCH
+from rusd.control.timeline import Entry
+from rusd.explore.fault_kinds import FORMS
+from rusd.explore.history import RENEWAL
+from rusd.explore.options import Options
+from rusd.explore.programs.actors import Actor, Address
+from rusd.explore.schedules import keys
+from rusd.explore.schedules.schedule import Kind, Move
+from rusd.rpc.grpc import StatusError
+
+OBSERVE = "Election/Observe"
+
+_EXPLORED_SERVICES = ("KV/", "Lease/", "Lock/", "Election/")
+_NEED_LEADER = (*_EXPLORED_SERVICES, "Watch/")
+
+_EXPLORED_RENEWALS = 3
+"""Later renewals come by the clock, so their number differs from run to run."""
+
+_RENEWAL_SECONDS = 0.5
+"""A renewal waits no longer for other actors, because its client would take the lease for lost."""
+
+_ROUTINE_FROM = 3
+
+_SPINS_FROM = 4
+"""An actor spins if it makes the same call so often without changing anything."""
+
+_YIELDS_EVERY, _SPINS_EVERY = 4, 32
+"""An actor may also poll with writes, for example by adding its key to a queue and deleting it again."""
+
+
+@attrs.define(eq=False)
+class Offer:
+    """A held call that is explored.  It gets its name when its actor is quiet."""
+
+    held: HeldCall
+    since: float
+    name: str = ""
+    text: str = ""
+    kind: Kind = Kind.CALL
+    number: int = 0
+    """How many calls with this method and key its actor has made in this episode, including this one."""
+
+    @property
+    def signature(self) -> Hashable:
+        """What is equal for calls that an actor repeats."""
+        call = self.held.call
+        return str(call), call.access.reads, call.access.writes
+
+
+class Party:
+    """Holds the calls and events of ``actor``.  All methods must be called in the server's event loop."""
+
+    def __init__(
+        self, actor: Actor, address: Address, faults: Faults, options: Options, *, is_service: bool
+    ) -> None:
+        self.name = actor.name
+        self.actor = actor
+        self.address = address
+        self.is_service = is_service
+        self.is_live = True
+        """False once the end of the actor has been noticed."""
+        self.was_crashed = False
+        self.gave_up = False
+        self.orphans: list[int] = []
+        """Leases that the actor has left behind."""
+        self.is_blocked = False
+        """Whether the actor was found quiet, and has got nothing from the server since."""
+        self.woken_at = trio.current_time()
+        self.last_move = ""
+        self.expects_retry = False
+        """Whether the last move has failed, so that the actor may sleep before it tries again."""
+        self.requires_leader = False
+        self.offers: list[Offer] = []
+        self.late: list[Offer] = []
+        self.unanswered: list[Entry] = []
+        """Calls that were released and are not done."""
+        self.polled: set[Hashable] = set()
+        """The calls that it has made since a key last changed."""
+        self.has_called = False
+        """Whether it has made a call that is explored."""
+        self.has_connected = False
+        """Whether it has made any call."""
+        self.has_logged_in = False
+        self.has_endpoints = "," in address.env["ETCDCTL_ENDPOINTS"]
+        self.endpoint = 0
+        """The number of the address at which its last call came in."""
+        self.bad_endpoint: int | None = None
+        """The address at which all its calls fail."""
+        self.loses_renewal = False
+        """Whether its next renewal fails."""
+        self.background: dict[Entry, str] = {}
+        """Those of :attr:`unanswered` that were no move, each with the lasting fault that has failed it."""
+        prefix = options.prefix.encode() if isinstance(options.prefix, str) else options.prefix
+        self.events = faults.hold_events(prefix=prefix, client=self.name)
+        self._hold = faults.hold("*", times=None, client=self.name)
+        self._faults = faults
+        self._allowed = options.faults
+        self._explored_keys = KeyRange.of_prefix(prefix)
+        self._has_prefix = bool(prefix)
+        self._observed: list[KeyRange] = []
+        self._stem = self.name  # of the names of moves
+        self._moved = False
+        self._counts: Counter[str] = Counter()  # for the names of moves
+        self._repeats: Counter[Hashable] = Counter()  # since the actor last changed a key or learned of one
+        self._made: Counter[Hashable] = Counter()
+
+    # -- what the actor does
+
+    @property
+    def awaited(self) -> list[KeyRange]:
+        """The keys that the actor watches, and the queues of locks and elections in which it waits."""
+        return [*self._faults.watches(self.name), *self._observed, *self.queues] if self.is_live else []
+
+    @property
+    def queues(self) -> list[KeyRange]:
+        """The queues of locks and elections in which the actor waits."""
+        calls = [entry.call for entry in self.unanswered if entry.call in QUEUEING]
+        return [queue for call in calls if call is not None for queue in call.access.writes]
+
+    @property
+    def gets_unheld_events(self) -> bool:
+        """Whether events may reach the actor without a move."""
+        return bool(self._observed) or (self._has_prefix and bool(self._faults.watches(self.name)))
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether the actor only makes calls that it has made several times, as for a heartbeat."""
+        has_news = self.late or (self.is_live and self.events.pending)
+        return not has_news and all(self._made[each.signature] >= _ROUTINE_FROM for each in self.offers)
+
+    @property
+    def has_new_call(self) -> bool:
+        """Whether it has a call that it has not made since a key last changed."""
+        return any(offer.signature not in self.polled for offer in self.offers)
+
+    @property
+    def explored_waits(self) -> tuple[KeyRange, ...]:
+        """Those of :attr:`awaited` that have the prefix."""
+        return tuple(filter(self._explored_keys.overlaps, self.awaited))
+
+    @property
+    def has_steps(self) -> bool:
+        """Whether any move of this actor was made."""
+        return bool(self._moved)
+
+    def is_in_sleep(self) -> bool:
+        """Return whether the actor is in a call of ``sleep``."""
+        return self.actor.timed_sleep() is not None
+
+    def take_calls(self) -> tuple[list[Offer], list[SeenCall]]:
+        """Return the new calls: those that are explored, and those that were let through."""
+        known = {offer.held for offer in (*self.offers, *self.late)}
+        new, passed = [], []
+        for held in self._hold.calls:
+            if held in known:
+                continue
+            self.has_connected, self.endpoint = True, held.entry.endpoint
+            self.has_logged_in |= held.call == "Auth/Authenticate"
+            if held.call == WATCH and held.entry.source is not None:
+                self.requires_leader = held.entry.source.header(b"hasleader") == b"true"
+            if held.entry.endpoint == self.bad_endpoint and held.call.startswith(_NEED_LEADER):
+                self.refuse(held, errors.NO_LEADER(), "bad-member")
+            elif held.call == RENEWAL and self.loses_renewal:
+                self.loses_renewal = False
+                self.refuse(held, errors.NO_LEADER(), "break-renewals")
+            elif self._is_explored(held.call):
+                new.append(Offer(held, trio.current_time()))
+            else:
+                passed.append(held.call)
+                self.background[held.entry] = ""
+                self.release(held)
+        self.offers += new
+        self.has_called |= bool(new)
+        return new, passed
+
+    def refuse_calls(self, error: StatusError, fault: str) -> None:
+        """Fail all calls that stand still because of a lasting ``fault``, except those that are late."""
+        late = {offer.held for offer in self.late}
+        self.offers.clear()
+        for held in self._hold.calls:
+            if held not in late:
+                self.refuse(held, error, fault)
+
+    def hold_calls(self) -> None:
+        """Keep all calls standing still.  Forget those whose clients have given up meanwhile."""
+        for held in self._hold.calls:
+            if held.entry.gave_up and not any(held is offer.held for offer in (*self.offers, *self.late)):
+                self.refuse(held, errors.TIMEOUT(), "outage")
+
+    def refuse(self, held: HeldCall, error: StatusError, fault: str) -> None:
+        """Fail a call because of a lasting ``fault``."""
+        held.release(error=error)
+        self.unanswered.append(held.entry)
+        self.background[held.entry] = fault
+
+    def stop_observing(self) -> None:
+        """Note that the streams of elections have ended."""
+        self._observed.clear()
+
+    def take_withdrawn(self) -> list[Offer]:
+        """Drop the calls whose client has given up, and return them."""
+        still_held = set(self._hold.calls)
+        withdrawn = [each for each in self.offers if each.held.entry.gave_up or each.held not in still_held]
+        for offer in withdrawn:
+            self.drop(offer)
+        return withdrawn
+
+    def take_answered(self) -> list[Entry]:
+        """Return the released calls that are done by now."""
+        done = [entry for entry in self.unanswered if entry.is_done]
+        self.unanswered = [entry for entry in self.unanswered if not entry.is_done]
+        return done
+
+    def pass_background_renewals(self, wanted: Collection[str] | None) -> None:
+        """Let renewals through, unless the actor does nothing else and so seems to wait for the answer.
+
+        If ``wanted`` is given, only renewals with these names are kept.
+        """
+        for offer in list(self.offers):
+            if offer.held.call == RENEWAL and not offer.name:
+                count = self._counts[label := keys.label(offer.held.call)] + 1
+                is_alone = self.is_live and len(self.offers) == 1 and not self.awaited
+                is_alone &= trio.current_time() - offer.since < _RENEWAL_SECONDS
+                is_wanted = wanted is None or f"{self._stem}.{label}.{count}" in wanted
+                if not (is_alone and is_wanted and count <= _EXPLORED_RENEWALS and "expire" in self._allowed):
+                    self.offers.remove(offer)
+                    self.background[offer.held.entry] = ""
+                    self.release(offer.held)
+
+    # -- moves
+
+    def moves(self, faults_for: Callable[[Party, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
+        """Return what can happen next to the actor's calls and events."""
+        for offer in sorted(self.offers, key=lambda offer: repr(offer.signature)):
+            if not offer.name:
+                self._name(offer)
+        moves = [
+            Move(each.name, self.name, each.kind, faults_for(self, each, each.kind), each.text)
+            for each in self.offers
+        ]
+        moves += [Move(each.name, self.name, Kind.LATE) for each in self.late]
+        if self.is_live and self.events.pending:
+            faults = faults_for(self, None, Kind.EVENT)
+            moves.append(Move(self._next("event"), self.name, Kind.EVENT, faults, "an event"))
+        return moves
+
+    def idle(self, faults: tuple[str, ...]) -> Move:
+        """Return the move in which ``faults`` can strike a service that has nothing to do."""
+        return Move(f"{self._stem}.idle.1", self.name, Kind.IDLE, faults, "rest")
+
+    def begin_episode(self, number: int) -> None:
+        """Count the moves from 1 again, so that their names don't depend on what came before."""
+        self._stem = f"{self.name}.after{number}"
+        for table in (self._counts, self._repeats, self._made, self.polled):
+            table.clear()
+        for offer in self.offers:
+            offer.name, offer.kind = "", Kind.CALL
+
+    def leases_end(self) -> Move:
+        """Return the move in which :attr:`orphans` run out."""
+        return Move(self._next("leases"), self.name, Kind.LEASES_END)
+
+    def begin(self, move: Move, fault: str) -> Offer | None:
+        """Note that ``move`` is made, and return its call."""
+        offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
+        self._moved = True
+        if fault or move.kind is Kind.EVENT:
+            self.note_progress()
+        if fault == "expire" or (move.kind is Kind.IDLE and not fault):  # the actor notices nothing
+            if offer is not None:
+                offer.kind = Kind.CALL  # a renewal that is paused waits like any call
+            return offer
+        if offer is not None:
+            self.polled.add(offer.signature)
+        elif move.kind is not Kind.IDLE:
+            self._counts["event" if move.kind is Kind.EVENT else "leases"] += 1
+        if move.kind not in (Kind.LATE, Kind.LEASES_END):
+            self.wake(
+                f"{move.name.removeprefix(self._stem)} {fault}",
+                expects_retry=bool(fault) and FORMS[fault].fails_call,
+            )
+        return offer
+
+    def wake(self, move: str | None = None, *, expects_retry: bool = False) -> None:
+        """Note that the server gives the actor something to react to, perhaps by its own ``move``."""
+        self.is_blocked, self.woken_at = False, trio.current_time()
+        if move is not None:
+            self.last_move, self.expects_retry = move, expects_retry
+
+    def note_progress(self) -> None:
+        """Note that the actor has a reason to repeat its calls."""
+        self._repeats.clear()
+
+    def release(self, held: HeldCall, fault: str = "", revision: int = 0) -> None:
+        """Let a call go on.  It may fail with the ``fault`` "lost" or "applied", or read at ``revision``."""
+        error = errors.TIMEOUT() if fault in ("lost", "applied") else None
+        held.release(error=error, applied=fault == "applied", revision=revision)
+        self.unanswered.append(held.entry)
+        if held.call == OBSERVE and error is None:
+            self._observed += held.call.access.reads
+
+    def drop(self, offer: Offer) -> None:
+        """Forget a call without carrying it out."""
+        self.offers.remove(offer)
+        offer.held.release(error=errors.STOPPED())
+
+    def let_go(self) -> None:
+        """Hold nothing any more."""
+        self._hold.release()
+        self.events.release()
+
+    def _is_explored(self, call: SeenCall) -> bool:
+        ranges = (*call.access.reads, *call.access.writes)
+        return (
+            any(map(self._explored_keys.overlaps, ranges)) if ranges else call.startswith(_EXPLORED_SERVICES)
+        )
+
+    def _name(self, offer: Offer) -> None:
+        label, signature = keys.label(offer.held.call), offer.signature
+        offer.name = self._next(label)
+        self._counts[label] += 1
+        offer.number, offer.text = self._counts[label], keys.describe(offer.held.call)
+        self._repeats[signature] += 1
+        self._made[signature] += 1
+        if offer.held.call == RENEWAL:
+            offer.kind = Kind.RENEWAL
+        elif self._repeats[signature] >= _SPINS_FROM or not self._made[signature] % _SPINS_EVERY:
+            offer.kind = Kind.SPIN
+        elif self._repeats[signature] > 1 or not self._made[signature] % _YIELDS_EVERY:
+            offer.kind = Kind.POLL
+
+    def _next(self, label: str) -> str:
+        return f"{self._stem}.{label}.{self._counts[label] + 1}"

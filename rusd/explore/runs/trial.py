@@ -1,0 +1,446 @@
+"""One run of a test: what happens when it calls ``etcd.explore``, and what comes of it."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import secrets
+import string
+import threading
+import time
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
+from typing import Any, Self, TypeVar
+from urllib.parse import urlsplit
+
+import attrs
+import trio
+
+from rusd.base.printable import printable
+from rusd.control.data import Backend
+from rusd.control.faults import Faults
+from rusd.explore import running
+from rusd.explore.findings.narrator import narrate
+from rusd.explore.history import Call, End, History
+from rusd.explore.options import ExploreError, Options
+from rusd.explore.programs.actors import Actor, CommandActor, ForkedActor, ThreadActor, capture_threads
+from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, guess_library
+from rusd.explore.programs.leftovers import end_spinning_threads
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.harm import RULES_OF_DATA, data_of
+from rusd.explore.rules.recovery import routines_of
+from rusd.explore.runs.director import Director, Script
+from rusd.explore.runs.judge import Judge, Reference
+from rusd.explore.runs.ledger import Ledger
+from rusd.explore.runs.outcome import TIME_IS_UP
+from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
+from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
+from rusd.explore.runs.party import Party
+from rusd.explore.runs.steps import Server, Steps
+from rusd.explore.runs.waiting import Habits
+from rusd.explore.schedules.keys import pattern
+from rusd.explore.schedules.schedule import Plan
+from rusd.testing.event_loop import EventLoop
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+T = TypeVar("T")
+
+Program = Callable[[Any], Any] | str | Sequence[Any]
+
+_RENEWAL_SECONDS = 0.3
+_WRITES_AFTER_BACKUP = 10
+"""Other clients write so often after the backup, so that a restore sets the revision back in any case."""
+_ADDRESS = (
+    "Each actor must connect to its own address: a function gets it as its argument, and a command in "
+    "ETCDCTL_ENDPOINTS and RUSD_ENDPOINT. For an address that is fixed in a file, see --port"
+)
+_CHECKED_RULES = ("no-recovery", "missed-events")
+"""After these failures the check still runs, because it tells the harm in the user's own terms."""
+_RELEASE_SECONDS = 0.2
+"""How long a thread may take to end after its server has ended."""
+
+
+@attrs.frozen
+class Run:
+    """What :meth:`rusd.testing.Etcd.explore` returns: how the actors of one run have ended."""
+
+    gave_up: list[str]
+    """The names of the actors that were crashed, or that failed after a fault."""
+    results: dict[str, Any]
+    """What each function has returned, by the name of its actor."""
+    errors: dict[str, BaseException]
+    """The exceptions of the actors that gave up."""
+    output: dict[str, str]
+    """What each actor has printed."""
+    faults: list[str]
+    """The names of the faults in this run."""
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        yield from ()
+        return self
+
+
+@attrs.frozen
+class Stage:
+    """What a run needs of a server.  ``freeze`` stops the time of leases, and is None for a real etcd."""
+
+    loop: EventLoop
+    faults: Faults
+    address_for: Callable[..., Any]
+    find_backend: Callable[[], Awaitable[Backend]]
+    compact: Callable[[], Awaitable[int]]
+    freeze: Callable[[], None] | None
+    control: Any = None
+
+
+@attrs.frozen
+class Cast:
+    """The programs of a run.  Raises :class:`TypeError` or :class:`ValueError` if they can't be run."""
+
+    actors: Sequence[Program]
+    services: Sequence[Program] = ()
+    processes: bool = False
+    async_library: str | None = None
+    has_check: bool = True
+
+    def __attrs_post_init__(self) -> None:
+        if not isinstance(self.services, list | tuple):
+            raise TypeError(f"services must be a list of functions or commands, not {self.services!r}")
+        programs = [*self.actors, *self.services]
+        if not 0 < len(programs) <= len(string.ascii_lowercase):
+            raise ValueError(f"there must be 1 to 26 actors and services, not {len(programs)}")
+        for program in programs:
+            if not _is_command(program) and not callable(program):
+                raise TypeError(
+                    "an actor is a function that takes an address, or a command as text or as a list of "
+                    f"arguments, not {program!r}"
+                )
+        if self.async_library not in (None, *ASYNC_LIBRARIES):
+            raise ValueError(f'async_library must be "asyncio" or "trio", not {self.async_library!r}')
+
+
+class _Stopped(BaseException):
+    """Leaves the test without its check, because the run has its verdict."""
+
+
+class Trial:
+    """One run of a test with ``plan``.  With ``needs_rusd``, it stops at once on a real etcd.
+
+    Commands get ``variables`` in their environment.  ``note`` gets a text while the run waits for something.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        mode: Mode,
+        habits: Habits,
+        *,
+        needs_rusd: bool = False,
+        note: Callable[[str], None] = lambda text: None,
+    ) -> None:
+        self.variables: dict[str, str] = {}
+        self.has_check: bool | None = None
+        """Whether a command checks the run, or None for a test in Python."""
+        self.login: dict[str, str] = {}
+        """The variables with which that command logs in."""
+        self.stage: Stage | None = None
+        """The server, once the test has called ``explore``."""
+        self.outcome: Outcome | None = None
+        self.was_refused = False
+        """Whether the run was stopped because of ``needs_rusd``."""
+        self._note = note
+        self._plan = plan
+        self._mode = mode
+        self._habits = habits
+        self._needs_rusd = needs_rusd
+        self._earlier: Stage | None = None
+        self._threads: set[threading.Thread] | None = None  # before the actors
+        self._actors: list[Actor] = []
+        self._cleanup = contextlib.ExitStack()
+
+    @contextlib.contextmanager
+    def around_test(self, earlier: Stage | None = None) -> Iterator[None]:
+        """Run the test in the ``with`` block.  ``earlier`` is the server of the run before."""
+        self._earlier = earlier
+        try:
+            with running.offered(lambda: self):
+                yield
+        except BaseException as error:
+            self.end(error)
+        else:
+            self.end(None)
+
+    def end(self, error: BaseException | None) -> None:
+        """Note the end of the test.  Raises its ``error`` again, unless that is a failed check."""
+        self.stop_actors()
+        if error is None or isinstance(error, _Stopped):
+            return
+        if isinstance(error, BaseExceptionGroup) and error.subgroup(_Stopped):
+            return
+        ending = Ending.of_error(error)
+        is_failure = ending.is_assertion or isinstance(error, Exception)
+        if self.outcome is None or not is_failure or isinstance(error, ExploreError):
+            raise error
+        failure, earlier = (
+            Failure("check", ending.summary, ending.details, ending.place),
+            self.outcome.failure,
+        )
+        if earlier is not None:
+            failure = attrs.evolve(failure, details=(f"{earlier.headline}.", *failure.details))
+        self.outcome = attrs.evolve(self.outcome, failure=failure, is_suspicion=self.outcome.has_services)
+
+    def settle(self, check: Callable[[], T]) -> T:
+        """Call a ``check``, which returns what is wrong.  Services need time, so it is tried for a while."""
+        assert self.outcome is not None
+        seconds = self._mode.check_seconds(self.outcome.options.patience) * self.outcome.has_services
+        began = time.monotonic()
+        while (problem := check()) and (waited := time.monotonic() - began) < seconds:
+            time.sleep(min(max(0.05, waited / 2), 1.0))
+        if not problem and self._mode.confirms:
+            longest = max(self.outcome.longest_wait, time.monotonic() - began)
+            self.outcome = attrs.evolve(self.outcome, longest_wait=longest)
+        return problem
+
+    def stop_actors(self) -> None:
+        """Kill the processes that are left, and tell the threads to end."""
+        self._cleanup.close()
+
+    def join(self) -> None:
+        """Wait for the threads of the actors, which the end of their server has released."""
+        for actor in self._actors:
+            actor.wait(_RELEASE_SECONDS)
+        if self._threads is not None:
+            end_spinning_threads(self._threads)
+
+    def explore(self, stage: Stage, cast: Cast, options: Options) -> Run:
+        """Run the actors once."""
+        if self.stage is not None:
+            raise ExploreError("a test can call etcd.explore only once; make a second test for the other one")
+        self.stage = stage
+        self._threads = set(threading.enumerate())
+        if self._earlier is not None and self._earlier.loop is stage.loop:
+            raise ExploreError("each run needs a new server: use the fixture etcd, and not etcd_session")
+        self._earlier = None
+        if self._needs_rusd and stage.freeze is None:
+            self.was_refused = True
+            raise _Stopped
+        names = string.ascii_lowercase[: len(cast.actors) + len(cast.services)]
+        fixed = names[len(cast.actors) % len(names)]  # the first service, or else the first actor
+        try:
+            addresses = [
+                stage.address_for(name, port=options.port * (name == fixed), endpoints=options.endpoints)
+                for name in names
+            ]
+        except ValueError as error:
+            raise ExploreError(str(error)) from None
+        for address in addresses:  # many libraries can't take a URL
+            address.env["RUSD_ENDPOINT"] = ",".join(address.endpoints)
+        if options.auth:
+            stage.loop.run(self._add_users, stage, addresses)
+        if self.has_check is not None:
+            cast = attrs.evolve(cast, has_check=self.has_check)
+        ports = {urlsplit(url).port or 0 for address in addresses for url in address.urls}
+        for name, program in zip(names, (*cast.actors, *cast.services), strict=True):
+            self._actors.append(actor := self._actor(name, program, cast, ports))
+            self._cleanup.callback(actor.stop)
+        capture_threads(self._cleanup)
+        scope = trio.CancelScope()
+        self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
+        outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
+        self.outcome = outcome
+        if outcome.overrun or (outcome.failure is not None and outcome.failure.kind not in _CHECKED_RULES):
+            raise _Stopped
+        assert isinstance(run, Run)
+        return run
+
+    def _actor(self, name: str, program: Program, cast: Cast, ports: set[int]) -> Actor:
+        if not callable(program):
+            return CommandActor(name, program, self.variables | {"RUSD_ACTOR": name})
+        function = Function(program, cast.async_library or guess_library(program))
+        return ForkedActor(name, function, ports) if cast.processes else ThreadActor(name, function)
+
+    async def _add_users(self, stage: Stage, addresses: Sequence[Any]) -> None:
+        password = secrets.token_hex(8)
+        for address in addresses:
+            await stage.control.add_user(address.name, password)
+            address.user, address.password = address.name, password
+            address.env["ETCDCTL_USER"] = f"{address.name}:{password}"
+        await stage.control.add_user("check", password)
+        self.login = {"ETCDCTL_USER": f"check:{password}"}
+        await stage.control.enable_auth(password)
+
+    async def _direct(
+        self, stage: Stage, addresses: Sequence[Any], cast: Cast, options: Options, scope: trio.CancelScope
+    ) -> tuple[Outcome, Run]:
+        """Make the run, in the server's event loop."""
+        mode = self._mode
+        parties = [
+            Party(actor, address, stage.faults, options, is_service=index >= len(cast.actors))
+            for index, (actor, address) in enumerate(zip(self._actors, addresses, strict=True))
+        ]
+        history = History([party.name for party in parties if party.is_service])
+        ledger = Ledger(await stage.find_backend(), stage.compact)
+        server = Server(
+            stage.faults, stage.control, stage.freeze is None, await _back_up(stage, ledger, options)
+        )
+        reference = mode.reference or Reference()
+        judge = Judge(
+            history, reference, mode.waits(options.patience, has_check=cast.has_check), options.allow
+        )
+        limits = mode.limits(options.patience, has_check=cast.has_check, retries_check=bool(self.has_check))
+        script = Script(
+            self._plan,
+            options.faults,
+            limits,
+            self._habits,
+            mode.turns,
+            mode.tells,
+            [*reference.routines],
+            self._note,
+        )
+        director = Director(Steps(parties, server, ledger, history, keeps_output=mode.tells), judge, script)
+        with scope, trio.move_on_after(max(0.0, mode.deadline - time.monotonic())) as budget:
+            async with trio.open_nursery() as nursery:
+                if stage.freeze is None:
+                    nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
+                else:
+                    stage.freeze()
+                await director.run()
+                nursery.cancel_scope.cancel()
+        for party in parties:
+            party.let_go()
+        seen = director.seen
+        if budget.cancelled_caught:
+            awaited = judge.waits_for and judge.waits_for.failure
+            seen.overrun = TIME_IS_UP + (
+                f" before it was clear whether {awaited.headline}" if awaited else ""
+            )
+        elif not history.strikes and not mode.turns:
+            _check_calls(parties, options, judge.failure, seen.unconnected)
+        judge.close_episode()
+        outcome = Outcome(
+            options,
+            director.trace,
+            judge.failure,
+            narrate(history) if mode.tells else (),
+            seen.timers,
+            has_departed=director.has_departed,
+            is_disturbed=seen.is_disturbed,
+            overrun=seen.overrun,
+            services=history.services,
+            has_check=cast.has_check,
+            on_etcd=stage.freeze is None,
+            sleepers=seen.sleepers,
+            silent=[party.name for party in parties if not party.has_called],
+            commands={party.name: party.actor.text for party in parties},
+            is_suspicion=judge.is_suspicion,
+            longest_wait=judge.longest_wait,
+            episodes=judge.episodes,
+            hints=frozenset(mistake.rule for mistake in judge.mistakes),
+            mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
+            data=None if any(end.how != "returned" for end in history.of(End)) else data_of(ledger.changed),
+            reference=None if history.strikes else _reference_of(history),
+            is_waiting=judge.waits_for is not None or bool(judge.doubt),
+        )
+        return outcome, _run_of(parties, [strike.kind.name for strike in history.strikes])
+
+
+def current_trial() -> Trial:
+    """Return the trial of the running test.  Raises :class:`ExploreError` if there is none."""
+    trial: Trial | None = running.find_trial()
+    if trial is None:
+        raise ExploreError(
+            "etcd.explore must run the test again for each schedule. Call it in the body of a pytest test, "
+            "or put the code into a function test(etcd) and call rusd.explore.run_test(test)"
+        )
+    return trial
+
+
+def _is_command(program: object) -> bool:
+    if isinstance(program, list | tuple):
+        return bool(program) and all(isinstance(each, str | os.PathLike) for each in program)
+    return isinstance(program, str)
+
+
+def _run_of(parties: Sequence[Party], faults: list[str]) -> Run:
+    endings = {
+        party.name: party.actor.ending for party in parties if not party.is_live and party.actor.ending
+    }
+    return Run(
+        gave_up=[name for name, ending in endings.items() if ending.error is not None],
+        results={name: ending.result for name, ending in endings.items() if ending.error is None},
+        errors={name: ending.error for name, ending in endings.items() if ending.error is not None},
+        output={party.name: party.actor.output.text for party in parties},
+        faults=faults,
+    )
+
+
+def _reference_of(history: History) -> Reference:
+    changes = [change for call in history.of(Call) for change in call.changes]
+    return Reference(
+        routines_of(history), frozenset(pattern(each.key) for each in changes if each.is_deletion)
+    )
+
+
+async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[], Awaitable[int]]:
+    """Return a function that restores the server as it is now, and returns its revision."""
+    backup = None
+    if "restore" in options.faults and stage.freeze is not None:
+        backup = await stage.control.back_up()
+        for _ in range(_WRITES_AFTER_BACKUP):
+            await ledger.write_unrelated(())
+
+    async def restore() -> int:
+        if backup is None:
+            raise ExploreError("the fault restore can't strike a real etcd")
+        await stage.control.restore_backup(backup)
+        ledger.rewind(await stage.find_backend())
+        await ledger.write_unrelated(())
+        return ledger.revision
+
+    return restore
+
+
+def _check_calls(
+    parties: Sequence[Party], options: Options, failure: Failure | None, unconnected: Party | None
+) -> None:
+    """Raise :class:`ExploreError` if an actor could not start, or if there was no call to explore."""
+    problems = []
+    for party in parties:
+        ending = party.actor.ending
+        if ending is not None and ending.error is not None and not party.has_called:
+            problems.append(_with_output(f"{party.name} has failed: {ending.summary}", party))
+            if not ending.has_started:
+                raise ExploreError(problems[-1])
+    if unconnected is not None:
+        ending = unconnected.actor.ending
+        state = "" if ending is None else f", and has ended with {ending.summary or 'exit status 0'}"
+        raise ExploreError(
+            _with_output(
+                f"the service {unconnected.name} has never connected{state}. {_ADDRESS}", unconnected
+            )
+        )
+    if any(party.has_called for party in parties):
+        return
+    # An actor may have failed so early that the others had no time for a call.
+    if problems and failure is not None:
+        raise ExploreError("\n".join(["no actor has made a call", *problems]))
+    keys = f" for a key with the prefix {options.prefix!r}" if options.prefix else ""
+    raise ExploreError(f"no actor has made a call{keys}. {_ADDRESS}")
+
+
+def _with_output(text: str, party: Party) -> str:
+    details = party.actor.ending.details if party.actor.ending else ()
+    printed = party.actor.output.text.splitlines()[-10:]
+    return "\n  ".join(map(printable, [text, *details, *printed]))
+
+
+async def _keep_alive(ledger: Ledger) -> None:
+    while True:
+        await trio.sleep(_RENEWAL_SECONDS)
+        await ledger.renew_leases()
+
+
+def _cancel(loop: EventLoop, scope: trio.CancelScope) -> None:
+    with contextlib.suppress(RuntimeError):  # the server has ended
+        loop.call(scope.cancel)

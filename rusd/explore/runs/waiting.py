@@ -1,0 +1,307 @@
+"""Decides when the actors have gone as far as they can.  Sans-IO: evidence and time come from outside.
+
+Time never decides that something is wrong, only that the next move may be made.  If that is too early, an
+actor has been slow, which a correct program must bear.  The exception is a hang, for which all threads must
+have slept for the whole patience.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from enum import Enum, auto
+from typing import Protocol
+
+import attrs
+
+from rusd.explore.schedules.schedule import Kind, Move
+
+LINGER_SECONDS = 1.0
+"""How long the others wait for an actor that sleeps, if it doesn't wait for anything in etcd."""
+
+TIMER_SECONDS = 0.25
+"""A watcher that goes on without an event has a short timer, or after this time it has timed out."""
+
+BUSY_SECONDS = 4.0
+"""How long they wait for one that is awake, starts, or calls ``sleep``.  Many clients give up after 5 s."""
+
+ETCD_LAG_SECONDS = 0.15
+"""A real etcd looks for watchers that are behind every 100 ms."""
+
+_BUSY_FROM, _BUSY_SHARE = 3, 0.05
+"""If a thread has stayed awake so many times in a row, the wait for it is cut to this share."""
+
+_SPINS_PER_SECOND = 250
+"""With so many polls for each second of patience, an actor that never sleeps counts as waiting too."""
+
+
+class State(Enum):
+    """Where a run stands.  After each move it is ``SETTLING``, and then in any of the other states."""
+
+    SETTLING = auto()
+    """Some actor still reacts to the last move."""
+    EXPECTING = auto()
+    """A move that the plan counts on has not come yet."""
+    READY = auto()
+    """The next move can be made."""
+    BLOCKED = auto()
+    """Every actor waits or polls, but not for long enough to mean anything."""
+    ORPHANED = auto()
+    """Every actor waits or polls, so the leases of those that have ended run out."""
+    STUCK = auto()
+    """The actors have waited for the whole patience."""
+    IDLE = auto()
+    """Only services are left, and they have nothing to do or follow their routine."""
+    TOO_LONG = auto()
+    """The run has too many steps for a verdict."""
+    STALLED = auto()
+    """The actors are awake, but have made no progress for too long."""
+
+
+class Evidence(Protocol):
+    """What is known about the threads.  :class:`~rusd.explore.runs.quiet.Quiet` explains it."""
+
+    is_still: bool
+    silence: float
+    stall: float
+    slept: float
+
+    @property
+    def elapsed(self) -> float: ...
+
+    @property
+    def since_progress(self) -> float: ...
+
+    def sleeps_on(self) -> bool: ...
+
+
+class Subject(Protocol):
+    """What is known about an actor.  :class:`~rusd.explore.runs.party.Party` explains it."""
+
+    name: str
+    is_service: bool
+    is_live: bool
+    is_blocked: bool
+    was_crashed: bool
+    gave_up: bool
+    expects_retry: bool
+    last_move: str
+
+    @property
+    def offers(self) -> Sequence[object]: ...
+
+    @property
+    def orphans(self) -> Sequence[int]: ...
+
+    @property
+    def awaited(self) -> Sequence[object]: ...
+
+    @property
+    def is_routine(self) -> bool: ...
+
+    @property
+    def has_new_call(self) -> bool: ...
+
+    def is_in_sleep(self) -> bool: ...
+
+
+@attrs.define
+class Habits:
+    """What the runs so far have shown about the program.  It only saves time."""
+
+    waits_elsewhere: set[tuple[str, str]] = attrs.Factory(set)
+    """Actors, with the move after which it was in vain to wait for them."""
+    busy_streak: int = 0
+    """How many times in a row some thread has stayed awake."""
+    connects_late: bool = False
+    """Whether the services make their first call only after the actors have started."""
+
+
+@attrs.frozen
+class Limits:
+    """How long a run waits, in seconds, and how long it may be."""
+
+    patience: float
+    """All threads must sleep so long for a hang."""
+    idle: float
+    """Services must sleep so long before the check; a quarter of it if they wait for events."""
+    stall: float
+    """A run gives no verdict after so long without progress."""
+    is_patient: bool
+    """Whether ``patience`` is the full one, and not the shorter one of the search."""
+    steps: int = 2000
+    routine_steps: int = 8
+    """After the last actor has ended, services that only repeat their calls are idle after so many."""
+    quiet: float = 0.0
+    """Services that make no calls must sleep so long before they are idle, whatever they wait for."""
+    connect: float = 60.0
+    """A service must make its first call within so long, over all its starts."""
+    head_start: float = 12.0
+    """The actors start without a first call of a service if the services have slept so long."""
+    fault: float = 12.0
+    """The full patience, of which a lasting fault takes a share."""
+    chatter: float = float("inf")
+    """Services that keep making new calls are idle after so long without an actor or a fault."""
+
+
+class Waiting:
+    """The state of one run.  ``timers`` are those of the plan."""
+
+    def __init__(
+        self,
+        parties: Sequence[Subject],
+        limits: Limits,
+        habits: Habits,
+        timers: Mapping[str, float],
+        *,
+        is_real_etcd: bool = False,
+    ) -> None:
+        self.state = State.SETTLING
+        self.is_routine = False
+        """Whether the services were found to do nothing but repeat their calls."""
+        self._parties = parties
+        self._limits = limits
+        self._habits = habits
+        self._timers = timers
+        self._is_real_etcd = is_real_etcd
+        self._all_called_at = 0.0
+        self._spins = 0  # since the last progress
+        self._pollers: set[str] = set()
+        self._steps = 0
+        self._routine_steps = 0  # in a row
+        self._routine_since: float | None = None
+        self._alone_since: float | None = None  # of the services
+
+    @property
+    def actors(self) -> list[Subject]:
+        """The actors that have not ended, without the services."""
+        return [party for party in self._live if not party.is_service]
+
+    @property
+    def orphaned(self) -> list[Subject]:
+        """The parties whose former leases run out when nothing else can happen."""
+        return [party for party in self._parties if party.orphans and (self.actors or party.gave_up)]
+
+    @property
+    def _live(self) -> list[Subject]:
+        return [party for party in self._parties if party.is_live]
+
+    def note_move(self, move: Move, fault: str, now: float) -> bool:
+        """Note that ``move`` is made, and return whether it is progress."""
+        is_alone = not self.actors
+        if is_alone and move.kind is not Kind.LEASES_END and all(each.is_routine for each in self._parties):
+            self._routine_steps += 1
+        elif move.kind is not Kind.IDLE:
+            self._routine_steps, self._routine_since = 0, now
+        if fault or not is_alone or move.kind is Kind.LEASES_END or self._alone_since is None:
+            self._alone_since = now
+        if move.kind is Kind.IDLE and fault:
+            self._steps, self._routine_steps, self._routine_since = 0, 0, now
+        if move.kind is Kind.SPIN:
+            self._spins += 1
+            self._pollers.add(move.actor)
+            return False
+        self._steps += 1
+        if move.kind is not Kind.RENEWAL:
+            self._spins, self._pollers = 0, set()
+        return move.kind is not Kind.RENEWAL
+
+    def forgive_steps(self) -> None:
+        """Do not count the steps so far, because a rule is waiting to see whether they go on."""
+        self._steps = 0
+
+    def begin_settling(self) -> None:
+        """Note that an actor has something to react to."""
+        self.state, self._all_called_at = State.SETTLING, 0.0
+
+    def has_settled(self, evidence: Evidence, release_renewals: Callable[[], bool]) -> bool:
+        """Return whether each actor has made a call, has ended, or waits.
+
+        ``release_renewals`` lets renewals of leases through, and returns whether an actor has waited for one.
+        """
+        habits, elapsed = self._habits, evidence.elapsed
+        if elapsed > TIMER_SECONDS:
+            release_renewals()
+        if any(party.was_crashed for party in self._live) and elapsed < self._limits.stall:
+            return False
+        running = [each for each in self._live if not each.is_blocked and not each.offers]
+        longest = BUSY_SECONDS if running else TIMER_SECONDS
+        if habits.busy_streak >= _BUSY_FROM:
+            longest *= _BUSY_SHARE
+        lag = ETCD_LAG_SECONDS if self._is_real_etcd and any(each.awaited for each in self._live) else 0.0
+        linger = max([lag, *map(self._linger, running)])
+        self._all_called_at = elapsed if running else self._all_called_at
+        is_overdue = elapsed > longest + linger + (0.0 if running else self._all_called_at)
+        if not is_overdue and not evidence.is_still:
+            return False
+        if release_renewals() or (not is_overdue and evidence.silence < linger):
+            return False
+        habits.busy_streak = 0 if evidence.is_still else habits.busy_streak + 1
+        if evidence.silence >= LINGER_SECONDS:
+            habits.waits_elsewhere |= {(party.name, party.last_move) for party in running}
+        return True
+
+    def decide(self, evidence: Evidence, moves: Sequence[Move], now: float, *, is_missing: bool) -> State:
+        """Return the state of a run that has settled.  With ``is_missing``, the plan wants another move."""
+        self.state = self._decide(evidence, moves, now, is_missing)
+        return self.state
+
+    def _decide(self, evidence: Evidence, moves: Sequence[Move], now: float, is_missing: bool) -> State:
+        limits, actors = self._limits, self.actors
+        if is_missing and evidence.silence < LINGER_SECONDS and evidence.elapsed < BUSY_SECONDS:
+            return State.EXPECTING
+        if self._steps >= limits.steps:
+            return State.TOO_LONG
+        self.is_routine = not actors and self._follow_routine(now)
+        has_news = any(party.has_new_call for party in self._parties)
+        if not self.is_routine and (has_news or any(move.kind < Kind.SPIN for move in moves)):
+            return State.READY
+        is_asleep = actors and not moves and not any(party.awaited for party in actors)
+        if self.orphaned and (not is_asleep or evidence.stall >= min(limits.patience, LINGER_SECONDS)):
+            return State.ORPHANED
+        if not actors and (self.is_routine or self._are_idle(evidence)):
+            return State.IDLE
+        if actors and self._is_stuck(evidence):
+            return State.STUCK
+        # Each poll takes time in which not all threads sleep, so pollers need longer to reach their patience.
+        stall = limits.stall * (4 if self._all_poll() else 1)
+        return State.STALLED if evidence.since_progress > stall else State.BLOCKED
+
+    def _linger(self, party: Subject) -> float:
+        """Return how long an actor must have slept to count as waiting for another one."""
+        is_known = (party.name, party.last_move) in self._habits.waits_elsewhere
+        if is_known or (party.awaited and not party.expects_retry):
+            return self._timers.get(party.name, 0.0)
+        will_come = not party.last_move or (not party.is_service and party.is_in_sleep())
+        return BUSY_SECONDS if will_come and not party.awaited else LINGER_SECONDS
+
+    def _follow_routine(self, now: float) -> bool:
+        limits = self._limits
+        if self._alone_since is not None and now - self._alone_since >= limits.chatter:
+            return True
+        is_long = self._routine_since is None or now - self._routine_since >= limits.idle
+        return self._routine_steps >= limits.routine_steps and is_long
+
+    def _are_idle(self, evidence: Evidence) -> bool:
+        """Return whether the services have slept for long enough that the check may run."""
+        idle, live = self._limits.idle, self._live
+        if not live or evidence.stall >= max(idle, self._limits.quiet):
+            return True
+        if self._limits.quiet and evidence.stall < self._limits.quiet:
+            return False
+        return (
+            all(party.awaited for party in live) and evidence.stall >= idle / 4 and not evidence.sleeps_on()
+        )
+
+    def _is_stuck(self, evidence: Evidence) -> bool:
+        patience = self._limits.patience
+        if self._all_poll():
+            is_tireless = self._spins >= _SPINS_PER_SECOND * patience and evidence.since_progress >= patience
+            return (is_tireless or evidence.slept >= patience) and not evidence.sleeps_on()
+        if evidence.stall < patience or not evidence.is_still or evidence.sleeps_on():
+            return False
+        # An actor may count down with several sleeps.  One that watches or polls may sleep while it waits.
+        sleeping = [party for party in self.actors if not party.awaited and party.name not in self._pollers]
+        return not any(party.is_in_sleep() for party in sleeping)
+
+    def _all_poll(self) -> bool:
+        return bool(self.actors) and all(party.offers for party in self.actors)

@@ -1,0 +1,151 @@
+"""What a search has covered, and which of its runs have given no verdict.  Sans-IO."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import attrs
+
+from rusd.explore.schedules.equivalence import Trace
+from rusd.explore.schedules.schedule import Plan, Scheduler
+
+
+class Undecided(NamedTuple):
+    """A run without a verdict: the token that repeats it, and why it has none."""
+
+    token: str
+    reason: str
+
+
+@attrs.define
+class Coverage:
+    """What a search has covered.  ``str()`` gives it as a sentence."""
+
+    depth: int
+    """The most departures that a schedule may have."""
+    runs: int = 0
+    """How many schedules were run."""
+    skipped: int = 0
+    """How many schedules were not run, because they only reorder commuting calls of another one."""
+    unrepeated: int = 0
+    """In how many runs the program made other calls than before, so that the run missed its schedule."""
+    inconclusive: int = 0
+    """How many runs gave no verdict: a failure did not repeat, a client timed out, or a run was too long."""
+    full_depth: int = -1
+    """All schedules with up to so many departures were tried."""
+    silent: tuple[str, ...] = ()
+    """The actors that have made no call."""
+    sleepers: tuple[str, ...] = ()
+    """The actors that have slept for so long that the others went on, so that some orders were not tried."""
+    doubt: str = ""
+    """The headline of the first failure that was not confirmed."""
+    failed: int = 0
+    """How many runs have failed."""
+    undecided: list[Undecided] = attrs.Factory(list)
+    """The token and the reason for each run that is unrepeated or inconclusive."""
+    untested: tuple[str, ...] = ()
+    """The faults for which no run has given a verdict, although they were to strike."""
+    deviation: str = ""
+    """The first call at which the program has not repeated itself."""
+    stopped_by: str = ""
+    """What has ended the search early, if it was not the budget of runs."""
+    warnings: list[AssertionError] = attrs.Factory(list)
+    """The findings that are only warnings."""
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether every run has followed its schedule, and has given a verdict."""
+        return not self.unrepeated and not self.inconclusive and not self.sleepers
+
+    @property
+    def schedules(self) -> int:
+        """How many schedules were tried, whether run or skipped."""
+        return self.runs + self.skipped
+
+    @property
+    def complete(self) -> bool:
+        """Whether every schedule with up to ``depth`` departures is known to pass."""
+        return self.full_depth >= self.depth and self.is_exact and not self.failed
+
+    def __str__(self) -> str:
+        is_exact = self.is_exact
+        if self.full_depth >= self.depth:
+            is_all = is_exact and not self.failed
+            text = f"{'all ' * is_all}{count(self.schedules, 'schedule')} with {_up_to(self.depth)}"
+        else:
+            text = f"{self.schedules} of more; the budget ended"
+            if self.stopped_by:
+                text = f"{count(self.schedules, 'schedule')} of more; {self.stopped_by} ended the search"
+            if self.full_depth > 0 and is_exact:
+                text += f" after all schedules with {_up_to(self.full_depth)}"
+        if self.skipped:
+            verb = "reorders" if self.skipped == 1 else "reorder"
+            text += f" ({count(self.runs, 'run')}; {self.skipped} only {verb} calls that commute)"
+        names = " or ".join(self.sleepers)
+        parts = (
+            self.failed and f"{count(self.failed, 'run')} failed",
+            self.inconclusive
+            and f"{count(self.inconclusive, 'run')} gave no verdict"
+            + (self.doubt and f" (not confirmed: {self.doubt})"),
+            self.untested and f"not tested: {', '.join(self.untested)}",
+            self.sleepers and f"some orders are missing, because the others went on while {names} slept",
+            self.silent and f"{' and '.join(self.silent)} made no call by default",
+            self.unrepeated
+            and (self.deviation and f"{self.deviation}, so ")
+            + f"in {count(self.unrepeated, 'run')} the program did not repeat itself",
+        )
+        return "; ".join([text, *map(str, filter(None, parts))])
+
+
+class Recorder:
+    """Counts the runs of a search in ``coverage``.  It knows the words for at most ``most_moves`` moves."""
+
+    def __init__(self, coverage: Coverage, most_moves: int = 20_000) -> None:
+        self._coverage = coverage
+        self._most_moves = most_moves
+        self._texts: dict[str, str] = {}
+
+    def record(self, plan: Plan, trace: Trace, scheduler: Scheduler, *, doubt: str, has_failed: bool) -> bool:
+        """Count a run, whose choices ``scheduler`` has made.  Return whether it has passed as planned."""
+        coverage = self._coverage
+        coverage.runs += 1
+        for move in (*trace.first, *(move for step in trace.steps for move in step.after)):
+            if move.text and len(self._texts) < self._most_moves:
+                self._texts[move.name] = move.text
+        if has_failed:
+            coverage.failed += 1
+        elif doubt:
+            coverage.inconclusive += 1
+            coverage.undecided.append(Undecided(plan.token, doubt))
+        elif scheduler.left or scheduler.offered[: len(plan.expected)] != list(plan.expected):
+            deviation = self._deviation(plan, scheduler)
+            coverage.unrepeated += 1
+            coverage.deviation = coverage.deviation or deviation
+            reason = "the program did not repeat itself" + (deviation and f": {deviation}")
+            coverage.undecided.append(Undecided(plan.token, reason))
+        else:
+            return True
+        return False
+
+    def _deviation(self, plan: Plan, scheduler: Scheduler) -> str:
+        """Describe the first call that is missing in a run, or new in it."""
+        missing, new = [each.at.partition("@")[0] for each in scheduler.left], []
+        for step, expected in enumerate(plan.expected):
+            offered = scheduler.offered[step] if step < len(scheduler.offered) else frozenset()
+            if offered != expected:
+                missing, new = sorted(expected - offered), sorted(offered - expected)
+                break
+        for names, verb in ((missing, "did not come to"), (new, "came unexpectedly to")):
+            for name in names:
+                if text := self._texts.get(name):
+                    return f'{name.partition(".")[0]} {verb} "{text}"'
+        return ""
+
+
+def count(number: int, noun: str) -> str:
+    """Return for example "1 run" or "2 runs"."""
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def _up_to(depth: int) -> str:
+    return f"up to {count(depth, 'departure')}"

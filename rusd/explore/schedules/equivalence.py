@@ -1,0 +1,193 @@
+"""Predicts the runs that would only reorder commuting steps of earlier runs.  Sans-IO.
+
+Two steps commute unless one of them writes what the other reads or writes.  So the result of a step depends
+only on the earlier steps with which it conflicts, its *causes*.  A move with the same causes as in an earlier
+run is the same *event*, and makes the same moves possible.  Thus a schedule can be followed on paper for as
+long as its events are known.  If it ends with the same set of events as an earlier run, it need not be run.
+
+The search still visits every schedule within its bound, and only saves the runs.  Sleep sets would save the
+visits too, but they miss schedules when the number of departures is bounded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import attrs
+
+from rusd.explore.schedules.schedule import Departure, Move, Scheduler
+
+Span = tuple[bytes, bytes]
+"""A range of names: the first one, and the one after the last.  Its first byte says what is named."""
+
+EVERYTHING: Span = (b"", b"\xff")
+
+_KEYS, _AFTER_KEYS = b"k", b"l"
+
+
+def keys_span(first: bytes, after: bytes | None) -> Span:
+    """Return the span of the keys from ``first`` to before ``after``, or to the end."""
+    return _KEYS + first, _AFTER_KEYS if after is None else _KEYS + after
+
+
+def actor_span(actor: str) -> Span:
+    """Return the span that stands for the state of an actor."""
+    return b"a%b." % actor.encode(), b"a%b/" % actor.encode()
+
+
+def leases_span(owner: str) -> Span:
+    """Return the span that stands for the leases of an actor."""
+    return b"t%b." % owner.encode(), b"t%b/" % owner.encode()
+
+
+@attrs.frozen
+class Step:
+    """A move that was made, what it has read and written, and the moves that were possible afterwards."""
+
+    move: Move
+    fault: str
+    reads: frozenset[Span]
+    writes: frozenset[Span]
+    after: tuple[Move, ...]
+
+
+@attrs.frozen
+class Trace:
+    """A run as the search sees it.  ``first`` are the moves that were possible at its beginning."""
+
+    actors: tuple[str, ...]
+    first: tuple[Move, ...]
+    steps: tuple[Step, ...]
+
+    def follow(self, departures: Sequence[Departure]) -> Scheduler:
+        """Return a scheduler that has made the choices of this run."""
+        scheduler, moves = Scheduler(departures, self.actors), self.first
+        for step in self.steps:
+            scheduler.choose(moves)
+            moves = step.after
+        return scheduler
+
+
+_Causes = tuple[frozenset[int], tuple[int, ...]]
+
+
+@attrs.frozen(eq=False)
+class _Event:
+    number: int
+    reads: frozenset[Span]
+    writes: frozenset[Span]
+    causes: _Causes
+    offers: Mapping[str, frozenset[Move]]  # the next moves of the actors that it has affected
+
+
+class _Past:
+    """The events of one run so far."""
+
+    def __init__(self, moves: Iterable[Move]) -> None:
+        self.offers = _by_actor(moves)
+        self._events: list[_Event] = []
+        self._latest: dict[str, int] = {}  # the last event that has affected each actor
+
+    @property
+    def identity(self) -> bytes:
+        """A value that two runs share if they have the same events."""
+        return b",".join(b"%x" % number for number in sorted(event.number for event in self._events))
+
+    def index(self, move: Move, fault: str) -> tuple[int, str, str]:
+        return self._latest.get(move.actor, -1), move.name, fault
+
+    def causes(self, reads: frozenset[Span], writes: frozenset[Span]) -> _Causes:
+        """Return the events that conflict with a step, and the order of those that wrote its keys.
+
+        The order matters because revisions show it, for example to a lock that asks for the oldest key.
+        """
+        touched = reads | writes
+        keys = [span for span in touched if span[0].startswith(_KEYS)]
+        conflicts = [
+            event
+            for event in self._events
+            if _overlap(event.writes, touched) or _overlap(event.reads, writes)
+        ]
+        return (
+            frozenset(event.number for event in conflicts),
+            tuple(event.number for event in conflicts if _overlap(event.writes, keys)),
+        )
+
+    def add(self, event: _Event) -> None:
+        self._events.append(event)
+        self.offers.update(event.offers)
+        self._latest.update(dict.fromkeys(event.offers, event.number))
+
+
+class KnownRuns:
+    """The events of the runs so far: at most ``most_events``, from runs of at most ``most_steps``."""
+
+    def __init__(self, *, most_events: int = 5000, most_steps: int = 200) -> None:
+        self._most_events = most_events
+        self._most_steps = most_steps
+        self._count = 0
+        self._events: dict[tuple[int, str, str], list[_Event]] = {}
+        self._ends: set[bytes] = set()
+        self._start: Trace | None = None
+        self._is_trusted = True  # until the program has reacted differently to the same event
+
+    def learn(self, trace: Trace) -> None:
+        """Remember a run that has passed."""
+        self._start = self._start or trace
+        if len(trace.steps) > self._most_steps or self._count >= self._most_events:
+            return
+        self._is_trusted &= set(trace.first) == set(self._start.first)
+        past = _Past(trace.first)
+        for step in trace.steps:
+            after = _by_actor(step.after)
+            offers = {
+                actor: after.get(actor, frozenset())
+                for actor in trace.actors
+                if actor == step.move.actor
+                or actor_span(actor) in step.writes
+                or after.get(actor, frozenset()) != past.offers.get(actor, frozenset())
+            }
+            writes = step.writes | {actor_span(actor) for actor in offers}
+            past.add(self._event(past, step, writes, offers))
+        self._ends.add(past.identity)
+
+    def predict(self, departures: Sequence[Departure]) -> Scheduler | None:
+        """Return the choices of a schedule if its run would be equivalent to a known one, else None."""
+        if self._start is None or not self._is_trusted:
+            return None
+        scheduler, past = Scheduler(departures, self._start.actors), _Past(self._start.first)
+        while past.identity not in self._ends:
+            moves = [move for offers in past.offers.values() for move in offers]
+            if not moves:
+                return None
+            candidates = self._events.get(past.index(*scheduler.choose(moves)), ())
+            event = next((e for e in candidates if past.causes(e.reads, e.writes) == e.causes), None)
+            if event is None:
+                return None
+            past.add(event)
+        return None if scheduler.left else scheduler
+
+    def _event(
+        self, past: _Past, step: Step, writes: frozenset[Span], offers: Mapping[str, frozenset[Move]]
+    ) -> _Event:
+        """Return the known event for ``step``, or a new one."""
+        known = self._events.setdefault(past.index(step.move, step.fault), [])
+        causes = past.causes(step.reads, writes)
+        for event in known:
+            if (event.reads, event.writes, event.causes) == (step.reads, writes, causes):
+                self._is_trusted &= event.offers == offers
+                return event
+        self._count += 1
+        known.append(_Event(self._count, step.reads, writes, causes, offers))
+        return known[-1]
+
+
+def _by_actor(moves: Iterable[Move]) -> dict[str, frozenset[Move]]:
+    grouped: dict[str, frozenset[Move]] = {}
+    for move in moves:
+        grouped[move.actor] = grouped.get(move.actor, frozenset()) | {move}
+    return grouped
+
+
+def _overlap(some: Iterable[Span], others: Iterable[Span]) -> bool:
+    return any(first < end and start < after for first, after in some for start, end in others)

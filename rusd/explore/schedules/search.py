@@ -1,0 +1,150 @@
+"""Which schedules to run, in which order, and what they have covered.  Sans-IO.
+
+Schedules with fewer departures come first, so the first failure is already small.  The schedules with one
+more departure are made from the runs before: each departure that was possible after a run's last one gives a
+new schedule.  If the budget is too small for all of them, each kind of departure gets a share of it.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Iterable, Sequence
+from itertools import zip_longest
+from typing import NamedTuple, TypeVar
+
+from rusd.explore.schedules.coverage import Coverage as Coverage  # noqa: PLC0414 - its earlier path
+from rusd.explore.schedules.coverage import Recorder
+from rusd.explore.schedules.equivalence import KnownRuns, Trace
+from rusd.explore.schedules.schedule import Departure, Plan, Scheduler
+
+T = TypeVar("T")
+
+_HOPELESS = 4
+"""With so many schedules for each run of the budget, skipping is not expected to get through all of them."""
+
+
+class _Candidate(NamedTuple):
+    before: tuple[Departure, ...]
+    last: Departure
+    step: int
+    offered: Sequence[frozenset[str]]  # shared by all candidates from one run
+
+
+class Search:
+    """Hands out at most ``runs`` plans with up to ``depth`` departures.
+
+    Of the schedules with the same number of departures, a sample of ``most_waiting`` is kept.  The order is
+    the same each time, so the same program gives the same finding.
+    """
+
+    def __init__(
+        self, runs: int, depth: int, *, skip_equivalent: bool = True, most_waiting: int = 20_000
+    ) -> None:
+        self.coverage = Coverage(depth)
+        self._recorder = Recorder(self.coverage)
+        self._budget = runs
+        self._most_waiting = max(most_waiting, runs)
+        self._known = KnownRuns() if skip_equivalent and depth > 1 else None
+        self._random = random.Random(0)
+        self._level = 0  # the number of departures of the schedules in the queue
+        self._level_budget = runs
+        self._queue: deque[_Candidate] = deque()
+        self._next_level: list[_Candidate] = []
+        self._next_count = 0  # including those that were not kept
+        self._is_whole = True  # no schedule has been left out so far
+
+    def next_plans(self, most: int = 1) -> list[Plan]:
+        """Return up to ``most`` plans, or none at the end.  All earlier plans must have been recorded."""
+        if not self.coverage.runs:
+            return [Plan()]
+        plans: list[Plan] = []
+        while not plans:
+            while self._queue and len(plans) < most:
+                before, last, step, offered = self._queue[0]
+                departures = (*before, last)
+                # Single departures are few, and they also find the bugs of actors that share memory or files.
+                if self._known and self._level > 1 and (predicted := self._known.predict(departures)):
+                    self.coverage.skipped += 1
+                    self._extend(departures, predicted)
+                elif self.coverage.runs + len(plans) < self._level_budget:
+                    # The number of periodic calls before a service is idle differs from run to run.
+                    plans.append(Plan(departures, () if departures[0].is_at_rest else offered[: step + 1]))
+                else:
+                    break
+                self._queue.popleft()
+            if not plans and not self._deepen():
+                break
+        return plans
+
+    @property
+    def expected_runs(self) -> int:
+        """About how many runs the search will make in all."""
+        if self._level:
+            return min(self._budget, self.coverage.runs + len(self._queue) + self._next_count)
+        single = self._next_count
+        return min(self._budget, sum(math.comb(single, size) for size in range(self.coverage.depth + 1)))
+
+    def record(self, plan: Plan, trace: Trace, *, doubt: str = "", has_failed: bool = False) -> bool:
+        """Take note of a run, and return whether it has taken its departures.
+
+        ``doubt`` says why it has no verdict.
+        """
+        scheduler = trace.follow(plan.departures)
+        is_exact = self._recorder.record(plan, trace, scheduler, doubt=doubt, has_failed=has_failed)
+        if is_exact and self._known and not any(each.is_slow for each in plan.departures):
+            self._known.learn(trace)
+        if not scheduler.left and not (has_failed and plan.departures):  # further ones would fail too
+            self._extend(plan.departures, scheduler)
+        return not scheduler.left
+
+    def _extend(self, departures: tuple[Departure, ...], scheduler: Scheduler) -> None:
+        """Queue the schedules that have one more departure."""
+        if len(departures) >= self.coverage.depth:
+            return
+        for step, departure in scheduler.openings:
+            if not departure.may_follow(departures):
+                continue
+            candidate = _Candidate(departures, departure, step, scheduler.offered)
+            self._next_count += 1
+            if len(self._next_level) < self._most_waiting:
+                self._next_level.append(candidate)
+            elif (place := self._random.randrange(self._next_count)) < self._most_waiting:
+                self._next_level[place] = candidate  # reservoir sampling
+
+    def _deepen(self) -> bool:
+        """Go on to the schedules with one more departure.  Return whether there are any."""
+        self._is_whole &= not self._queue
+        candidates, self._next_level = self._next_level, []
+        if self._is_whole:
+            self.coverage.full_depth = self._level if candidates else self.coverage.depth
+        self._is_whole &= len(candidates) == self._next_count
+        self._next_count = 0
+        self._level += 1
+        left = self._budget - self.coverage.runs
+        if len(candidates) > left:
+            self._queue = deque(self._sample(candidates))
+        else:
+            self._queue = deque(sorted(candidates, key=lambda each: (len(_faults(each)), each.last.is_slow)))
+        if len(candidates) > _HOPELESS * left:  # leave a share for the schedules with more departures
+            left = -(-left // (self.coverage.depth - self._level + 1))
+        self._level_budget = self.coverage.runs + left
+        return bool(candidates)
+
+    def _sample(self, candidates: list[_Candidate]) -> list[_Candidate]:
+        """Shuffle so that each number of faults gets the same share, and within that each kind of fault."""
+        self._random.shuffle(candidates)
+        groups: dict[int, dict[tuple[str, ...], list[_Candidate]]] = {}
+        for candidate in candidates:
+            faults = _faults(candidate)
+            groups.setdefault(len(faults), {}).setdefault(faults, []).append(candidate)
+        return _interleave(_interleave(groups[size].values()) for size in sorted(groups))
+
+
+def _faults(candidate: _Candidate) -> tuple[str, ...]:
+    return tuple(sorted(each.fault for each in (*candidate.before, candidate.last) if each.fault))
+
+
+def _interleave(lists: Iterable[list[T]]) -> list[T]:
+    return [item for row in zip_longest(*lists) for item in row if item is not None]

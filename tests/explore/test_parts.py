@@ -1,0 +1,210 @@
+"""The waiting, the supervisor, the choice of faults and the survey, without processes and real time."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from etcdpb import rpc_pb2
+from rusd.control.calls import SeenCall
+from rusd.explore.fault_kinds import FORMS, KINDS
+from rusd.explore.runs.faults import CLASSES, Target, faults_for
+from rusd.explore.runs.supervisor import Supervisor
+from rusd.explore.runs.waiting import Habits, Limits, State, Waiting
+from rusd.explore.schedules.equivalence import Step, Trace
+from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, shifted
+from rusd.explore.schedules.survey import Survey
+
+LIMITS = Limits(patience=12, idle=0, stall=60, is_patient=True)
+CALL = Move("a.put.1", "a")
+
+
+def actor(**changes):
+    flags = "is_service is_blocked was_crashed gave_up expects_retry is_routine has_new_call"
+    usual = dict.fromkeys(flags.split(), False) | {"name": "a", "is_live": True, "last_move": "put"}
+    usual |= {"offers": [], "orphans": [], "awaited": [], "is_in_sleep": lambda: False}
+    return SimpleNamespace(**usual | changes)
+
+
+def asleep_for(seconds, **changes):
+    times = dict.fromkeys(("silence", "stall", "slept", "elapsed", "since_progress"), seconds)
+    return SimpleNamespace(**times | {"is_still": True, "sleeps_on": lambda: False} | changes)
+
+
+def awake_for(seconds):
+    return asleep_for(0, is_still=False, elapsed=seconds, since_progress=seconds)
+
+
+@pytest.mark.parametrize(
+    ("party", "evidence", "has_settled"),
+    [
+        (actor(offers=["put"]), asleep_for(0), True),
+        (actor(awaited=["k"]), asleep_for(0), True),
+        (actor(awaited=["k"], expects_retry=True), asleep_for(0.9), False),
+        (actor(), asleep_for(0.9), False),
+        (actor(), asleep_for(1), True),
+        (actor(last_move=""), asleep_for(3.9), False),
+        (actor(is_in_sleep=lambda: True), asleep_for(3.9), False),
+        (actor(), awake_for(4.9), False),
+        (actor(), awake_for(5.1), True),
+        (actor(was_crashed=True), asleep_for(59), False),
+        (actor(was_crashed=True), asleep_for(61), True),
+    ],
+)
+def test_the_others_wait_for_an_actor_as_long_as_it_may_still_come(party, evidence, has_settled):
+    assert Waiting([party], LIMITS, Habits(), {}).has_settled(evidence, lambda: False) == has_settled
+
+
+def test_a_wait_that_was_in_vain_is_not_repeated():
+    habits = Habits()
+    assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(1), lambda: False)
+    assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(0), lambda: False)
+
+
+@pytest.mark.parametrize(
+    ("parties", "evidence", "moves", "state"),
+    [
+        ([actor()], asleep_for(0), [CALL], State.READY),
+        ([actor()], asleep_for(11), [], State.BLOCKED),
+        ([actor()], asleep_for(12), [], State.STUCK),
+        ([actor()], asleep_for(12, sleeps_on=lambda: True), [], State.BLOCKED),
+        ([actor()], awake_for(59), [], State.BLOCKED),
+        ([actor()], awake_for(61), [], State.STALLED),
+        ([actor(awaited=["k"]), actor(is_live=False, orphans=[7])], asleep_for(0), [], State.ORPHANED),
+        ([actor(is_service=True), actor(is_live=False, orphans=[7])], asleep_for(0), [], State.IDLE),
+    ],
+)
+def test_a_run_that_has_settled_has_one_state(parties, evidence, moves, state):
+    assert Waiting(parties, LIMITS, Habits(), {}).decide(evidence, moves, 0, is_missing=False) is state
+
+
+def test_a_move_of_the_plan_is_expected_for_a_moment():
+    waiting = Waiting([actor()], LIMITS, Habits(), {})
+    assert waiting.decide(asleep_for(0.5), [CALL], 0, is_missing=True) is State.EXPECTING
+    assert waiting.decide(asleep_for(1), [CALL], 0, is_missing=True) is State.READY
+
+
+@pytest.mark.parametrize(
+    ("party", "steps", "state"),
+    [(actor(), 2000, State.TOO_LONG), (actor(is_service=True, is_routine=True), 8, State.IDLE)],
+)
+def test_calls_do_not_go_on_for_ever(party, steps, state):
+    waiting = Waiting([party], LIMITS, Habits(), {})
+    for _ in range(steps):
+        assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is State.READY
+        waiting.note_move(CALL, "", 0)
+    assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is state
+
+
+# -- the supervisor
+
+
+@pytest.mark.parametrize(
+    ("stays", "has_failed", "has_connected", "faults", "restarts"),
+    [
+        (True, True, True, 0, False),
+        (True, True, False, 0, True),
+        (True, False, True, 1, True),
+        (False, False, True, 1, False),
+        (False, True, True, 1, True),
+    ],
+)
+def test_a_service_is_started_again_after_a_fault_or_before_its_first_call(
+    stays, has_failed, has_connected, faults, restarts
+):
+    supervisor = Supervisor(stays=stays)
+    assert (
+        supervisor.note_end(0, has_failed=has_failed, has_connected=has_connected, faults=faults) == restarts
+    )
+    assert supervisor.take_start(0, has_former_leases=True) == restarts
+
+
+def test_further_starts_come_after_a_pause_and_after_the_former_leases():
+    supervisor = Supervisor(stays=True)
+    for _ in range(50):
+        assert supervisor.note_end(0, has_failed=True, has_connected=True, faults=1)
+    assert not supervisor.take_start(0.9, has_former_leases=False)
+    assert not supervisor.take_start(99, has_former_leases=True)
+    assert supervisor.take_start(1, has_former_leases=False)
+    assert not supervisor.is_pending
+
+
+# -- faults
+
+PUT = SeenCall("KV/Put", rpc_pb2.PutRequest(key=b"k"))
+STALE_GET = SeenCall("KV/Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))
+RENEW = SeenCall("Lease/LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=7))
+WATCH = SeenCall("Watch/Watch", rpc_pb2.WatchRequest(create_request={"key": b"k", "start_revision": 2}))
+
+
+def test_each_fault_has_a_row_and_a_class():
+    assert list(CLASSES) == list(FORMS)
+
+
+@pytest.mark.parametrize(
+    ("target", "faults"),
+    [
+        (Target(Kind.CALL, PUT), "lost applied late"),
+        (Target(Kind.SPIN, PUT), ""),
+        (Target(Kind.CALL, STALE_GET, has_logged_in=True), "lost stale token"),
+        (Target(Kind.CALL, WATCH, can_crash=True), "break-watch compact crash bystander bystander.rewrite"),
+        (Target(Kind.RENEWAL, RENEW, is_first=True, can_crash=True, has_leases=True), "expire"),
+        (Target(Kind.CALL, PUT, is_first=True, has_endpoints=True), "lost applied late outage bad-member"),
+        (Target(Kind.EVENT), "break-watch compact"),
+        (Target(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
+        (Target(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite"),
+        (Target(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
+    ],
+)
+def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
+    assert faults_for(target, KINDS) == tuple(faults.split())
+
+
+# -- the survey
+
+
+def run_service(plan, fails_at=""):
+    """Return the trace of a service that puts two keys at its start, and again after each fault."""
+    scheduler, steps, episode = Scheduler(plan.departures, ["a"]), [], 0
+    calls = [Move(f"a.put.{key}.1", "a", faults=("lost", "applied")) for key in "xy"]
+    routine = [*calls, Move("a.idle.1", "a", Kind.IDLE, ("expire", "break-watch"))]
+    left = list(routine)
+    while left:
+        move, fault = scheduler.choose(left[:1])
+        del left[0]
+        if fault and move.kind is Kind.IDLE:
+            episode += 1
+            left = [Move(shifted(each.name, episode), "a", each.kind, each.faults) for each in routine]
+        left = [] if fault and fault == fails_at else left
+        steps.append(Step(move, fault, frozenset(), frozenset(), tuple(left[:1])))
+    return Trace(("a",), (routine[0],), tuple(steps))
+
+
+def survey_all(fails_at="", jobs=1, runs=300):
+    survey, starts, tokens = Survey(runs, 2), 0, []
+    while plans := survey.next_plans(jobs):
+        starts += len(plans)
+        for plan in plans:
+            for own, trace in survey.split(plan, run_service(plan, fails_at)):
+                survey.record(own, trace, has_failed=bool(fails_at) and fails_at in own.token)
+                tokens.append(own.token)
+    return survey.coverage, starts, tokens
+
+
+@pytest.mark.parametrize("jobs", [1, 3])
+def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
+    coverage, starts, tokens = survey_all(jobs=jobs)
+    assert str(coverage) == "all 19 schedules with up to 2 departures"
+    assert len(set(tokens)) == 19 > starts
+    assert "a.idle.1=expire,a.after1.put.y.1=lost" in tokens
+    assert all(Plan.from_token(token).token == token for token in tokens)
+
+
+def test_a_survey_tries_each_kind_of_fault_before_it_repeats_one():
+    _, _, tokens = survey_all(runs=5)
+    assert [token.rpartition("=")[2] for token in tokens[1:]] == ["expire", "break-watch", "lost", "applied"]
+
+
+def test_the_faults_that_a_failed_tour_has_not_reached_get_another_start():
+    coverage, _, tokens = survey_all(fails_at="expire")
+    assert (coverage.failed, coverage.unrepeated, coverage.complete) == (1, 0, False)
+    assert "a.idle.1=break-watch,a.after1.put.y.1=lost" in tokens

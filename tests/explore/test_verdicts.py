@@ -1,0 +1,295 @@
+"""Whole explorations without a check: each rule tells a bad program from its repair."""
+
+import re
+import threading
+from contextlib import suppress
+from xml.etree import ElementTree
+
+import pytest
+
+from rusd.explore import ExploreError, Finding, run_test
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.junit import write_junit
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.report import write_report
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import conduct, player
+from rusd.testing.ports import free_port
+from tests.explore.programs import (
+    EtcdError,
+    blind_increment,
+    counter,
+    get,
+    grant,
+    increment,
+    post,
+    put,
+    read,
+    retrying_increment,
+    watch,
+)
+
+QUICK = {"patience": 0.2, "depth": 1}
+ERRORS = (EtcdError, OSError)
+
+
+def result_of(*actors, values=(), **options):
+    """Explore to the end, and return the whole result."""
+
+    def test(etcd):
+        for key in values:
+            etcd.put(key, "0")
+        etcd.explore(*actors, **QUICK | {"first": False} | options)
+
+    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
+    return conduct(exploration, player(exploration, test, {}, None), None)
+
+
+def verdicts(result):
+    return [(finding.kind, finding.is_warning) for finding in result.findings]
+
+
+def follower(after_error):
+    """Return a service that watches k.  After an error, it does what ``after_error`` says."""
+
+    def serve(address):
+        start = read(address, "k")[1] + 1
+        while True:
+            with suppress(*ERRORS):
+                for response in watch(address, "k", start):
+                    if response.get("canceled"):
+                        break
+            if after_error == "sleep":
+                list(watch(address, "nothing"))
+            elif after_error == "exit":
+                return
+            elif after_error == "typo":
+                raise NameError("log2")
+            elif after_error == "read":
+                start = read(address, "k")[1] + 1
+            elif after_error == "now":
+                start = 0
+
+    return serve
+
+
+@pytest.mark.parametrize(
+    ("after_error", "faults", "expected"),
+    [
+        ("sleep", "break-watch", "no-recovery"),
+        ("same revision", "compact", "endless-retry"),
+        ("typo", "break-watch", "bad-error-path"),
+        ("now", "break-watch,bystander", "missed-events"),
+        ("read", "break-watch,compact,bystander", None),
+        ("exit", "break-watch,compact", None),
+    ],
+)
+def test_a_service_must_come_back_to_its_watch(after_error, faults, expected):
+    depth = 1 + (expected == "missed-events")
+    result = result_of(services=[follower(after_error)], values=["k"], faults=faults, depth=depth)
+    assert verdicts(result) == [(expected, False)] * bool(expected)
+    assert ("✗" in describe_result(result)) == bool(expected)
+
+
+def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
+    service, faults = follower("sleep"), "lost,expire,break-watch"
+    result = result_of(services=[service], faults=faults)
+    assert re.sub(r"within [\d.]+", "within X", describe_result(result)).splitlines()[:5] == [
+        "a watches k.",
+        "",
+        "  ✓ a call times out    1 place, recovers within X s, is started again",
+        "  - its lease expires   not tried, because it has no lease",
+        "  ✗ its watch breaks    no-recovery: never watches k again",
+    ]
+    with pytest.raises(Finding, match="a never watches k again \\(replayed"):
+        run_test(
+            lambda etcd: etcd.explore(services=[service], faults=faults, **QUICK),
+            replay=result.failures[0].replay,
+        )
+
+
+@pytest.mark.parametrize("fault", ["outage", "restore"])
+def test_a_careful_service_bears_the_faults_that_last(fault):
+    def serve(address):
+        while True:
+            with suppress(*ERRORS, ValueError):
+                list(watch(address, "k", read(address, "k")[1] + 1))
+            threading.Event().wait(0.03)
+
+    result = result_of(services=[serve], values=["k"], faults=fault, patience=0.4)
+    assert (verdicts(result), [row.sign for row in result.rows()]) == ([], ["✓"])
+
+
+@pytest.mark.parametrize(("grants_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
+def test_a_registration_must_outlive_its_lease(grants_again, expected):
+    def serve(address):
+        while True:
+            put(address, "nodes/a", "", lease := grant(address))
+            while "TTL" in post(address, "lease/keepalive", ID=lease)["result"] or not grants_again:
+                threading.Event().wait(0.02)
+
+    assert verdicts(result_of(services=[serve], faults="expire", runs=2)) == expected
+
+
+@pytest.mark.parametrize(("moves_on", "expected"), [(False, [("endless-retry", False)]), (True, [])])
+def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
+    def write(address):
+        urls = list(address.urls)
+        while True:
+            address.port = int(urls[0].rpartition(":")[2])
+            with suppress(EtcdError):
+                return put(address, "k", 1)
+            urls = urls[moves_on:]
+
+    assert verdicts(result_of(write, faults="bad-member", endpoints=3, first=True)) == expected
+
+
+@pytest.mark.parametrize(("logs_in_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
+def test_a_client_must_log_in_again(logs_in_again, expected):
+    def write(address):
+        while True:
+            token = post(address, "auth/authenticate", name=address.user, password=address.password)["token"]
+            while True:
+                with suppress(EtcdError):
+                    return post(address, "kv/put", token, key="aw==")
+                if logs_in_again:
+                    break
+
+    assert verdicts(result_of(write, faults="token", auth=True)) == expected
+
+
+def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
+    lost = result_of(blind_increment, blind_increment, values=["n"], faults=[])
+    assert verdicts(lost) == [("lost-update", False)]
+    assert lost.failures[0].details == ("In the end, n is 1. It is 2 when the actors take turns.",)
+    assert verdicts(result_of(retrying_increment, values=["n"], faults="applied")) == [
+        ("applied-twice", False)
+    ]
+    assert verdicts(result_of(increment, increment, values=["n"], faults="applied")) == []
+
+
+def test_a_check_that_passes_turns_harm_to_the_data_into_a_warning():
+    def test(strict):
+        def run(etcd):
+            etcd.put("n", "0")
+            etcd.explore(blind_increment, blind_increment, faults=[], depth=1, strict=strict)
+            assert etcd.get("n")
+
+        return run_test(run, remember=False)
+
+    assert [warning.kind for warning in test(strict=False).warnings] == ["lost-update"]
+    with pytest.raises(Finding, match="lost-update"):
+        test(strict=True)
+
+
+def test_values_that_differ_in_every_run_are_no_harm():
+    numbers = iter(range(10**6))
+
+    def stamp(address):
+        get(address, "k")
+        put(address, "k", next(numbers))
+
+    assert verdicts(result_of(stamp, stamp, faults=[])) == [("lost-update", True)]
+
+
+def test_an_allowed_rule_only_warns():
+    result = result_of(retrying_increment, values=["n"], faults="applied", allow="applied-twice")
+    assert verdicts(result) == [("applied-twice", True)]
+
+
+def test_an_allowed_rule_does_not_hide_the_check():
+    def write(address):
+        try:
+            put(address, "k", 1)
+        except EtcdError:
+            raise NameError("log") from None
+
+    def test(etcd):
+        etcd.explore(write, faults="lost", allow="bad-error-path")
+        assert etcd.get("k"), "it is missing"
+
+    with pytest.raises(Finding, match="it is missing"):
+        run_test(test, remember=False)
+
+
+def test_a_warning_does_not_hide_a_failure_in_the_same_place():
+    def serve(address):
+        with suppress(EtcdError):
+            list(watch(address, "k", read(address, "k")[1] + 1))
+        list(watch(address, "nothing"))
+
+    result = result_of(lambda address: get(address, "x"), services=[serve], faults="lost,break-watch")
+    assert verdicts(result) == [("no-recovery", False)]
+
+
+def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
+    def serve(address):
+        list(watch(address, "k", read(address, "k", serializable=True)[1] + 1))
+
+    assert [row.sign for row in result_of(services=[serve], values=["k"], faults="stale").rows()] == ["-"]
+
+
+def test_waiting_for_a_peer_that_has_given_up_only_warns():
+    def consume(address):
+        value, revision = read(address, "k")
+        return value or next(watch(address, "k", revision + 1))
+
+    result = result_of(consume, lambda address: put(address, "k", 1), faults="lost")
+    assert [each.title for each in result.findings] == [
+        "Warning, waits-for-peer: a waits for ever for b, which has given up"
+    ]
+
+
+def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
+    def work(address):
+        while True:
+            with suppress(EtcdError):
+                return blind_increment(address)
+
+    with pytest.raises(Finding) as caught:
+        run_test(counter(work, faults="applied", depth=1, first=False), remember=False)
+    assert [each.faults for each in (caught.value, *caught.value.others)] == [[], ["applied"]]
+
+
+def test_a_service_that_fails_before_its_first_call_is_started_again():
+    lives = []
+
+    def serve(address):
+        lives.append(address)
+        if len(lives) < 3:
+            raise OSError("the database is not up yet")
+        list(watch(address, "k"))
+
+    assert (verdicts(result_of(services=[serve], depth=0)), len(lives)) == ([], 3)
+
+
+def test_a_service_that_never_connects_is_no_finding():
+    with pytest.raises(ExploreError, match=r"the service b has never connected(?s:.*)wrong address"):
+        result_of(lambda address: put(address, "k", 1), services=[lambda _: print("wrong address")])
+
+
+def test_a_program_can_have_a_fixed_port():
+    port, ports = free_port(), set()
+    result_of(lambda address: [ports.add(address.port), put(address, "k", 1)], faults="lost", port=port)
+    assert ports == {port}
+
+
+def test_a_story_is_short_and_cannot_steer_a_terminal(tmp_path):
+    def work(address):
+        print("2026-01-01 10:00:00 INFO starting")
+        put(address, f"nodes/{grant(address)}", "x" * 150)
+        print("\x1b[2J")
+        raise RuntimeError("\x1b[2J")
+
+    result = result_of(work, depth=0)
+    write_report(tmp_path / "page.html", result)
+    write_junit(tmp_path / "junit.xml", result)
+    story = str(result.failures[0])
+    assert f"put nodes/L1 = {'x' * 40}…\n" in story
+    assert "INFO" not in story and "1 line of output folded" in story
+    assert "INFO" in str(result_of(work, depth=0, verbose=True).failures[0])
+    assert "\x1b" not in story + (tmp_path / "page.html").read_text()
+    assert [each.get("type") for each in ElementTree.parse(tmp_path / "junit.xml").iter("failure")] == [
+        "error"
+    ]
