@@ -16,6 +16,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import posixpath
+import re
 from collections.abc import Callable, Sequence
 
 from rusd.base.values import frozen
@@ -40,6 +41,7 @@ CONVERSION_MARK = "rusd-is-converting.wal"
 
 If they move to ``before-rusd.2``, its name is ``rusd-is-converting.2.wal``.
 """
+_MARK_NAME = re.compile(r"rusd-is-converting(\.[0-9]+)?\.wal")
 
 # The errors of syncing a parent directory that may be ignored.  It can belong to another user, or be on a
 # file system that can't sync, such as a read-only root.
@@ -303,7 +305,7 @@ class DataDir:
 def conversion_mark(disk: Disk, directory: str) -> str:
     """Return the name of the :data:`CONVERSION_MARK` in the log's ``directory``, or "" if there is none."""
     names = disk.list_directory(directory) if disk.exists(directory) else []
-    return next((name for name in names if name.startswith(CONVERSION_MARK.removesuffix("wal"))), "")
+    return next((name for name in names if _MARK_NAME.fullmatch(name)), "")
 
 
 def make_durably(disk: Disk, directory: str) -> None:

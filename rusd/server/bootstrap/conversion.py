@@ -235,8 +235,9 @@ class Conversion:
         """Delete the files of ``kept`` if an earlier conversion has the same.  Return where they are."""
         files = self._files(kept)
         with contextlib.suppress(OSError):  # for example, an earlier one belongs to another user
-            for earlier in itertools.takewhile(kept.__ne__, self._all_kept()):
-                others = self._files(earlier)
+            for earlier in self._all_kept():
+                if earlier == kept or not (others := self._files(earlier)):
+                    break
                 if list(others) == list(files) and all(map(self._are_equal, files.values(), others.values())):
                     self._delete(kept)
                     return earlier

@@ -251,6 +251,17 @@ def test_a_fixture_is_not_deleted_as_the_rest_of_an_interrupted_conversion() -> 
     assert has_files(disk, f"{KEPT}.2", files_of("auth"))
 
 
+@pytest.mark.parametrize("ending", ["wal.bak", "old.wal", "1.wal", "02.wal", "9999999999.wal"])
+def test_a_renamed_mark_does_not_hold_up_a_start(ending: str) -> None:
+    disk = disk_with(files_of("stopped"))
+    member_id = start(disk).member_id
+    put_files(disk, "/data", {f"member/wal/rusd-is-converting.{ending}": b""})
+    assert start(disk).member_id == member_id
+    assert has_files(disk, KEPT, files_of("stopped"))
+    is_mark = ending[0].isdigit()
+    assert disk.exists(f"/data/member/wal/rusd-is-converting.{ending}") != is_mark
+
+
 def test_the_kept_folders_have_the_owner_and_mode_of_etcds(tmp_path: Path) -> None:
     put_files(RealDisk(fsync=False), tmp_path, files_of("stopped"))
     owner = (12345, 12346) if os.geteuid() == 0 else (os.geteuid(), os.getegid())
