@@ -106,6 +106,8 @@ class PageCache:
             return
         details = Path("/fdinfo/".join(link.rsplit("/fd/", 1))).read_text().split()
         position, flags = int(details[1]), int(details[3], 8)
+        if flags & os.O_DSYNC:  # its opening was not refused if it had another path then
+            raise OSError("the server uses O_SYNC or O_DSYNC")
         size = _shorten(inode, os.fstat(inode.fd).st_size)
         start = size if flags & os.O_APPEND else position if offset is None else offset
         end = min(start + length, max(start, size) + MOST_GROWTH_BYTES)

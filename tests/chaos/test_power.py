@@ -161,6 +161,11 @@ async def test_each_way_to_sync_makes_data_durable(sync: str, machine: Machine) 
     [
         ("os.write(os.open('a', os.O_WRONLY | os.O_DSYNC), b'new')", "O_SYNC"),
         ("os.write(os.open('a', os.O_WRONLY | os.O_SYNC, dir_fd=os.open('.', 0)), b'new')", "O_SYNC"),
+        (
+            "fd = os.open('../source', os.O_RDWR | os.O_DSYNC); os.rename('../source', 'a');"
+            " os.write(fd, NEW)",
+            "O_SYNC",
+        ),
         ("os.pwritev(fd, [b'new'], 0, os.RWF_DSYNC)", "RWF_DSYNC"),
         ("import mmap; mmap.mmap(fd, 0)[:3] = b'new'", "memory map"),
         ("libc().syscall(425, 0, 0); os.pwrite(fd, b'new', 0)", "io_uring"),
