@@ -1,4 +1,4 @@
-"""Programs that were written for the last release keep working."""
+"""Programs that were written for a release keep working."""
 
 from __future__ import annotations
 
@@ -15,22 +15,29 @@ import pytest
 import rusd
 from rusd.old_paths import MOVED, current_path
 from scripts import reference
-from tests.support.release import released_source
+from tests.support.release import RELEASES, released_source
 
 ROOT = Path(__file__).parent.parent
 REPLACED = {"rusd.mvcc.table"}
 """Internal modules without exported names, of which nothing is left."""
 
 EXCEPTIONS = {
-    "Dump.take(budget): Parameter default": "the default is still 1,000, under a new name",
-    "Dump.next_chunk(budget): Parameter default": "None stands for the store's size, by default 1,000 too",
+    "f5bf907": {
+        "Dump.take(budget): Parameter default": "the default is still 1,000, under a new name",
+        "Dump.next_chunk(budget): Parameter default": "None is the store's size, by default 1,000 too",
+    },
 }
-"""What griffe reports although programs keep working, each with the reason."""
+"""By release, what griffe reports although programs keep working, each with the reason."""
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request: pytest.FixtureRequest) -> str:
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return released_source(tmp_path_factory.mktemp("release"))
+def source(release: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return released_source(release, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture(scope="module")
@@ -83,15 +90,17 @@ def breakages(old, new, names) -> list[str]:
 @pytest.mark.full
 @pytest.mark.parametrize("path", reference.PUBLIC)
 def test_the_public_interface_has_no_breaking_change(path: str, released, current) -> None:
-    try:
-        old = released[next((old for old, new in MOVED.items() if new == path), path)]
-    except KeyError:
-        pytest.skip(f"the last release has no {path}")
+    old = next(
+        (old for old in modules(released["rusd"]) if (current_path(old.path) or old.path) == path), None
+    )
+    if old is None:
+        pytest.skip(f"the release has no {path}")
     assert breakages(old, current[path], reference.public_names(old, reference.PUBLIC[path])) == []
 
 
 @pytest.mark.full
-def test_no_exported_name_of_any_package_has_a_breaking_change(released, current) -> None:
+def test_no_exported_name_of_any_package_has_a_breaking_change(release, released, current) -> None:
+    exceptions = EXCEPTIONS.get(release, {})
     exporting = [old for old in modules(released["rusd"]) if old.exports]
     assert len(exporting) > 15
     found = [
@@ -99,8 +108,8 @@ def test_no_exported_name_of_any_package_has_a_breaking_change(released, current
         for old in exporting
         for breakage in breakages(old, current[current_path(old.path) or old.path], [*map(str, old.exports)])
     ]
-    assert [each for each in found if not any(name in each for name in EXCEPTIONS)] == []
-    assert [name for name in EXCEPTIONS if not any(name in each for each in found)] == []
+    assert [each for each in found if not any(name in each for name in exceptions)] == []
+    assert [name for name in exceptions if not any(name in each for each in found)] == []
 
 
 @pytest.mark.full

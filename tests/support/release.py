@@ -9,8 +9,8 @@ from pathlib import Path
 
 from tests.support.tools import missing, program
 
-RELEASE = "f5bf907"
-"""The commit of rusd 0.1.0."""
+RELEASES = ("f5bf907", "4e9f0d8")
+"""The released commits, oldest first."""
 
 _ROOT = Path(__file__).parents[2]
 
@@ -24,15 +24,15 @@ runpy.run_module("rusd", run_name="__main__")
 """
 
 
-def released_source(directory: Path) -> Path:
-    """Take the files of :data:`RELEASE` from git, and return their folder in ``directory``.
+def released_source(release: str, directory: Path) -> Path:
+    """Take the files of the commit ``release`` from git, and return their folder in ``directory``.
 
     Without the history, the test is skipped (:func:`missing`).
     """
-    command = [program("git"), "-C", str(_ROOT), "archive", RELEASE, "rusd", "etcdpb", "chaos", "examples"]
+    command = [program("git"), "-C", str(_ROOT), "archive", release, "rusd", "etcdpb", "chaos", "examples"]
     archive = subprocess.run(command, capture_output=True, check=False, timeout=100)
     if archive.returncode:
-        missing(f"git does not have the commit {RELEASE}: {archive.stderr.decode().strip()}")
+        missing(f"git does not have the commit {release}: {archive.stderr.decode().strip()}")
     source = directory / "source"
     source.mkdir()
     subprocess.run([program("tar"), "-x", "-C", source], input=archive.stdout, check=True, timeout=100)
@@ -40,8 +40,8 @@ def released_source(directory: Path) -> Path:
 
 
 def last_release(directory: Path) -> str:
-    """Return the path of a program in ``directory`` that runs :data:`RELEASE`."""
-    source = released_source(directory)
+    """Return the path of a program in ``directory`` that runs the first of :data:`RELEASES`."""
+    source = released_source(RELEASES[0], directory)
     python = ["env", f"PYTHONPATH={source}", sys.executable, "-P"]
     return _script(directory / "last-release", [*python, "-m", "rusd"])
 
