@@ -191,7 +191,7 @@ def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str, places: Places
 
 
 @pytest.mark.parametrize("kind", LOGS)
-def test_an_empty_sector_before_a_later_batch_is_refused(kind: str, places: Places) -> None:
+def test_an_empty_sector_before_a_later_batch_is_refused(kind: str) -> None:
     log = LOGS[kind]
     for name, data in log.files.items():
         end = len(data) if name != log.last else log.batch_ends[-2][0]

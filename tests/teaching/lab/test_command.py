@@ -14,6 +14,7 @@ import pytest
 
 from rusd.teaching.lab.command import main
 from tests.control.test_api import Api
+from tests.support.client import eventually
 from tests.testing.clients import Client
 
 
@@ -48,11 +49,19 @@ def lab() -> Iterator[Running]:
             lab.process.kill()
 
 
-@pytest.mark.full  # the page waits for an answer for one second of real time
+@pytest.mark.full  # needs a leader that is elected in real time
 def test_clients_and_the_page_use_the_same_cluster(lab: Running) -> None:
     with Client(lab.endpoints[0]) as client:
         client.put(b"a", b"1")
-    assert lab.api("/get", {"key": "a"}) == (200, {"result": {"answer": "a=1"}})
+
+    def is_answered() -> bool:
+        answer = lab.api("/get", {"key": "a"})
+        if answer == (200, {"result": {"pending": True}}):  # what the lab says after a second
+            return False
+        assert answer == (200, {"result": {"answer": "a=1"}})
+        return True
+
+    eventually(is_answered, "the page gets an answer")
     status, found = lab.api("/keys?prefix=a")
     assert (status, found["keys"][0]["value"]) == (200, "1")
     assert lab.api("/state")[1]["speed"] == 1
