@@ -100,6 +100,12 @@ def explore(tmp_path, node_folder):
 def test_the_commands_of_the_page_find_their_bugs(explore):
     page = (ROOT / "docs" / "explore.md").read_text()
     commands = re.findall(r"^    (rusd explore (?:.*\\\n)*.*)", page, re.MULTILINE)
+    gateway = "unset ETCDCTL_ENDPOINTS; exec etcdctl --endpoints $2 watch --prefix svc/"
+    explore(f"echo '{gateway}' >gateway; chmod +x gateway")
+    table = explore(f"{commands.pop(0)} --faults break-watch,expire --depth 1")
+    assert table.returncode == 0, table
+    assert set(fenced("docs/explore.md", "console")[0].splitlines()[:2]) <= set(table.stdout.splitlines())
+    assert "✓ its watch breaks" in table.stdout
     first, second = map(explore, commands)
     assert (first.returncode, second.returncode) == (1, 1), (first, second)
     for line in fenced("docs/explore.md", "text")[1].splitlines():
@@ -108,7 +114,7 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
 
 @pytest.mark.parametrize("name", HEADLINES)
 def test_the_bug_of_a_command_is_found(name, explore):
-    done = explore(f"./run {name}")
+    done = explore(f"./run {name} --patience 2")
     assert done.returncode == 1, done
     assert HEADLINES[name] in done.stdout
 

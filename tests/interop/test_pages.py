@@ -46,10 +46,10 @@ COMMAND = re.compile(
     rf"|{re.escape(PROGRAM)}|{SERVER.pattern}"
 )
 NOT_RUN = re.compile(
-    r"pipx|python3 -m venv|tar |docker|curl -N|\$ rusdutl"
+    r"rusd explore|pipx|python3 -m venv|tar |docker|curl -N|\$ rusdutl"
     r"|scripts/test|sudo|python -m|# test|> | *role|State |Two candidates|CHAOS_SERVER|PASS"
 )
-"""These have tests of their own: installing rusd, watches, the lessons, the simulation and ``rusd chaos``."""
+"""These have tests of their own: installing rusd, watches, the lessons, the simulation, the explorer and chaos."""
 
 SHELL = r"""
 set -eu
