@@ -121,6 +121,20 @@ def test_a_careful_service_bears_the_faults_that_last(fault):
     assert (verdicts(result), [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
+def test_an_outage_tells_a_watch_of_the_leader_only_if_it_has_asked_for_one():
+    seen = set()
+
+    def serve(address):
+        while True:
+            try:
+                list(watch(address, "k"))
+            except ERRORS as error:
+                seen.add(str(error))
+
+    result_of(services=[serve], faults="outage", runs=2, allow="missed-events")
+    assert "etcdserver: server stopped" in seen and "etcdserver: no leader" not in seen
+
+
 @pytest.mark.parametrize(("grants_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_registration_must_outlive_its_lease(grants_again, expected):
     def serve(address):

@@ -49,7 +49,7 @@ NOT_RUN = re.compile(
     r"rusd explore|pipx|python3 -m venv|tar |docker|curl -N|\$ rusdutl"
     r"|scripts/test|sudo|python -m|# test|> | *role|State |Two candidates|CHAOS_SERVER|PASS"
 )
-"""These have tests of their own: installing rusd, watches, the lessons, the simulation, the explorer and chaos."""
+"""These have tests of their own: installing, watches, the lessons, the simulation, the explorer and chaos."""
 
 SHELL = r"""
 set -eu

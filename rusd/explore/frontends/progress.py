@@ -85,7 +85,8 @@ class Progress:
 
     def found(self, finding: Finding) -> None:
         """Name a finding at once, because its story comes only at the end."""
-        self._say(f"found after {time.monotonic() - self._began:.0f} s: {finding.title}")
+        what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
+        self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
 
     def _say(self, text: str) -> None:
         if self._writes_lines:

@@ -203,6 +203,9 @@ class Party:
 
     def refuse(self, held: HeldCall, error: StatusError, fault: str) -> None:
         """Fail a call because of a lasting ``fault``."""
+        source = held.entry.source
+        if held.call == WATCH and source is not None and source.header(b"hasleader") != b"true":
+            error = errors.STOPPED()  # etcd says "no leader" only to a watch that has asked for one
         held.release(error=error)
         self.unanswered.append(held.entry)
         self.background[held.entry] = fault
