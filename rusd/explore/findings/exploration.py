@@ -215,7 +215,7 @@ def _parts(search: Search | Survey, plan: Plan, outcome: Outcome) -> list[tuple[
     for number, ((own, trace), episode) in enumerate(zip(parts, outcome.episodes[1:], strict=True)):
         part = attrs.evolve(outcome, trace=trace, episodes=[episode], data=None)
         if number < len(parts) - 1:
-            part = attrs.evolve(part, failure=None, overrun="", is_suspicion=False)
+            part = attrs.evolve(part, failure=None, overrun="", is_suspicion=False, is_disturbed=False)
         tour = [
             each.shifted(i)
             for i, (earlier, _) in enumerate(parts[: number + 1])
