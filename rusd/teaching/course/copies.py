@@ -2,7 +2,7 @@
 
 A learner may save in any form, so the disk is not read.  Instead the copy gets one request that the server
 has promised to refuse.  Only a copy that accepts it proves something.  A refusal, silence and an exception
-all pass, so no correct Raft can fail here.
+all pass.  Each request is one that a real server could send, because a correct Raft may rely on that.
 """
 
 from __future__ import annotations
@@ -157,7 +157,9 @@ class Auditor:
 
     def _keeps_vote(self, server: int, disk: Disk, term: int, candidate: int) -> None:
         rival = self._other(server, candidate)
-        if self._accepts(server, disk, rival, RequestVote(term, rival, _FAR, term)):
+        # This is the best log that a candidate can have, because it has no entry of its own term yet.
+        request = RequestVote(term, rival, _FAR if term > 1 else 0, term - 1)
+        if self._accepts(server, disk, rival, request):
             act = "acts as the leader of" if candidate == server else f"has voted for {name(candidate)} in"
             text = f"{name(server)} {act} term {term}, but a copy that starts from its disk"
             raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in this term")

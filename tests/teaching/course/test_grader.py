@@ -216,6 +216,11 @@ def test_a_copy_may_raise_an_exception_and_its_prints_are_left_out() -> None:
     assert "a copy" not in str([scene.news() for scene in story.tell(program, case).scenes])
 
 
+def test_a_copy_gets_only_a_request_that_a_real_candidate_could_send() -> None:
+    program = Program("raft.py", variants.source(["no-op", "an-entry-replaces-the-vote"]))
+    assert grader.search(program, STAGES[2], STAGES[2].situations) is None
+
+
 def test_the_first_two_stages_need_no_disk() -> None:
     assert first_failure(mistakes.source() + "\n    def persist(self): pass\n", 20, stages=2) is None
 

@@ -42,6 +42,10 @@ EDITS = {
         "self.reads[self.round] = read": "self.reads[self.last_index] = read",
         "confirmed = self.reached_by_majority(self.round, self.answered)": "confirmed = self.lastApplied",
     },
+    # No candidate of a term is as up to date as a log with an entry of this term, so the vote can go.
+    "an-entry-replaces-the-vote": {
+        "] = new\n": "] = new\n            if new[-1].term == self.currentTerm: self.votedFor = None\n"
+    },
     "timer-reset-by-any-term": {
         "if self.role == LEADER:\n            self.reset_": "if True:\n            self.reset_"
     },
