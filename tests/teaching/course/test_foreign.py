@@ -153,6 +153,11 @@ def test_a_program_that_misbehaves_is_explained(script: str, said: str) -> None:
     assert said in told(script, small)
 
 
+def test_a_line_that_ends_the_call_can_be_too_long() -> None:
+    tiny = Limits(seconds=100, first_seconds=100, answer_bytes=17)  # all of the line but its newline
+    assert "writes without end" in told(f"read call; {DONE}; read call", tiny)
+
+
 def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
@@ -258,3 +263,14 @@ def test_a_solution_passes(course: Course, language: str, seeds: str, monkeypatc
     Path(name).write_text(course(f"solution --language {language}")[1], encoding="utf-8")
     status, output = course(f"check {name} {seeds}")
     assert (status, output.count("✓ Stage")) == (0, 7), output
+
+
+@pytest.mark.parametrize("verb", ["check", "serve"])
+def test_ctrl_c_during_a_build_ends_quietly(course: Course, verb: str, monkeypatch) -> None:
+    def interrupted(*_, **__):
+        raise KeyboardInterrupt
+
+    Path("raft.go").touch()
+    monkeypatch.setattr("shutil.which", lambda tool: tool)
+    monkeypatch.setattr("subprocess.run", interrupted)
+    assert course(verb) == (130, "")

@@ -132,7 +132,8 @@ class Process:
             if self._printed_bytes > self._limits.printed_bytes:
                 raise _EndlessError("prints without end")
             if received > self._limits.answer_bytes or len(answer.actions) > self._limits.actions:
-                raise _EndlessError(f"writes without end: {_quoted(line or json.dumps(answer.actions[-1]))}")
+                last = line or json.dumps(answer.end or answer.actions[-1])
+                raise _EndlessError(f"writes without end: {_quoted(last)}")
             if left <= 0 and not answer.end:
                 raise _EndlessError(self._lateness(line))
         if line or unsent:

@@ -36,6 +36,8 @@ def main(path: str, port: int, command: str | None = None) -> int:
             f"Error: {_first(errors)}\nServing needs the first four stages. This shows what is missing:"
         )
         _complain(f"  rusd course check {shlex.join(arguments_for(path, command))}")
+    except* KeyboardInterrupt:  # during a build
+        status = 130
     return status
 
 
