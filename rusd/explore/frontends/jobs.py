@@ -46,7 +46,9 @@ class Jobs:
         """How many runs are made at once."""
         if self._count:
             return self._count
-        cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+        cores = os.cpu_count() or 1
+        if sys.platform == "linux":
+            cores = len(os.sched_getaffinity(0))
         share = self._cpu_seconds / self._seconds if self._seconds else 1.0
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
