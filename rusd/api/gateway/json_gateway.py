@@ -119,7 +119,12 @@ class JsonGateway:
             responses.append(await self._answer(method, request))
 
         # A call may wait for long, for example for a lock.  It ends when its client has gone.
-        await wait_any(answer, request.wait_closed)
+        try:
+            await wait_any(answer, request.wait_closed)
+        except trio.Cancelled:
+            if responses and isinstance(body := responses[0].body, _Body):  # the caller will never get it
+                await body.aclose()
+            raise
         return responses[0] if responses else _error_response(StatusError(Code.CANCELLED, "context canceled"))
 
     async def _answer(self, method: Method, request: HttpRequest) -> HttpResponse:
@@ -300,9 +305,11 @@ class _Body:
         return f"{text}{self._end if last else ''}".encode()
 
     async def aclose(self) -> None:
-        await self._texts.aclose()
-        if self._resources is not None:
-            await self._resources.aclose()
+        try:
+            await self._texts.aclose()
+        finally:
+            if self._resources is not None:
+                await self._resources.aclose()
 
 
 def _next_slice(pieces: Iterator[str]) -> str:

@@ -103,3 +103,37 @@ async def test_answers_are_taken_before_the_server_has_read_all_requests(nursery
         assert not isinstance(response.body, bytes)
         async with aclosing(response.body) as parts:
             assert len([part async for part in parts]) == 800
+
+
+async def test_a_stream_is_closed_if_its_request_is_cancelled_as_it_begins(nursery: trio.Nursery) -> None:
+    scope, ended = trio.CancelScope(), trio.Event()
+
+    async def answer_once(_: Call, requests: Requests, responses: Responses) -> None:
+        try:
+            await responses.send(b"")
+            await trio.sleep_forever()
+        finally:
+            ended.set()
+
+    async def cancel_after_the_answer() -> None:
+        try:
+            await trio.sleep_forever()
+        finally:
+            scope.cancel()
+
+    environment = make_environment()
+    log = make_logger(environment.log_sink, environment.clock)
+    registry = Registry()
+    registry.stream("/etcdserverpb.Lease/LeaseKeepAlive", LeaseKeepAliveRequest, answer_once)
+    calls = InternalCalls(
+        Server(registry, None, environment, log, ConnectionLimits(), Flusher()), environment, log
+    )
+    await nursery.start(calls.run)
+    request = HttpRequest(
+        "POST", "/v3/lease/keepalive", [], b"{}", "client", wait_closed=cancel_after_the_answer
+    )
+    with trio.fail_after(60):
+        with scope:
+            await JsonGateway(calls, LongWork(), environment.threads)(request)
+        assert scope.cancelled_caught
+        await ended.wait()
