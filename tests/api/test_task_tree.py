@@ -29,7 +29,7 @@ def paths(tree: str) -> set[str]:
         name = line.lstrip("│├└─ ")
         above[(len(line) - len(name)) // 3 :] = [re.sub(r" \(\d+ tasks\)", "", name)]
         found.add(" / ".join(above))
-    return found
+    return found - {"server / replica / crash points"}  # only a server for tests has this task
 
 
 def test_the_page_shows_the_tasks_of_a_leader_with_a_watch() -> None:

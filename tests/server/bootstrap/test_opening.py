@@ -18,7 +18,9 @@ async def test_the_environment_is_told_when_the_state_was_loaded() -> None:
     async with running(disk=disk, snapshot_count=5) as etcd:
         for _ in range(20):
             await etcd.put(b"k", b"v")
-        await etcd.until(lambda: any(disk.list_directory("/data/member/snap")))
+        await etcd.until(
+            lambda: any(name.endswith(".snap") for name in disk.crash().list_directory("/data/member/snap"))
+        )
     machine = StateMachine()
     revisions: list[int] = []
     environment = attrs.evolve(
