@@ -15,6 +15,8 @@ from tests.support.http import ask
 from tests.test_cli import running
 
 PAGE = Path(__file__).parents[2] / "docs" / "architecture.md"
+ONLY_FOR_TESTS = re.compile(r"crash points|Lane\.run|accept at")
+"""The tasks of crash points and of named addresses, which a plain server doesn't have."""
 
 
 def tasks(url: str) -> str:
@@ -29,7 +31,7 @@ def paths(tree: str) -> set[str]:
         name = line.lstrip("│├└─ ")
         above[(len(line) - len(name)) // 3 :] = [re.sub(r" \(\d+ tasks\)", "", name)]
         found.add(" / ".join(above))
-    return found - {"server / replica / crash points"}  # only a server for tests has this task
+    return {path for path in found if not ONLY_FOR_TESTS.search(path)}
 
 
 def test_the_page_shows_the_tasks_of_a_leader_with_a_watch() -> None:

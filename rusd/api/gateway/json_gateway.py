@@ -121,7 +121,7 @@ class JsonGateway:
         # A call may wait for long, for example for a lock.  It ends when its client has gone.
         try:
             await wait_any(answer, request.wait_closed)
-        except trio.Cancelled:
+        except BaseException:  # a cancellation, which comes in an exception group
             if responses and isinstance(body := responses[0].body, _Body):  # the caller will never get it
                 await body.aclose()
             raise
