@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcdpb import rpc_grpc, rpc_pb2
-from rusd.explore import run_test
+from rusd.explore import FAULTS, run_test
 
 purerpc = pytest.importorskip("purerpc")
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # purerpc leaves its streams open
@@ -96,6 +96,8 @@ def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
 @pytest.mark.full
 def test_a_follower_ends_with_the_keys_of_the_server(recipe, options):
     follow = recipe("follow")
+    # After an outage, it takes ten seconds to give up its connection.
+    faults = [fault for fault in FAULTS if fault != "outage" or options["runs"] > 12]
 
     async def write(address):
         async with purerpc.insecure_channel(address.host, address.port) as channel:
@@ -112,7 +114,7 @@ def test_a_follower_ends_with_the_keys_of_the_server(recipe, options):
             )
 
         etcd.put("config/old", "1")
-        etcd.explore(write, services=[follower], **options)
+        etcd.explore(write, services=[follower], faults=faults, **options)
         assert copies[-1] == dict(etcd.items("config/"))
 
     run_test(test, remember=False)

@@ -254,6 +254,13 @@ def test_a_key_whose_lease_is_never_renewed_only_warns():
     assert lacks(leader_without_lease(renews=False), a=LEADER)[0][1]
 
 
+@pytest.mark.parametrize("renews", [True, False])
+def test_a_key_that_is_meant_to_expire_need_not_be_written_after_a_restart(renews):
+    play = Play("a")
+    play.strike("a", "crash")
+    assert len(lacks(play, a=Routine(keys=(b"events/1",), renews=renews))) == renews
+
+
 def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
     play = leader_without_lease(ttl=60)
     (suspicion,) = missing_routines(play.history, {"a": LEADER})

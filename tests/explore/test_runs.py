@@ -417,6 +417,14 @@ def test_a_token_replays_a_finding_and_passes_after_the_repair():
         explore(lambda etcd: etcd.explore(write), replay=finding.replay)
 
 
+@pytest.mark.parametrize(
+    ("actor", "token", "total"),
+    [(blind_increment, "a.put.3d2.1=b.range.3d2.1", 1), (retrying_increment, "a.txn.3d2.1=applied", 3)],
+)
+def test_the_tokens_of_an_earlier_release_replay(actor, token, total):
+    assert finding_of(counter(actor), replay=token).headline == f"Two increments gave {total}"
+
+
 def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     origins = []

@@ -167,7 +167,7 @@ class Confirmation:
         )
 
     def check_routines(self) -> None:
-        """Leave out of the routines what a service gives up by itself a little later."""
+        """Remove the watches and keys from the routines that a service gives up by itself."""
         reference = self.mode.reference
         if (
             self.is_steady

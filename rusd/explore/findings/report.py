@@ -142,7 +142,7 @@ def _gist(finding: Finding) -> str:
     rows = [
         (
             "The fault",
-            f'<span class="fault">{line.fault}</span> <code>{line.actor} {escape(line.text)}</code>',
+            f'<span class="fault">{line.fault}</span> <b>{line.actor}</b> <code>{escape(line.text)}</code>',
         )
         for line in finding.lines
         if line.fault

@@ -245,7 +245,7 @@ class _ProcessActor(Actor):
 class CommandActor(_ProcessActor):
     """A command for ``sh -c``, or a list of arguments, with these ``variables`` in its environment.
 
-    What it leaves in the background is killed at its end.  Daemons, and with ``keeps_children`` all its
+    Its processes in the background are killed at its end.  Daemons, and with ``keeps_children`` all its
     processes, run on until :meth:`stop`.
     """
 

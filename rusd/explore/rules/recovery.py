@@ -27,12 +27,13 @@ _LATE_READ_SECONDS = 5.0
 class Routine:
     """What a service has at the end of an undisturbed run: the ranges that it awaits, and its leased keys.
 
-    ``start_seconds`` is how long it has taken until its first call.
+    ``start_seconds`` is how long it has taken until its first call.  With ``renews``, it renews a lease.
     """
 
     awaits: tuple[KeyRange, ...] = ()
     keys: tuple[bytes, ...] = ()
     start_seconds: float = 0.0
+    renews: bool = False
 
     def shared_with(self, other: Routine) -> Routine:
         """Return the part of this routine that ``other`` has too."""
@@ -41,6 +42,7 @@ class Routine:
             tuple(keys for keys in self.awaits if keys in watches or _covers(other.awaits, keys)),
             tuple(key for key in self.keys if pattern(key) in patterns),
             self.start_seconds,
+            self.renews,
         )
 
     def __str__(self) -> str:
@@ -60,7 +62,10 @@ def routines_of(history: History) -> dict[str, Routine]:
         if lives and isinstance(lives[-1], Start):
             holding = _last_holding(history, name)
             called_at = next((record.at for record in own if isinstance(record, Call)), lives[-1].at)
-            routines[name] = Routine(holding.awaits, tuple(holding.keys), max(0.0, called_at - lives[-1].at))
+            renews = any(isinstance(record, Call) and record.call == RENEWAL for record in own)
+            routines[name] = Routine(
+                holding.awaits, tuple(holding.keys), max(0.0, called_at - lives[-1].at), renews
+            )
     return routines
 
 
@@ -168,7 +173,7 @@ class _Service:
             if lease in self._ttls
         ]
         if not ended or not any(strike.kind.ends_leases for strike in self._strikes):
-            if not self._others:
+            if not self._others and (routine.renews or self._renewals):
                 failure = self._failure(f"never comes to write {what}", f"keeps {what}", is_proven=False)
                 yield Suspicion(failure, self._since)
             return

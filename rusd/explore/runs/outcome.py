@@ -64,7 +64,7 @@ class Mode:
             connect=max(5 * patience, _LEAST_CONNECT_SECONDS),
             head_start=patience,
             fault=patience,
-            chatter=math.inf if has_check else patience,
+            chatter=math.inf if has_check and not self.is_long else patience,
         )
 
     def waits(self, patience: float, *, has_check: bool) -> Waits:
