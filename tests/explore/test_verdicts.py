@@ -135,6 +135,7 @@ def test_an_outage_tells_a_watch_of_the_leader_only_if_it_has_asked_for_one():
     assert "etcdserver: server stopped" in seen and "etcdserver: no leader" not in seen
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("grants_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_registration_must_outlive_its_lease(grants_again, expected):
     def serve(address):
@@ -146,6 +147,7 @@ def test_a_registration_must_outlive_its_lease(grants_again, expected):
     assert verdicts(result_of(services=[serve], faults="expire", runs=2)) == expected
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("moves_on", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
     def write(address):
