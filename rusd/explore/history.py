@@ -14,8 +14,6 @@ from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS, FaultKind
 
-RENEWAL = "Lease/LeaseKeepAlive"
-
 
 class Change(NamedTuple):
     """A key that was written or deleted in a step of ``actor``, or of a bystander if that is "".

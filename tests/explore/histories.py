@@ -2,8 +2,9 @@
 
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.control.calls import KeyRange, SeenCall
+from rusd.control.methods import RENEWAL
 from rusd.control.timeline import Entry
-from rusd.explore.history import RENEWAL, Call, Change, End, Event, History, Holding, Incident, Start, Strike
+from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Start, Strike
 
 
 def keys(text):

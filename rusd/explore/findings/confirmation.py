@@ -29,7 +29,7 @@ CAREFUL = Mode(tells=True, waits_for_actors=True, waits_for_services=True, confi
 TRIES = 3
 REPEATS = 2
 
-_WAITING = ("no-recovery", "endless-retry")
+LOOPING_RULES = ("no-recovery", "endless-retry")
 """A service that retries for ever does not recover either, so a short run may show one for the other."""
 _HANGS = ("hang", "waits-for-peer")
 _MOST_TURNS = 24
@@ -137,7 +137,7 @@ class Confirmation:
         """Return in how many of some more runs the failure comes again."""
         failure = case.outcome.failure
         assert failure is not None
-        if failure.kind in (*_WAITING, "missed-events"):  # it was seen twice, and each run takes long
+        if failure.kind in (*LOOPING_RULES, "missed-events"):  # it was seen twice, and each run takes long
             return REPEATS
         self._note("repeating")
         mode = attrs.evolve(self.mode, waits_for_actors=False, deadline=math.inf)
@@ -248,5 +248,5 @@ def fails_alike(outcome: Outcome, failure: Failure) -> bool:
     if ours is None or not outcome.fails:
         return False
     return ours.signature == failure.signature or (
-        ours.kind in _WAITING and failure.kind in _WAITING and ours.actor == failure.actor
+        ours.kind in LOOPING_RULES and failure.kind in LOOPING_RULES and ours.actor == failure.actor
     )

@@ -9,7 +9,7 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.findings.confirmation import CAREFUL, REPEATS, Case, Confirmation, Play
+from rusd.explore.findings.confirmation import CAREFUL, LOOPING_RULES, REPEATS, Case, Confirmation, Play
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding
 from rusd.explore.options import Options
@@ -166,7 +166,7 @@ class Examiner:
             plan, again = (tour, whole) if whole.fails else (plan, again)
         if (failure := again.failure) is None or not again.fails:
             # A suspicion of a service that doesn't even come again for a moment is not refuted by waiting.
-            has_waited = again.longest_wait > 0 or suspected.kind not in ("no-recovery", "endless-retry")
+            has_waited = again.longest_wait > 0 or suspected.kind not in LOOPING_RULES
             is_refuted = failure is None and outcome.is_suspicion and again.has_departed and has_waited
             is_refuted &= not again.doubt
             reason = again.doubt or f"a failure did not come again: {suspected.headline}"
@@ -282,11 +282,7 @@ class Examiner:
             commands=outcome.commands,
             verbose=options.verbose,
         )
-        aliases = (
-            [failure, suspected]
-            if suspected and suspected.kind in ("no-recovery", "endless-retry")
-            else [failure]
-        )
+        aliases = [failure, suspected] if suspected and suspected.kind in LOOPING_RULES else [failure]
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
         self._result.mark(shown, plan, outcome.trace)
         self._listener.found(finding)

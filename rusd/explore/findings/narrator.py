@@ -12,10 +12,10 @@ import attrs
 from rusd.base.printable import printable
 from rusd.control.calls import show
 from rusd.control.describing import describe_outcome, describe_request
-from rusd.control.methods import QUEUEING
+from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.findings.story import Line
-from rusd.explore.history import RENEWAL, Call, End, Event, History, Incident, Output, Record, Wait
+from rusd.explore.history import Call, End, Event, History, Incident, Output, Record, Wait
 from rusd.explore.rules.mistakes import find_mistakes
 from rusd.explore.rules.retries import is_hopeless
 

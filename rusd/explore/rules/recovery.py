@@ -8,7 +8,8 @@ from itertools import pairwise
 import attrs
 
 from rusd.control.calls import KeyRange
-from rusd.explore.history import RENEWAL, Call, End, History, Holding, Incident, Start, Strike
+from rusd.control.methods import RENEWAL
+from rusd.explore.history import Call, End, History, Holding, Incident, Start, Strike
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.schedules.keys import pattern, without_ids
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import attrs
 
 from rusd.api.services import errors
-from rusd.control.methods import WATCH
-from rusd.explore.history import RENEWAL, Call, Event, History, Record
+from rusd.control.methods import RENEWAL, WATCH
+from rusd.explore.history import Call, Event, History, Record
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.recovery import LONGEST_NOTICE_SECONDS
 from rusd.explore.schedules.keys import describe, label

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 import attrs
 import trio
 
-from rusd.control.methods import QUEUEING
-from rusd.explore.history import RENEWAL, End, Start, Strike, Wait
+from rusd.control.methods import QUEUEING, RENEWAL
+from rusd.explore.history import End, Start, Strike, Wait
 from rusd.explore.programs.functions import Ending
 from rusd.explore.rules.hangs import names
 from rusd.explore.runs import faults

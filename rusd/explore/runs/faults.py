@@ -15,9 +15,9 @@ import trio
 from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall, show
 from rusd.control.describing import describe_request
-from rusd.control.methods import QUEUEING, WATCH
+from rusd.control.methods import QUEUEING, RENEWAL, WATCH
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import RENEWAL, Call, Rewind
+from rusd.explore.history import Call, Rewind
 from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.runs.party import OBSERVE, Party
 from rusd.explore.runs.steps import Doing, Steps

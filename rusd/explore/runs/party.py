@@ -12,10 +12,9 @@ from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.methods import QUEUEING, WATCH
+from rusd.control.methods import QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import RENEWAL
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
 from rusd.explore.schedules import keys

@@ -10,9 +10,9 @@ import trio
 
 from rusd.control.calls import KeyRange
 from rusd.control.faults import Faults
-from rusd.control.methods import QUEUEING
+from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.timeline import Entry
-from rusd.explore.history import RENEWAL, Call, Change, Event, History, Holding, Incident, Output, Record
+from rusd.explore.history import Call, Change, Event, History, Holding, Incident, Output, Record
 from rusd.explore.runs.ledger import ALL_KEYS, Ledger, Snapshot
 from rusd.explore.runs.party import Offer, Party
 from rusd.explore.schedules.equivalence import Span, actor_span
