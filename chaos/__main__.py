@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import math
+import os
 import random
 import shlex
 import shutil
@@ -23,6 +24,8 @@ from pathlib import Path
 import attrs
 import trio
 
+from rusd.base.arguments import Parser, offer, seconds
+from rusd.base.guessing import did_you_mean
 from rusd.teaching import viewer
 
 from . import history, recording, report
@@ -47,90 +50,141 @@ TRIAL, SMALLEST = "trial", "smallest"
 """The subfolders of ``--shrink``: for the current run, and for the smallest one that has failed."""
 COMMAND_SECONDS = 600.0
 
+EPILOG = """\
+Examples:
+  rusd chaos --duration 30s                       test three members of rusd
+  rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
+  rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
+  rusd chaos --command ./my-tests.sh              test your own program
+
+The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
+nothing was tested."""
+
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line.  Return the exit status."""
     given = list(sys.argv[1:] if arguments is None else arguments)
-    if given[:1] == ["check"]:
-        return _check(given[1:])
-    return _run(given)
+    parser = make_parser()
+    options = parser.parse_args(given)
+    return _check(options.file) if options.subcommand else _run(parser, options, given)
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
         prog="rusd chaos",
+        usage="%(prog)s [options]\n       %(prog)s check FILE",
         description="Start a cluster, send it requests, break it, and check its answers.",
-        epilog="'rusd chaos check FILE' checks the history of an earlier run again.",
+        epilog=EPILOG,
+        allow_abbrev=True,
     )
-    parser.add_argument("--nodes", type=int, default=3, help="members of the cluster (default: 3)")
-    parser.add_argument(
-        "--seed", type=int, help="decides the faults and the content of all requests (default: random)"
+    commands = parser.add_subparsers(title="commands", prog=parser.prog, dest="subcommand", metavar="COMMAND")
+    check = commands.add_parser(
+        "check",
+        help="check the history of an earlier run again",
+        description="Check the history of an earlier run again, and write a new report next to it.",
+        allow_abbrev=True,
     )
-    parser.add_argument("--duration", type=float, help="seconds with requests and faults (default: 60)")
-    parser.add_argument(
-        "--serve-clients",
-        action="store_true",
-        help="print the addresses of the cluster for your own application, and send it no other requests",
+    check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
+    _add_cluster_flags(parser)
+    _add_fault_flags(parser)
+
+    add = parser.add_argument_group("the requests").add_argument
+    workloads = add(
+        "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
     )
-    parser.add_argument(
+    offer(workloads, lambda: ["all", "none", *WORKLOADS])
+    add("--rate", metavar="N", type=float, default=60.0, help="send about N requests a second (default: 60)")
+    add(
         "--command",
         metavar="COMMAND",
-        help="run this shell command while faults happen; it must succeed within --duration (default: 600)",
+        help="run this shell command in place of the workloads; it must succeed within --duration",
     )
-    parser.add_argument(
-        "--faults",
-        default="all",
-        help="comma-separated names, or all, or none; 'all,-kill' is all except kill",
+    add(
+        "--serve-clients",
+        action="store_true",
+        help="run no workloads, and print the addresses of the cluster so that you can connect your program",
     )
-    parser.add_argument(
+
+    add = parser.add_argument_group("the result").add_argument
+    add(
+        "--report",
+        metavar="FOLDER",
+        type=Path,
+        help="where to write the report, the history and the logs; a folder that is not empty gets a new"
+        " subfolder (default: a temporary folder)",
+    )
+    add(
         "--shrink",
         nargs="?",
         type=int,
         const=MOST_RUNS,
         metavar="RUNS",
-        help=f"repeat a failed run with fewer faults, at most RUNS times (default: {MOST_RUNS}),"
-        " and name the smallest set that still fails",
+        help="after a failure, look for the smallest set of faults that still fails, in at most RUNS more"
+        f" runs (default: {MOST_RUNS})",
     )
-    parser.add_argument(
-        "--only",
-        metavar="NUMBERS",
-        help="play only these faults of --show-schedule, or none; '3,7@2.5' moves fault 7 to second 2.5",
-    )
-    parser.add_argument("--workloads", help="comma-separated names, as for --faults (default: all)")
-    parser.add_argument(
-        "--tls", action="store_true", help="members and clients use TLS, and check each other's certificates"
-    )
-    parser.add_argument(
-        "--auth", action="store_true", help="enable access control; each workload has a user with few rights"
-    )
-    parser.add_argument("--server", default="rusd", help="rusd, etcd, or the path of an etcd (default: rusd)")
-    parser.add_argument(
-        "--rate", type=float, default=60.0, help="approximate requests per second (default: 60)"
-    )
-    parser.add_argument(
-        "--report",
-        type=Path,
-        help="folder for report, history, data and logs; if it is not empty, a new subfolder of it"
-        " (default: a temporary one)",
-    )
-    parser.add_argument(
-        "--flag", action="append", default=[], help="an additional flag for every member; can be repeated"
-    )
-    parser.add_argument(
+    add(
         "--stale-reads",
         action="store_true",
-        help="test the checks: a proxy returns outdated values, so the result must be FAIL",
-    )
-    parser.add_argument("--list-faults", action="store_true", help="list all faults and workloads")
-    parser.add_argument(
-        "--show-schedule", action="store_true", help="print the faults of the seed without running anything"
+        help="see the checks find an error: a proxy returns outdated values, so the result must be FAIL",
     )
     return parser
 
 
-def _run(given: Sequence[str]) -> int:
-    parser = _parser()
-    options = parser.parse_args(given)
+def _add_cluster_flags(parser: Parser) -> None:
+    group = parser.add_argument_group("the cluster")
+    add = group.add_argument
+    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
+    program = group.add_mutually_exclusive_group().add_argument
+    program("--etcd-binary", metavar="PATH", help="test this etcd program in place of rusd")
+    server = program(
+        "--server",
+        metavar="NAME",
+        help="rusd, or etcd for an etcd 3.7.4 that is built with Go on first use (default: rusd)",
+    )
+    offer(server, lambda: ["rusd", "etcd"])
+    add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
+    add("--auth", action="store_true", help="enable access control; each workload has a user with few rights")
+    add(
+        "--flag",
+        action="append",
+        default=[],
+        help="give every member this flag, as in --flag=--snapshot-count=100; can be repeated",
+    )
+
+
+def _add_fault_flags(parser: Parser) -> None:
+    add = parser.add_argument_group("the faults").add_argument
+    add(
+        "--duration",
+        metavar="TIME",
+        type=seconds,
+        help="how long the test runs, such as 30, 30s or 5m (default: 60s, or at most 10m with --command)",
+    )
+    faults = add(
+        "--faults",
+        metavar="NAMES",
+        default="all",
+        help="names with commas between them, or all, or none; all,-kill is all except kill (default: all)",
+    )
+    offer(faults, lambda: ["all", "none", *FAULTS])
+    add("--list-faults", action="store_true", help="list all faults and workloads")
+    add(
+        "--seed",
+        metavar="N",
+        type=int,
+        help="the same seed gives the same faults and requests again (default: a random one)",
+    )
+    add("--show-schedule", action="store_true", help="print a numbered list of the faults, and run nothing")
+    add(
+        "--only",
+        metavar="NUMBERS",
+        help="play only these faults of --show-schedule, or none; 3,7@2.5 plays fault 3 as planned, and"
+        " fault 7 after 2.5 seconds",
+    )
+
+
+def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> int:
     progress = Progress()
     if options.list_faults:
         return _list(progress)
@@ -189,8 +243,8 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     serve_clients = options.serve_clients or bool(options.command)
     if serve_clients and options.workloads not in (None, "none"):
         raise ValueError("--workloads works only without --serve-clients and --command")
-    if not all(0 < number < math.inf for number in (options.nodes, duration, options.rate)):
-        raise ValueError("--nodes, --duration and --rate must be positive")
+    if not all(0 < number < math.inf for number in (options.members, duration, options.rate)):
+        raise ValueError("--members, --duration and --rate must be positive")
     if options.stale_reads and (options.tls or options.auth):
         raise ValueError("--stale-reads works only without --tls and --auth")
     if options.shrink is not None and options.shrink < 1:
@@ -205,12 +259,12 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     wanted = "none" if serve_clients else options.workloads or "all"
     workloads = [
         workload
-        for workload in (WORKLOADS[name] for name in choose(wanted, WORKLOADS))
+        for workload in (WORKLOADS[name] for name in choose(wanted, WORKLOADS, "workload"))
         if options.auth or not workload.needs_users
     ]
     return Settings(
-        server=find_server(options.server),
-        nodes=options.nodes,
+        server=find_server(_which_server(options)),
+        nodes=options.members,
         seed=options.seed,
         duration=duration,
         faults=faults,
@@ -226,6 +280,14 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         command=command,
         only=None if options.only is None else parse_selection(options.only),
     )
+
+
+def _which_server(options: argparse.Namespace) -> str:
+    """Return the argument for :func:`find_server`.  ``--etcd-binary`` looks in PATH, as in other commands."""
+    if options.etcd_binary is None:
+        return "rusd" if options.server is None else str(options.server)
+    program: str = options.etcd_binary
+    return os.path.abspath(shutil.which(program) or program)
 
 
 def _new_folder(chosen: Path | None) -> Path:
@@ -334,7 +396,7 @@ class _Shrinking:
         replaced = argparse.ArgumentParser(add_help=False)
         for option in ("--shrink", "--only", "--duration"):
             replaced.add_argument(option, nargs="?")
-        _, kept = replaced.parse_known_args(self._given)
+        _, kept = replaced.parse_known_args(make_parser().with_usual_names(self._given))
         words = [*kept, f"--duration={trial.duration:g}", f"--only={format_selection(trial.only)}"]
         return replay_command(words, self._settings.seed)
 
@@ -365,13 +427,10 @@ def _reason(error: BaseException, progress: Progress) -> str:
     return str(error)
 
 
-def _check(given: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="rusd chaos check", description="Check a recorded history.")
-    parser.add_argument("file", type=Path, help="history.jsonl of a run")
-    options = parser.parse_args(given)
-    progress, folder = Progress(), options.file.parent
+def _check(file: Path) -> int:
+    progress, folder = Progress(), file.parent
     try:
-        with options.file.open() as lines:
+        with file.open() as lines:
             happened = history.read(lines)
         verdict = judge(happened)
         _write_pages(happened, verdict, folder)
@@ -422,7 +481,7 @@ def _tell_result(happened: history.History, verdict: Verdict, folder: Path, prog
     return BROKEN if verdict.violations else NOTHING if verdict.untested else PASSED
 
 
-def choose(text: str, known: Collection[str]) -> list[str]:
+def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
     """Return the names from ``known`` that ``text`` selects.
 
     ``text`` is a comma-separated list of names, ``all``, ``none`` and ``-name``, which
@@ -438,7 +497,8 @@ def choose(text: str, known: Collection[str]) -> list[str]:
         elif word in ("none", ""):
             continue
         elif name not in known:
-            raise ValueError(f"there is no {name!r}; choose from {', '.join(known)}")
+            guess = did_you_mean(name, [*known, "all", "none"])
+            raise ValueError(f"there is no {kind} {name!r}; choose from {', '.join(known)}{guess}")
         elif word.startswith("-"):
             chosen = [one for one in chosen if one != name]
         elif name not in chosen:

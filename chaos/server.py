@@ -7,6 +7,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from rusd.base.guessing import did_you_mean
 from rusd.testing.process import Program, ServerProcess, this_rusd
 
 from .etcd import NoEtcdError, find_etcd
@@ -35,7 +36,7 @@ def find_server(which: str) -> Program:
             raise NoServerError(str(error)) from error
     path = Path(which)
     if not (path.is_file() and os.access(path, os.X_OK)):
-        raise NoServerError(f"{path} is not an executable file")
+        raise NoServerError(f"{path} is not an executable file{did_you_mean(which, ('rusd', 'etcd'))}")
     return Program(path.name, (str(path.resolve()),))
 
 

@@ -67,7 +67,7 @@ def why_untested(history: History) -> str:
     if any(fault.begun <= last and fault.ended >= first for fault in history.faults):
         return ""
     if not load.planned:
-        return "the command met no fault, because none was planned; see --faults, --nodes and --duration"
+        return "the command met no fault, because none was planned; see --faults, --members and --duration"
     return (
         f"the command met no fault: it used the cluster only from {first - load.begun:.1f} s to"
         f" {last - load.begun:.1f} s after its start, and there was none in that time; let it work for longer"

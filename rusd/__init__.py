@@ -8,7 +8,17 @@ Run it as the command ``rusd``, or inside a Trio program::
 CONTRIBUTING.md lists the packages, and docs/reference.md says which names are public.
 """
 
+import _signal  # type: ignore[import-not-found]  # built in, while `signal` takes milliseconds to import
 import sys
+
+# In rusd's own commands, Ctrl-C during the imports ends the process at once, without a traceback.  This comes
+# first, because main() runs only after more imports.  Other programs that import rusd keep their handler.
+if (
+    "".join(sys.orig_argv[-len(sys.argv) :][:1]).rpartition("/")[2] in ("rusd", "rusdutl", "rusd.rusdutl")
+    and _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler
+):
+    _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
+
 from importlib import import_module
 from typing import TYPE_CHECKING
 

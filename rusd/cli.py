@@ -1,9 +1,8 @@
 """The ``rusd`` command.
 
-``--version``, ``--help`` and wrong flags are answered here.  :mod:`rusd.server.process` runs a server,
-:mod:`rusd.testing.proxy.command` a proxy, :mod:`rusd.teaching.lab` the lab, :mod:`rusd.teaching.learn`
-the lessons, and :mod:`rusd.teaching.course` the course.  Each import waits until it is needed, because
-importing everything takes many times as long as printing a version.
+This module chooses between a server and the subcommands, and answers ``help``, ``version`` and wrong flags.
+Each import waits until it is needed, because importing everything takes many times as long as printing a
+version.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from importlib import import_module
 from importlib.util import find_spec
 from io import TextIOWrapper
@@ -21,47 +20,40 @@ from typing import TYPE_CHECKING, NoReturn
 from rusd.version import platform_problem, version_text
 
 if TYPE_CHECKING:
+    from types import ModuleType
+
     from rusd.config import UsageError
+
+MODULES = {
+    "explore": "rusd.explore.frontends.command",
+    "chaos": "rusd.chaos.__main__",
+    "cluster": "rusd.testing.cluster_command",
+    "fault-proxy": "rusd.testing.proxy.command",
+    "learn": "rusd.teaching.learn.command",
+    "course": "rusd.teaching.course.command",
+    "lab": "rusd.teaching.lab.command",
+    "completion": "rusd.completion",
+}
+"""A subcommand → its module, which has the functions ``main(arguments)`` and ``make_parser()``."""
 
 
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the command with ``arguments`` (by default ``sys.argv``) and end the process."""
     if problem := platform_problem():
         sys.exit(problem)
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # see the top of rusd/__init__.py
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see _restart()
     _open_standard_streams()
     argv = list(sys.argv if arguments is None else arguments)
-    if argv[1:2] == ["chaos"]:
-        sys.exit(_find_chaos()(argv[2:]))
-    if argv[1:2] == ["learn"]:
-        from rusd.teaching.learn.command import main as learn
-
-        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # end quietly in `rusd learn figure-8 | head`
-        sys.exit(learn(argv[2:]))
-    if argv[1:2] == ["course"]:
-        if argv[2:3] == ["check"] and arguments is None:
+    first, *rest = argv[1:] or [""]
+    if first == "help" or (first == "version" and rest):
+        _help(rest if first == "help" else [])
+    if first in MODULES:
+        if argv[1:3] == ["course", "check"] and arguments is None:
             _restart_with_fixed_hashes()
-        from rusd.teaching.course.command import main as run_course
-
-        if argv[2:3] != ["serve"]:
-            signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-        sys.exit(run_course(argv[2:]))
-    if argv[1:2] == ["explore"]:
-        from rusd.explore.frontends.command import main as explore
-
-        sys.exit(explore(argv[2:]))
-    if argv[1:2] == ["lab"]:
-        from rusd.teaching.lab.command import main as run_lab
-
-        sys.exit(run_lab(argv[2:]))
-    if argv[1:2] == ["cluster"]:
-        from rusd.testing.cluster_command import main as run_cluster
-
-        run_cluster(argv[2:])
-    if argv[1:2] == ["fault-proxy"]:
-        from rusd.testing.proxy.command import main as run_proxy
-
-        run_proxy(argv[2:])
-    if argv[1:] in (["--version"], ["-version"]):
+        _run_command(first, [*rest[1:], "--help"] if rest[:1] == ["help"] else rest)
+    if first in ("--version", "-version", "-V", "version") and not rest:
         _print(version_text() + "\n")
     if arguments is None:
         _restart_in_utf8_mode()
@@ -81,14 +73,41 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     run(parsed, argv)
 
 
-def _find_chaos() -> Callable[[Sequence[str]], int]:
-    """Return the main function of ``rusd chaos``.
+def _import_command(name: str) -> ModuleType:
+    if name == "chaos" and not find_spec("rusd.chaos"):  # the folder of a checkout that is not installed
+        return import_module("chaos.__main__")
+    return import_module(MODULES[name])
 
-    The folder ``chaos`` of a checkout is installed as the package ``rusd.chaos``.
-    """
-    package = "rusd.chaos" if find_spec("rusd.chaos") else "chaos"
-    main_function: Callable[[Sequence[str]], int] = import_module(f"{package}.__main__").main
-    return main_function
+
+def _run_command(name: str, arguments: Sequence[str]) -> NoReturn:
+    """Run a subcommand, and end the process."""
+    from rusd.base.endings import quiet_endings
+
+    module = _import_command(name)
+    if name == "learn" or (name == "course" and arguments[:1] != ["serve"]):
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # they have no sockets, and run code of the user
+    with quiet_endings():
+        if name == "completion":
+            sys.exit(
+                module.main(
+                    arguments, lambda: {each: _import_command(each).make_parser() for each in MODULES}
+                )
+            )
+        sys.exit(module.main(arguments))
+
+
+def _help(topic: Sequence[str]) -> NoReturn:
+    """Answer ``rusd help``, ``rusd help explore`` or ``rusd help course check``."""
+    if topic and topic[0] in MODULES:
+        _run_command(topic[0], [*topic[1:], "--help"])
+    from rusd.config import usage
+
+    if not topic or topic[0] in ("help", "version", "-h", "--help"):
+        _print(usage.OVERVIEW)
+    if topic[0] in ("flags", "server") or topic[0].startswith("-"):
+        _print(usage.full_help())
+    _print_error(usage.unknown_topic(topic[0]))
+    sys.exit(2)
 
 
 def _print(text: str) -> NoReturn:
@@ -98,9 +117,15 @@ def _print(text: str) -> NoReturn:
     sys.exit(0)
 
 
+def _print_error(text: str) -> None:
+    """Print ``text`` for a process that is about to end."""
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    sys.stderr.write(text)
+
+
 def _refuse(error: UsageError) -> NoReturn:
     """End the process because its configuration can't be used, with etcd's output and exit code."""
-    sys.stderr.write(error.stderr)
+    _print_error(error.stderr)
     if error.notices:
         from rusd.base.logs import make_logger
         from rusd.environment import LogOutputs, RealClock
@@ -135,15 +160,21 @@ def _restart_in_utf8_mode() -> None:
     in an ASCII locale, nor open such a path from the configuration file.
     """
     if _is_command() and sys.getfilesystemencoding() != "utf-8" and "utf8" not in sys._xoptions:
-        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606
+        _restart(["-X", "utf8"], {})
 
 
 def _restart_with_fixed_hashes() -> None:
     """Replace the process by one in which a learner's sets of strings have the same order each time."""
     is_debugged = "bdb" in sys.modules or "pydevd" in sys.modules
     if _is_command() and os.environ.get("PYTHONHASHSEED") != "0" and not is_debugged:
-        environment = os.environ | {"PYTHONHASHSEED": "0"}
-        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606
+        _restart([], {"PYTHONHASHSEED": "0"})
+
+
+def _restart(options: Sequence[str], variables: dict[str, str]) -> NoReturn:
+    """Replace the process.  Ctrl-C waits for main(), because a starting Python would print a traceback."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    command = [sys.executable, *options, *sys.orig_argv[1:]]
+    os.execve(sys.executable, command, os.environ | variables)  # noqa: S606
 
 
 def _is_command() -> bool:

@@ -49,7 +49,7 @@ func Start(t testing.TB, flags ...string) *Etcd {
 // The flags are those of [Start].
 func StartCluster(t testing.TB, size int, flags ...string) *Cluster {
 	t.Helper()
-	own := []string{"cluster", fmt.Sprint("--size=", size), "--ready-file=-", "--log-level=error"}
+	own := []string{"cluster", fmt.Sprint("--members=", size), "--ready-file=-", "--log-level=error"}
 	file := launch(t, append(own, flags...))
 	cluster := &Cluster{Etcd: newEtcd(t, file)}
 	for _, member := range file.Members {

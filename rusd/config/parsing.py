@@ -26,7 +26,6 @@ from rusd.config.errors import (
 from rusd.config.flags import BOOL, STRING, Kind
 from rusd.config.gates import GATES
 from rusd.config.urls import Url
-from rusd.config.usage import USAGE, flag_help, unknown_command
 from rusd.config.validation import validate
 from rusd.version import version_text
 
@@ -124,6 +123,8 @@ def parse(
     if rest:
         message = f'"{rest[0]}" is not a valid flag'
         if len(rest) == len(argv) and rest[0][:1].isalpha():  # the user has tried a command
+            from rusd.config.usage import unknown_command
+
             raise UsageError(EXIT_BAD_CONFIGURATION, message, stderr=unknown_command(rest[0]))
         raise refusal(message)
     if given.pop(VERSION, False):
@@ -170,9 +171,11 @@ def read_arguments(words: Sequence[str]) -> tuple[dict[str, Any], Sequence[str]]
         if not name or name.startswith("-"):
             raise _bad_flag(f"bad flag syntax: {word}")
         if name not in KINDS:
+            from rusd.config.usage import full_help, guess_flag
+
             if name in ("help", "h"):
-                raise ExitRequest(f"{USAGE}\n{flag_help()}")
-            raise _bad_flag(f"flag provided but not defined: -{name}")
+                raise ExitRequest(full_help())
+            raise _bad_flag(f"flag provided but not defined: -{name}", guess_flag(name))
         if not separator and KINDS[name].is_boolean:
             text = "true"
         elif not separator:
@@ -208,8 +211,10 @@ def _read_value(name: str, text: str) -> object:
         raise _bad_flag(f'invalid value "{text}" for flag -{name}: {error}') from None
 
 
-def _bad_flag(message: str) -> UsageError:
-    return UsageError(EXIT_BAD_FLAG, message, stderr=f"{message}\n{USAGE}")
+def _bad_flag(message: str, last_lines: str = "") -> UsageError:
+    from rusd.config.usage import USAGE
+
+    return UsageError(EXIT_BAD_FLAG, message, stderr=f"{message}\n{USAGE}{last_lines}")
 
 
 # -- the environment ----------------------------------------------------------

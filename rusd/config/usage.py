@@ -4,65 +4,66 @@ from __future__ import annotations
 
 import textwrap
 
+from rusd.base.guessing import closest
+from rusd.base.printable import printable
 from rusd.config.config import FLAGS
 from rusd.config.flags import Flag
 
 USAGE = """\
 Usage:
 
-  rusd [flags]
-    Start a server.
-
-  rusd --version
-    Show the version.
-
-  rusd -h | --help
-    Show all flags.
-
-  rusd --config-file PATH
-    Read the settings from a YAML file. All other flags and the environment are ignored then.
-
-  rusd chaos [options]
-    Break a cluster on purpose and check its answers. Options: rusd chaos --help
-
-  rusd cluster [--size N]
-    Start a cluster in one process, whose members a test can kill. Options: rusd cluster --help
-
-  rusd course start | check | hint | serve | solution
-    Write your own Raft, and let rusd grade it. Commands: rusd course --help
-
-  rusd explore --actor COMMAND... [--check COMMAND]
-    Find races and retry bugs in programs that use etcd. Options: rusd explore --help
-
-  rusd fault-proxy --upstream URL,... --listen URL
-    Let calls to any etcd fail when a test asks for it. Options: rusd fault-proxy --help
-
-  rusd lab [options]
-    Watch a cluster in a web page, slow it down and break it. Options: rusd lab --help
-
-  rusd learn [lesson]
-    Learn Raft by playing with a small cluster. Without a lesson, all lessons are listed.
-
-  rusdutl snapshot | hashkv | migrate | wal
-    Work on snapshots and data directories, like etcdutl. Commands: rusdutl --help
+  rusd [flags]               Start a server. It takes the flags of etcd.
+  rusd --config-file PATH    Start a server with the settings in a YAML file, and no others.
+  rusd COMMAND [options]     Run one of the commands that `rusd help` lists.
+  rusd -h | --help           Show all flags of the server.
+  rusd -V | --version        Show the version.
 
 A flag can also be given as an environment variable: --data-dir as ETCD_DATA_DIR.
 """
 
-_OWN_COMMANDS = ("chaos", "cluster", "course", "explore", "fault-proxy", "lab", "learn")
+COMMANDS = {
+    "explore": "Find races and retry bugs in a program that uses etcd",
+    "chaos": "Break a cluster on purpose, and check its answers",
+    "cluster": "Start a cluster for tests, whose members a test can kill",
+    "fault-proxy": "Make calls to a real etcd fail when a test asks for it",
+    "learn": "Learn Raft in short lessons",
+    "course": "Write your own Raft, and have it graded",
+    "lab": "Watch a cluster in a web page, slow it down and break it",
+    "completion": "Print a script for completion in bash, zsh or fish",
+    "version": "Show the version",
+    "help": "Show the help of a command, as in `rusd help explore`",
+}
+
+_COMMAND_LIST = (
+    "Commands:\n\n"
+    + "".join(f"  rusd {name:13} {summary}\n" for name, summary in COMMANDS.items())
+    + f"  {'rusdutl':18} Work on snapshots and data directories, like etcdutl\n"
+)
+
+OVERVIEW = (
+    f"rusd is an etcd v3 server, with tools to test programs and to learn Raft.\n\n{USAGE}\n{_COMMAND_LIST}"
+)
+
+_RUSDUTL_COMMANDS = ("snapshot", "hashkv", "migrate", "wal")
 _ETCDCTL_COMMANDS = (
     "alarm auth compaction defrag del elect endpoint get lease lock member put role txn user watch"
 )
-_COMMANDS = {
-    **{word: f"rusd {word}" for word in _OWN_COMMANDS},
-    **{word: f"rusd --{word}" for word in ("help", "version")},
-    **{word: f"rusdutl {word}" for word in ("snapshot", "hashkv", "migrate", "wal")},
+_MEANINGS = {
+    **{word: f"rusd {word}" for word in COMMANDS},
+    "proxy": "rusd fault-proxy",
+    "rusdutl": "rusdutl --help",
+    **{word: f"rusdutl {word}" for word in _RUSDUTL_COMMANDS},
     **{word: f"etcdctl {word}" for word in _ETCDCTL_COMMANDS.split()},
     **dict.fromkeys(("serve", "server", "start", "run"), "rusd"),
 }
 """A word that people type after ``rusd`` → the command that they mean."""
 
 HELP_WIDTH = 100
+
+
+def full_help() -> str:
+    """Return the output of ``--help``.  The commands come last, because the flags fill several screens."""
+    return f"{USAGE}\n{flag_help()}\n{_COMMAND_LIST}"
 
 
 def flag_help() -> str:
@@ -84,11 +85,26 @@ def _about(flag: Flag) -> str:
 
 def unknown_command(word: str) -> str:
     """Return the text for ``rusd WORD``: the commands that there are, and the nearest one."""
-    from difflib import get_close_matches
+    known = {name: f"rusd --{name}" for name in (*FLAGS, "config-file")} | _MEANINGS
+    close = closest(word.partition("=")[0], known)
+    hint = " To make a snapshot, use `etcdctl snapshot save`." if close == "snapshot" else ""
+    hint += f" Did you mean `{known[close]}`?" if close else ""
+    return f'{USAGE}\n{_COMMAND_LIST}\n"{printable(word)}" is not a valid flag or command.{hint}\n'
 
-    known = {name: f"rusd --{name}" for name in (*FLAGS, "config-file")} | _COMMANDS
-    close = get_close_matches(word.partition("=")[0].lower(), known, n=1, cutoff=0.7)
-    hint = f" Did you mean `{known[close[0]]}`?" if close else ""
-    if close == ["snapshot"]:
-        hint += " To make a snapshot, use `etcdctl snapshot save`."
-    return f'{USAGE}\n"{word}" is not a valid flag or command.{hint}\n'
+
+def unknown_topic(word: str) -> str:
+    """Return the text for ``rusd help WORD``, if there is no such command."""
+    known = {name: f"rusd help {name}" for name in COMMANDS} | {"rusdutl": "rusdutl --help"}
+    known |= {name: f"rusdutl help {name}" for name in _RUSDUTL_COMMANDS}
+    close = closest(word, known)
+    hint = f" Did you mean `{known[close]}`?" if close else ""
+    return f'{_COMMAND_LIST}\n"{printable(word)}" is not a command.{hint}\n'
+
+
+def guess_flag(name: str) -> str:
+    """Return the lines that follow etcd's error for an unknown flag, or "" if no flag is similar."""
+    known = {each: f"`rusd {each}`" for each in COMMANDS}
+    known |= {each: f"--{each}" for each in (*FLAGS, "config-file", "help", "version")}
+    known |= dict.fromkeys(("members", "nodes", "size"), "`rusd cluster --members`")
+    close = closest(name.removeprefix("experimental-"), known)
+    return f"\nThere is no flag --{printable(name)}. Did you mean {known[close]}?\n" if close else ""

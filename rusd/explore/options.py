@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from difflib import get_close_matches
 
 import attrs
 
+from rusd.base.guessing import did_you_mean
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.rules.failure import RULES
 
@@ -70,7 +70,7 @@ def choose_faults(names: str | Iterable[str] | None) -> tuple[str, ...]:
         if name not in KINDS and name not in groups:
             raise ValueError(
                 f"there is no fault {name!r}; choose from {', '.join(KINDS)}, or say none, default or all"
-                + _guess(name, KINDS)
+                + did_you_mean(name, [*KINDS, *groups])
             )
     wanted = {each for name in chosen for each in groups.get(name, (name,))}
     return tuple(name for name in KINDS if name in wanted)
@@ -82,7 +82,7 @@ def choose_rules(option: str, names: bool | str | Iterable[str]) -> tuple[str, .
     for name in chosen:
         if name not in RULES:
             raise ValueError(
-                f"there is no rule {name!r}; choose from {', '.join(RULES)}{_guess(name, RULES)}"
+                f"there is no rule {name!r}; choose from {', '.join(RULES)}{did_you_mean(name, RULES)}"
             )
     return tuple(chosen)
 
@@ -91,7 +91,3 @@ def _listed(option: str, names: str | Iterable[str]) -> list[str]:
     if not isinstance(names, Iterable):
         raise ValueError(f"{option} must be a list of names, not {names!r}")  # noqa: TRY004
     return [name.strip() for name in names.split(",")] if isinstance(names, str) else list(names)
-
-
-def _guess(name: object, known: Iterable[str]) -> str:
-    return "".join(f". Did you mean {each}?" for each in get_close_matches(str(name), list(known), 1))

@@ -15,7 +15,8 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NoReturn
 
-from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
+from rusd.base.arguments import Parser, completion_script, describe_completion, offer, seconds
+from rusd.base.endings import quiet_endings
 from rusd.base.printable import printable
 from rusd.rusdutl.output import Value, format_result, readable_size
 from rusd.version import ETCD_VERSION, RUSD_VERSION, platform_problem
@@ -27,9 +28,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command with ``arguments`` (by default those of the process), and return its exit status."""
     if problem := platform_problem():
         sys.exit(problem)
+    if arguments is not None:
+        return _run(arguments)
+    with quiet_endings():
+        return _run(sys.argv[1:])
+
+
+def _run(arguments: Sequence[str]) -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # for a terminal that has only ASCII
-    options = _parser().parse_args(_in_order(sys.argv[1:] if arguments is None else arguments))
+    options = _parser().parse_args(_in_order(arguments))
     from rusd.config import UsageError
     from rusd.etcd_files.bbolt import DatabaseError
     from rusd.member.storage import StorageError
@@ -140,6 +148,10 @@ def _version(_options: argparse.Namespace) -> Iterable[str]:
     yield f"rusdutl version: {RUSD_VERSION}\nAPI version: {ETCD_VERSION.rpartition('.')[0]}\n"
 
 
+def _completion(options: argparse.Namespace) -> Iterable[str]:
+    yield completion_script(_parser(), options.shell)
+
+
 def _note(message: str, fields: Mapping[str, object]) -> None:
     """Write a line of etcdutl's log, because scripts wait for some of them."""
     sys.stderr.write(f"{message}\t{json.dumps(fields)}\n")
@@ -152,12 +164,14 @@ def _result(options: argparse.Namespace, *values: Value) -> str:
 # -- the flags ------------------------------------------------------------------------------------
 
 
-class _Parser(argparse.ArgumentParser):
+class _Parser(Parser):
     """Reports errors as etcdutl does."""
 
     def error(self, message: str) -> NoReturn:
         advice = f"Run '{self.prog} --help' for all flags."
-        self.exit(1, f"Error: {printable(message)}\n{self.format_usage()}{advice}\n")
+        problem, question, guess = printable(message).partition(" Did you mean ")
+        last = f"{question.lstrip()}{guess}\n" if question else ""
+        self.exit(1, f"Error: {problem}\n{self.format_usage()}{advice}\n{last}")
 
 
 BOOLEANS = ("--skip-hash-check", "--mark-compacted")
@@ -173,6 +187,8 @@ def _in_order(arguments: Sequence[str]) -> list[str]:
 
     The result has the command, then the flags as ``--flag=value``, and then the files.
     """
+    if list(arguments) in (["--version"], ["-V"]):
+        return ["version"]
     words: list[str] = []
     flags: list[str] = []
     switches: dict[str, bool] = {}
@@ -204,33 +220,41 @@ def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="rusdutl",
         description="Work on the files of rusd and of etcd while no server uses them.",
-        allow_abbrev=False,
     )
     _add_common_flags(parser, timeout=10.0, write_out="simple")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    snapshot = commands.add_parser("snapshot", help="restore or examine a snapshot", allow_abbrev=False)
+    snapshot = commands.add_parser("snapshot", help="restore or examine a snapshot")
     snapshots = snapshot.add_subparsers(title="commands", metavar="COMMAND", required=True)
     _add_restore(_command(snapshots, "restore", _restore, "create a data directory of rusd from a snapshot"))
     status = _command(snapshots, "status", _status, "show hash, revision and size of a snapshot")
-    status.add_argument("filename", help=FILE_HELP)
+    status.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv = _command(
         commands, "hashkv", _hash_kv, "show the hash of the history, as 'etcdctl endpoint hashkv'"
     )
-    hash_kv.add_argument("filename", help=FILE_HELP)
+    hash_kv.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv.add_argument(
-        "--rev", type=_integer, default=0, help="last revision to hash (default: the newest)"
+        "--rev", metavar="N", type=_integer, default=0, help="last revision to hash (default: the newest)"
     )
     migrate = _command(
         commands, "migrate", _migrate, "turn the data directory of a stopped etcd into one of rusd, or back"
     )
-    migrate.add_argument("--data-dir", required=True, help="data directory of the stopped server")
-    migrate.add_argument("--output-dir", required=True, help="new data directory for the other server")
-    migrate.add_argument("--wal-dir", default="", help="directory of the log, if the server had a --wal-dir")
-    wal = commands.add_parser("wal", help="look into the write-ahead log", allow_abbrev=False)
+    migrate.add_argument(
+        "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped server"
+    )
+    migrate.add_argument(
+        "--output-dir", metavar="FOLDER", required=True, help="new data directory for the other server"
+    )
+    migrate.add_argument(
+        "--wal-dir", metavar="FOLDER", default="", help="directory of the log, if the server had a --wal-dir"
+    )
+    wal = commands.add_parser("wal", help="look into the write-ahead log")
     logs = wal.add_subparsers(title="commands", metavar="COMMAND", required=True)
     dump = _command(logs, "dump", _dump_log, "print the log of rusd as readable lines")
-    dump.add_argument("directory", help="the --data-dir or the --wal-dir of a member")
+    dump.add_argument("directory", metavar="FOLDER", help="the --data-dir or the --wal-dir of a member")
     _command(commands, "version", _version, "show the version")
+    completion = commands.add_parser("completion", help="print a script for completion in bash, zsh or fish")
+    completion.set_defaults(run=_completion)
+    describe_completion(completion, "rusdutl")
     return parser
 
 
@@ -240,50 +264,74 @@ def _command(
     run: Callable[[argparse.Namespace], Iterable[str]],
     description: str,
 ) -> argparse.ArgumentParser:
-    parser = commands.add_parser(name, help=description, description=description, allow_abbrev=False)
+    parser = commands.add_parser(
+        name, help=description, description=f"{description[0].upper()}{description[1:]}."
+    )
     parser.set_defaults(run=run)
     _add_common_flags(parser, timeout=argparse.SUPPRESS, write_out=argparse.SUPPRESS)
     return parser
 
 
 def _add_common_flags(parser: argparse.ArgumentParser, *, timeout: object, write_out: object) -> None:
-    parser.add_argument(
+    formats = parser.add_argument(
         "-w", "--write-out", metavar="FORMAT", default=write_out, help="simple, table, json or fields"
     )
+    offer(formats, lambda: ["simple", "table", "json", "fields"])
     parser.add_argument(
         "--timeout",
-        type=_seconds,
-        metavar="DURATION",
+        type=seconds,
+        metavar="TIME",
         default=timeout,
-        help="how long to wait while an etcd uses the file, such as 10s; 0 waits forever",
+        help="how long to wait while an etcd uses the file, such as 30, 30s or 5m; "
+        "0 waits forever (default: 10s)",
     )
 
 
 def _add_restore(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
-    add("filename", help=FILE_HELP)
-    add("--data-dir", default="", help="new data directory (default: NAME.etcd)")
-    add("--wal-dir", default="", help="new directory for the log (default: in the data directory)")
+    add("filename", metavar="FILE", help=FILE_HELP)
+    add("--data-dir", metavar="FOLDER", default="", help="new data directory (default: NAME.etcd)")
+    add(
+        "--wal-dir",
+        metavar="FOLDER",
+        default="",
+        help="new directory for the log (default: in the data directory)",
+    )
     add("--name", default="default", help="name of this member (default: default)")
     add(
         "--initial-cluster",
+        metavar="NAME=URL,...",
         default="default=http://localhost:2380",
         help="names and peer URLs of all members (default: NAME=http://localhost:2380)",
     )
     add(
-        "--initial-cluster-token", default="etcd-cluster", help="must differ between clusters with equal URLs"
+        "--initial-cluster-token",
+        metavar="TEXT",
+        default="etcd-cluster",
+        help="any text; it tells apart clusters that have the same URLs",
     )
     add(
         "--initial-advertise-peer-urls",
+        metavar="URLS",
         default="http://localhost:2380",
         help="peer URLs of this member (default: http://localhost:2380)",
     )
-    add("--skip-hash-check", action="store_true", help="for a file that was copied from a data directory")
+    add(
+        "--skip-hash-check",
+        action="store_true",
+        help="accept a file without a hash, such as one that was copied from a data directory",
+    )
     add("--bump-revision", type=_integer, default=0, metavar="N", help="add N to the revision")
     add(
-        "--mark-compacted", action="store_true", help="compact everything before; needed with --bump-revision"
+        "--mark-compacted",
+        action="store_true",
+        help="treat all earlier revisions as compacted; --bump-revision needs this",
     )
-    add("--initial-memory-map-size", help="no effect, because rusd doesn't map its data into memory")
+    add(
+        "--initial-memory-map-size",
+        metavar="N",
+        help="no effect, because rusd doesn't map its data into memory",
+    )
 
 
 def _integer(text: str) -> int:
@@ -292,10 +340,3 @@ def _integer(text: str) -> int:
         return int(text, 8 if re.fullmatch(r"[+-]?0\d+", text) else 0)
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number") from None
-
-
-def _seconds(text: str) -> float:
-    try:
-        return parse_duration(text) / NANOSECONDS_PER_SECOND
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(str(error)) from None

@@ -16,9 +16,10 @@ from typing import Any, NoReturn
 import trio
 
 import rusd
+from rusd.base.arguments import Parser
 from rusd.base.logs import make_logger
 from rusd.config import FLAGS, UsageError
-from rusd.config.parsing import read_arguments
+from rusd.config.parsing import KINDS, read_arguments
 from rusd.control.api import ControlPort
 from rusd.control.crash_points import crash_points
 from rusd.control.routes import Command, Routes
@@ -28,14 +29,15 @@ from rusd.testing.cluster import Cluster
 from rusd.testing.member import Member
 
 DESCRIPTION = """\
-Start a cluster for tests in this one process, in memory and on free ports. Once it has a leader,
-the ready file has its addresses as one line of JSON: client_urls, control_url, control_token, env.
+Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
+ports. Once the cluster has a leader, the command prints one line of JSON with client_urls, control_url, \
+control_token and env.
 
-Any other flag of rusd is for all members. Elections are five times as fast with
---heartbeat-interval=20 --election-timeout=200."""
+Other flags of `rusd --help` are passed on to all members. For example, \
+--heartbeat-interval=20 --election-timeout=200 makes elections five times as fast."""
 
 EPILOG = """\
-Commands are POST requests to control_url. Members are numbered from 0:
+A test steers the cluster with POST requests to control_url. Members are numbered from 0:
 
   curl -H "Authorization: Bearer $TOKEN" $CONTROL_URL/kill -d '{"member": 0}'
 
@@ -44,10 +46,10 @@ Commands are POST requests to control_url. Members are numbered from 0:
   /pause, /resume {"member": 0}    as SIGSTOP and SIGCONT
   /cut {"member": 0, "other": 1}   cut one link; without "other", all links of the member
   /heal                            restore all links
-  /leader, /move-leader {"to": 1}  answer the number of the leader
+  /leader, /move-leader {"to": 1}  return the number of the leader; make another member the leader
 
-The commands of `rusd --control`, such as /fail, /hold and /restore, are for the whole cluster, and
-under /members/0/ for one member. See docs/testing/other-languages.md."""
+The commands of `rusd --control`, such as /fail, /hold and /restore, act on the whole cluster. \
+For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md."""
 
 MOST_MEMBERS = 25
 
@@ -164,12 +166,12 @@ def _in_threads(*functions: Callable[..., object]) -> dict[str, Command]:
 
 def main(arguments: Sequence[str]) -> NoReturn:
     """Run the command until a signal ends the process."""
-    parser = _parser()
+    parser = make_parser()
     options, others = parser.parse_known_args(arguments)
     environment = real_environment()
     try:
-        if not 1 <= options.size <= MOST_MEMBERS:
-            raise ValueError(f"--size must be 1 to {MOST_MEMBERS}, not {options.size}")
+        if not 1 <= options.members <= MOST_MEMBERS:
+            raise ValueError(f"--members must be 1 to {MOST_MEMBERS}, not {options.members}")
         settings = _read_settings(others)
         settings |= {"frozen_time": options.frozen_time, "tls": options.tls, "auth": options.auth}
         hosts = settings.get("host_whitelist", ())
@@ -179,7 +181,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
         parser.error(str(error))
     remove_stale_ready_file(options.ready_file)
     try:
-        received = trio.run(_serve, _ServedCluster(port, options.size, settings), options)
+        received = trio.run(_serve, _ServedCluster(port, options.members, settings), options)
     except rusd.StartError as error:
         sys.exit(f"rusd cluster can't start: {error}")
     signal.signal(received, signal.SIG_DFL)
@@ -207,33 +209,34 @@ def _read_settings(words: Sequence[str]) -> dict[str, Any]:
     except UsageError as error:
         raise ValueError(f"{error.message}; `rusd --help` lists the flags for members") from None
     if rest:
-        raise ValueError(f'"{rest[0]}" is not a flag; for five members, use --size 5')
+        raise ValueError(f'"{rest[0]}" is not a flag; for five members, use --members 5')
     for name in given:
         if name not in FLAGS or name in _OWN_FLAGS or name.endswith("-urls"):
             raise ValueError(f"--{name} can't be used: the members are in memory, and get free ports")
     return {FLAGS[name].attribute: value for name, value in given.items()}
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
         prog="rusd cluster",
+        usage="%(prog)s [options] [flags for the members]",
         description=DESCRIPTION,
         epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        allow_abbrev=False,
+        other_flags=[f"--{name}" for name in KINDS],
     )
     add = parser.add_argument
-    add("--size", "--members", metavar="N", type=int, default=3, help="number of members (default: 3)")
+    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
     add(
         "--ready-file",
         metavar="FILE",
         default="-",
-        help="gets the addresses and the token (default: -, the standard output)",
+        help="write the line of JSON to this file (default: -, the standard output)",
     )
     add(
         "--end-with-parent",
         action="store_true",
-        help="end when the parent process has ended; always so with the standard output as ready file",
+        help="end when the parent process ends; this is always on with --ready-file=-",
     )
     add(
         "--control",
@@ -241,8 +244,13 @@ def _parser() -> argparse.ArgumentParser:
         default="127.0.0.1:0",
         help="address of the HTTP API for tests (default: a free port)",
     )
-    add("--control-token", metavar="TOKEN", default="", help="token for --control (default: a random one)")
-    add("--frozen-time", action="store_true", help="leases age only by /advance")
-    add("--tls", action="store_true", help="serve https; the ready file has ca_file, cert_file and key_file")
-    add("--auth", action="store_true", help="enable access control; the ready file has user and password")
+    add(
+        "--control-token",
+        metavar="TOKEN",
+        default="",
+        help="the token that requests to --control must have (default: a random one)",
+    )
+    add("--frozen-time", action="store_true", help="stop the clock of leases; a test moves it with /advance")
+    add("--tls", action="store_true", help="serve https; the JSON then has ca_file, cert_file and key_file")
+    add("--auth", action="store_true", help="enable access control; the JSON then has user and password")
     return parser

@@ -203,9 +203,10 @@ def outcome_of(argv) -> object:
     [
         ("chaoss", "rusd chaos"),
         ("learnn", "rusd learn"),
-        ("proxy-fault", None),
-        ("help", "rusd --help"),
-        ("version", "rusd --version"),
+        ("proxy", "rusd fault-proxy"),
+        ("xylophone", None),
+        ("hlep", "rusd help"),
+        ("versions", "rusd version"),
         ("snapshot", "rusdutl snapshot"),
         ("put", "etcdctl put"),
         ("serve", "rusd"),
@@ -216,6 +217,6 @@ def test_a_word_that_is_no_command_gets_the_nearest_one(word, meant, refuse) -> 
     error = refuse(word, "--name=a")
 
     assert (error.exit_code, error.notices) == (1, ())
-    assert "rusd chaos [options]" in error.stderr
-    assert "rusdutl --help" in error.stderr
+    assert "rusd chaos " in error.stderr
+    assert "rusdutl " in error.stderr
     assert f"Did you mean `{meant}`?" in error.stderr if meant else "Did you mean" not in error.stderr

@@ -115,10 +115,10 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flag", "advice"),
     [
-        ("--size=0", "--size must be 1 to 25"),
-        ("5", "use --size 5"),
+        ("--size=0", "--members must be 1 to 25"),
+        ("5", "use --members 5"),
         ("--data-dir=here", "the members are in memory"),
-        ("--sise=5", "`rusd --help` lists the flags"),
+        ("--sise=5", "Did you mean --members?"),
         ("--control=here", "must be HOST:PORT"),
     ],
 )

@@ -24,13 +24,15 @@ from rusd.explore.findings.memory import FOLDER, Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import describe_result
-from rusd.explore.frontends.flags import parse_flags
+from rusd.explore.frontends.flags import make_parser, parse_flags
 from rusd.explore.frontends.jobs import interrupt_once
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import conduct, player
 from rusd.explore.options import ExploreError
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.trial import current_trial
+
+__all__ = ["main", "make_parser"]
 
 _SHOWN_LINES = 20
 _LEAST_COMMAND_SECONDS = 60.0

@@ -7,8 +7,8 @@ import os
 import shutil
 from collections.abc import Sequence
 
-from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
-from rusd.explore.fault_kinds import FAULTS
+from rusd.base.arguments import Parser, offer, seconds
+from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.findings.memory import FOLDER
 from rusd.explore.options import DEPTH, PATIENCE_SECONDS, RUNS, Options, choose_faults, choose_rules
 from rusd.explore.rules.failure import RULES
@@ -16,9 +16,10 @@ from rusd.explore.runs.trial import Cast
 from rusd.explore.schedules.schedule import Plan
 
 DESCRIPTION = """\
-Run programs that use etcd again and again, with faults and with other orders of their calls, and print the
-shortest story that breaks them. Each run has a new server. Examples:
+Find bugs in programs that use etcd. The explorer runs them again and again, each time on a new server, with \
+other faults and another order of their calls. It prints the shortest story that breaks them.
 
+Examples:
   rusd explore --service './gateway --etcd $RUSD_ENDPOINT'
   rusd explore --setup 'etcdctl put n 0' --actor './worker a' --actor './worker b' --check ./check.sh"""
 
@@ -36,7 +37,7 @@ The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could b
 
 def parse_flags(arguments: Sequence[str]) -> argparse.Namespace:
     """Return the flags, with a :class:`Plan` in ``replay``.  A wrong flag ends the program with status 2."""
-    parser = _parser()
+    parser = make_parser()
     flags = parser.parse_args(arguments)
     try:
         _complete(flags)
@@ -57,7 +58,7 @@ def _complete(flags: argparse.Namespace) -> None:
             }
         )
     except ValueError as error:
-        raise ValueError(f"--{error}") from None
+        raise ValueError(f"--{error}".replace("--time ", "--duration ")) from None
     # A bystander shifts revisions, on which a check may rely.
     flags.faults = choose_faults(flags.faults or ("default" if flags.check else "default,bystander"))
     for name in ("allow", "strict"):
@@ -77,21 +78,13 @@ def _complete(flags: argparse.Namespace) -> None:
                 raise ValueError(f"--{name} must name a file in a folder that can be written, unlike {path}")
 
 
-def _seconds(text: str) -> float:
-    try:
-        return float(text) if text[-1:].isdigit() else parse_duration(text) / NANOSECONDS_PER_SECOND
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"must be a time such as 90, 90s or 5m, not {text!r}") from None
-
-
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
         prog="rusd explore",
         usage="%(prog)s [--service COMMAND]... [--actor COMMAND]... [options]",
         description=DESCRIPTION,
         epilog=EPILOG,
-        allow_abbrev=False,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument_group("programs").add_argument
     add(
@@ -99,103 +92,117 @@ def _parser() -> argparse.ArgumentParser:
         metavar="COMMAND",
         action="append",
         default=[],
-        help="is explored, never ends, and is started again if a fault ends it; can be repeated",
+        help="a program that keeps running, such as a server; "
+        "it is started again if a fault ends it; can be repeated",
     )
     add(
         "--actor",
         metavar="COMMAND",
         action="append",
         default=[],
-        help="is explored, and must end; can be repeated",
+        help="a program that does its work and then ends; can be repeated",
     )
-    add("--setup", metavar="COMMAND", help="runs before them, without faults")
+    add("--setup", metavar="COMMAND", help="prepares the data at the start of each run, without faults")
     add(
         "--check",
         metavar="COMMAND",
-        help="runs after the actors, without faults, and fails if the data is wrong",
+        help="runs after the actors, without faults; it must fail if the data is wrong",
     )
 
-    add = parser.add_argument_group("their addresses").add_argument
+    add = parser.add_argument_group("how the programs connect").add_argument
     add(
         "--port",
         metavar="N",
         type=int,
         default=0,
-        help="a fixed port for the first service, or else for the first actor",
+        help="serve etcd on this port for the first service, or for the first actor if there is no service",
     )
     add(
         "--endpoints",
         metavar="N",
         type=int,
         default=1,
-        help="give each of them N addresses, as of a cluster (default: 1)",
+        help="give each program N addresses, as if etcd had N members (default: 1)",
     )
-    add("--auth", action="store_true", help="switch access control on, and give each of them a user")
+    add("--auth", action="store_true", help="enable access control, and give each program a user")
 
     add = parser.add_argument_group("the search").add_argument
     add(
+        "--duration",
         "--time",
+        dest="time",
         metavar="TIME",
-        type=_seconds,
-        help="end the search after this time, such as 90 or 5m (default: 3m if there are only services)",
+        type=seconds,
+        help="end the search after this time, such as 30, 30s or 5m (default: 3m if there are only services)",
     )
-    add(
+    faults = add(
         "--faults",
         metavar="NAMES",
-        help=f"separated by commas; or none, default or all (default: {', '.join(FAULTS)}, "
-        "and without a check bystander; there is also restore)",
+        help="names with commas between them, or all, default or none. The default is "
+        f"{', '.join(FAULTS)}, and also bystander if there is no --check. all adds bystander and restore",
     )
-    add(
-        "--runs", metavar="N", type=int, default=RUNS, help="the most schedules to run (default: %(default)s)"
-    )
+    offer(faults, lambda: ["all", "default", "none", *KINDS])
+    add("--runs", metavar="N", type=int, default=RUNS, help="make at most N runs (default: %(default)s)")
     add(
         "--depth",
         metavar="N",
         type=int,
         default=DEPTH,
-        help="the most departures in one schedule: faults, and changes of the order (default: %(default)s)",
+        help="combine at most N faults and changes of the order in one run (default: %(default)s)",
     )
     add("--first", action="store_true", help="stop at the first bug")
     add(
         "--jobs",
         metavar="N",
         default="1",
-        help="make N runs at once; auto makes more if they mostly sleep (default: 1)",
+        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: 1)",
     )
-    add("--prefix", default="", help="let calls for other keys pass without exploring them")
+    add("--prefix", default="", help="explore only the calls for keys that begin with PREFIX")
     add(
         "--patience",
         metavar="TIME",
-        type=_seconds,
+        type=seconds,
         default=PATIENCE_SECONDS,
-        help="actors wait for ever if all of them have slept so long; "
-        "other waits grow with it (default: %(default)gs)",
+        help="report a hang when all actors have waited this long; "
+        "a larger value also makes the explorer's other waits longer (default: %(default)gs)",
     )
-    add("--no-skip", action="store_true", help="also run the schedules that only reorder calls that commute")
-
-    add = parser.add_argument_group(
-        "findings", f"The rules are: {', '.join(list(RULES)[:7])},\n{', '.join(list(RULES)[7:])}."
-    ).add_argument
     add(
+        "--no-skip",
+        action="store_true",
+        help="also try orders that only swap calls which don't affect each other",
+    )
+
+    add = parser.add_argument_group("findings", f"The rules are: {', '.join(RULES)}.").add_argument
+    allow = add(
         "--allow",
         metavar="RULE",
         action="append",
         default=[],
-        help="let this rule only warn; can be repeated",
+        help="report the findings of this rule as warnings, not as bugs; can be repeated",
     )
-    add(
+    strict = add(
         "--strict",
         metavar="RULE",
         action="append",
         nargs="?",
         const=True,
         default=[],
-        help="let warnings fail the search: all, or those of this rule",
+        help="treat the warnings of this rule as bugs; without RULE, all warnings",
     )
+    offer(allow, RULES.keys)
+    offer(strict, RULES.keys)
     add("--verbose", "-v", action="store_true", help="show all steps and all output in the stories")
-    add("--replay", metavar="TOKEN", help="run only this schedule, from the last line of a finding")
-    add("--report", metavar="FILE", help="write an HTML page with one lane for each actor")
+    add("--replay", metavar="TOKEN", help="repeat one run; the token is in the last line of a finding")
+    add(
+        "--report",
+        metavar="FILE",
+        help="write the findings as an HTML page, with a timeline for each program",
+    )
     add("--junit", metavar="FILE", help="write the result as JUnit XML, for a CI system")
-    add("--etcd-binary", metavar="PATH", help="replay a finding on this program of a real etcd")
-    add("--no-remember", action="store_true", help=f"don't keep a finding in {FOLDER} to try it first")
+    add("--etcd-binary", metavar="PATH", help="repeat a finding on this etcd program, to confirm it")
+    add(
+        "--no-remember",
+        action="store_true",
+        help=f"don't save findings in {FOLDER}; the next search tries saved ones first",
+    )
     return parser

@@ -18,6 +18,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from rusd.base.arguments import Parser, offer
+from rusd.base.guessing import did_you_mean
 from rusd.teaching.course import film, grader, mistakes, story
 from rusd.teaching.course.console import captured
 from rusd.teaching.course.foreign.languages import LANGUAGES, arguments_for, opened, raft_file
@@ -31,6 +33,7 @@ INTRODUCTION = (
     "Write your own Raft in Python, Go, Rust or any other language, and let rusd grade it, stage after stage."
 )
 _EXAMPLES = """\
+Examples:
   rusd course start mine                   write a skeleton and the text of the stages
   rusd course start mine --language go     the same for Go; also rust
   rusd course check mine                   grade it
@@ -39,8 +42,8 @@ _EXAMPLES = """\
   rusd course serve mine                   run etcdctl on it
   rusd course solution                     print a solution
 """
-_FILE_HELP = "your Raft, or its folder (default: the current folder)"
-_COMMAND_HELP = "start this program in the folder; it speaks the protocol of protocol.md"
+_FILE_HELP = "the file with your Raft, or its folder (default: the current folder)"
+_COMMAND_HELP = "the command that starts your Raft, for any other language; it runs in the folder PATH"
 
 
 class UsageError(Exception):
@@ -49,73 +52,96 @@ class UsageError(Exception):
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command line, and return the exit status."""
-    parser = _parser()
+    parser = make_parser()
     options = parser.parse_args(arguments)
     if options.run is None:
         parser.print_help()
         return 0
     try:
         status: int = options.run(options, Painter(colours=has_colours(sys.stdout, os.environ)))
+    except BrokenPipeError:
+        raise
     except (UsageError, OSError) as error:
         sys.stderr.write(f"Error: {error}\n")
         return 2
     return status
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="rusd course",
-        description=INTRODUCTION,
-        epilog=_EXAMPLES,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(prog="rusd course", description=INTRODUCTION, epilog=_EXAMPLES, allow_abbrev=True)
     parser.set_defaults(run=None)
-    commands = parser.add_subparsers(metavar="COMMAND")
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND")
 
     def add(
         name: str, run: Callable[[argparse.Namespace, Painter], int], text: str
     ) -> argparse.ArgumentParser:
-        command = commands.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
+        command = commands.add_parser(
+            name, help=text, description=f"{text[0].upper()}{text[1:]}.", allow_abbrev=True
+        )
         command.set_defaults(run=run)
         return command
 
     start = add("start", _start, "write a skeleton and the text of the stages; existing files are kept")
-    start.add_argument("folder")
+    start.add_argument("folder", metavar="FOLDER", help="where to write them; it need not exist yet")
     start.add_argument(
         "--language",
         choices=["python", *LANGUAGES, "other"],
         default="python",
-        help="of the skeleton (default: python); with other, there is none, but the page on the protocol",
+        help="the language of the skeleton (default: python); "
+        "other writes a description of the protocol instead",
     )
     check = add("check", _check, "grade a Raft, stage after stage, until one fails")
-    check.add_argument("file", nargs="?", default=".", help=_FILE_HELP)
+    check.add_argument("file", metavar="PATH", nargs="?", default=".", help=_FILE_HELP)
     check.add_argument("--command", help=_COMMAND_HELP)
-    check.add_argument("--stage", type=_stage, help="only this stage: its number or its name")
-    check.add_argument("--seed", type=_seeds, help="only these runs: 17, 1000-2000, or a situation's name")
-    check.add_argument("--page", metavar="FILE", help="write the story as a film, for a browser")
+    stage = check.add_argument(
+        "--stage", type=_stage, help="grade only this stage, by its number or its name"
+    )
+    offer(stage, _stage_names)
+    check.add_argument(
+        "--seed",
+        type=_seeds,
+        help="make only these runs: a seed such as 17, a range such as 1000-2000, or the name of a situation",
+    )
+    check.add_argument("--page", metavar="FILE", help="write the story of the run as an animated HTML page")
     check.add_argument(
         "--debug",
         action="store_true",
-        help="stop in the story's last call in pdb; in another language, write its calls to a file",
+        help="open pdb at the last call of the story; for other languages, write all calls to a file",
     )
     hint = add("hint", _hint, "print one hint for a stage, or reveal a mistake")
-    hint.add_argument("stage", type=_stage, nargs="?", help="its number or its name")
-    hint.add_argument("number", type=int, nargs="?", default=1, help="which hint (default: the first)")
+    stage = hint.add_argument(
+        "stage", metavar="STAGE", type=_stage, nargs="?", help="the number or the name of a stage"
+    )
+    offer(stage, _stage_names)
+    hint.add_argument(
+        "number", metavar="NUMBER", type=int, nargs="?", default=1, help="which hint (default: the first)"
+    )
     hint.add_argument(
         "--mistake", type=_mistake, metavar="N", help="say what is wrong in `solution --mistake N`"
     )
-    serve = add("serve", _serve, "run three members on a Raft, for etcdctl, with the page of the lab")
-    serve.add_argument("file", nargs="?", default=".", help=_FILE_HELP)
+    serve = add("serve", _serve, "run a cluster of three members on your Raft, and watch it in a web page")
+    serve.add_argument("file", metavar="PATH", nargs="?", default=".", help=_FILE_HELP)
     serve.add_argument("--command", help=_COMMAND_HELP)
-    serve.add_argument("--port", type=_port, default=0, help="the port of the page (default: a free one)")
+    serve.add_argument("--port", type=_port, default=0, help="the port of the web page (default: a free one)")
     solution = add("solution", _solution, "print a solution")
     solution.add_argument(
-        "--language", choices=["python", *LANGUAGES], default="python", help="(default: python)"
+        "--language",
+        choices=["python", *LANGUAGES],
+        default="python",
+        help="the language of the solution (default: python)",
     )
     solution.add_argument(
-        "--mistake", type=_mistake, metavar="N", help=f"with a bug to find: 1 to {len(mistakes.MISTAKES)}"
+        "--mistake",
+        type=_mistake,
+        metavar="N",
+        help=f"put bug number N into it, for you to find: 1 to {len(mistakes.MISTAKES)}",
     )
     return parser
+
+
+def _stage_names() -> list[str]:
+    return [stage.name for stage in STAGES]
 
 
 def _stage(text: str) -> Stage:
@@ -123,7 +149,8 @@ def _stage(text: str) -> Stage:
         if text in (str(stage.number), stage.name):
             return stage
     known = ", ".join(f"{stage.number} or {stage.name}" for stage in STAGES)
-    raise argparse.ArgumentTypeError(f"there is no stage {text!r}; the stages are {known}")
+    guess = did_you_mean(text, _stage_names())
+    raise argparse.ArgumentTypeError(f"there is no stage {text!r}; the stages are {known}{guess}")
 
 
 def _seeds(text: str) -> Sequence[grader.Seed]:
@@ -283,7 +310,8 @@ def _chosen(only: Stage | None, seed: grader.Seed | None) -> Sequence[Stage]:
         return stages
     if found := [stage for stage in stages if seed in stage.situations]:
         return found
-    known = ", ".join(name for stage in stages for name in stage.situations)
+    names = [name for stage in stages for name in stage.situations]
+    known = ", ".join(names) + did_you_mean(seed, names)
     raise UsageError(f"--seed takes a number or one of these situations, not {seed!r}: {known}")
 
 

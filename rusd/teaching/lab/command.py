@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -10,6 +9,7 @@ from functools import partial
 
 import trio
 
+from rusd.base.arguments import Parser
 from rusd.environment import Environment, real_environment
 from rusd.teaching.lab.cluster import Lab
 from rusd.teaching.lab.server import serve_api
@@ -24,7 +24,7 @@ MOST_MEMBERS = 9
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command, and return the exit status."""
-    parser = _parser()
+    parser = make_parser()
     options = parser.parse_args(arguments)
     if not 1 <= options.members <= MOST_MEMBERS:
         parser.error(f"--members must be between 1 and {MOST_MEMBERS}, not {options.members}")
@@ -38,19 +38,22 @@ def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
     status = 0
     try:
         trio.run(_run, make_lab, port, real_environment())
+    except* BrokenPipeError:
+        status = 128 + signal.SIGPIPE
     except* OSError as errors:
         sys.stderr.write(f"Error: can't listen on port {port}: {errors.exceptions[0]}\n")
         status = 1
     return status
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="rusd lab", description=DESCRIPTION, allow_abbrev=False)
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(prog="rusd lab", description=DESCRIPTION)
     parser.add_argument(
-        "--members", type=int, default=5, metavar="N", help="the size of the cluster (default: 5)"
+        "--members", type=int, default=5, metavar="N", help="the number of members (default: 5)"
     )
     parser.add_argument(
-        "--port", type=int, default=0, metavar="PORT", help="the port of the page (default: any free port)"
+        "--port", type=int, default=0, metavar="PORT", help="the port of the web page (default: a free one)"
     )
     return parser
 

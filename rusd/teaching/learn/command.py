@@ -12,10 +12,11 @@ import contextlib
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from difflib import get_close_matches
 from io import TextIOWrapper
 from typing import TextIO
 
+from rusd.base.arguments import Parser, offer
+from rusd.base.guessing import did_you_mean
 from rusd.raft import Node
 from rusd.teaching.learn.lesson import (
     NO_RULE,
@@ -28,6 +29,7 @@ from rusd.teaching.learn.lesson import (
     lessons,
     names_of,
     parse,
+    rule_names,
 )
 from rusd.teaching.learn.player import play
 from rusd.teaching.learn.prompt import Prompt
@@ -45,40 +47,46 @@ INTRODUCTION = (
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command line, and return the exit status."""
-    options = _parser().parse_args(sys.argv[1:] if arguments is None else arguments)
+    options = make_parser().parse_args(sys.argv[1:] if arguments is None else arguments)
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="replace")  # for terminals without UTF-8
     painter = Painter(colours=has_colours(sys.stdout, os.environ))
     try:
         return _run(options, painter)
     except (LessonError, OSError) as error:
-        sys.stderr.write("".join(f"{line}\n" for line in wrap(f"Error: {error}")))
+        message, question, guess = f"Error: {error}".partition(" Did you mean ")
+        lines = [*wrap(message), *filter(None, [question.lstrip() + guess])]
+        sys.stderr.write("".join(f"{line}\n" for line in lines))
         return 2
-    except (KeyboardInterrupt, EOFError):
+    except (KeyboardInterrupt, EOFError) as ending:
         sys.stdout.write("\n")
-        return 0
+        return 0 if isinstance(ending, EOFError) else 130
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog="rusd learn", description=INTRODUCTION, epilog="Without arguments, the lessons are listed."
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
+        prog="rusd learn",
+        usage="%(prog)s [LESSON] [options]",
+        description=INTRODUCTION,
+        epilog="Without arguments, the command lists the lessons and shows examples.",
+        allow_abbrev=True,
     )
-    parser.add_argument("lesson", nargs="?", help="the name of a lesson, or a file with your own (*.txt)")
-    parser.add_argument("--step", action="store_true", help="wait for a key after each step")
-    parser.add_argument(
+    add = parser.add_argument
+    lesson = add("lesson", metavar="LESSON", nargs="?", help="a lesson's name, or a .txt file with your own")
+    offer(lesson, lessons)
+    add("--step", action="store_true", help="wait for a key after each step")
+    without = add(
         "--without",
         metavar="RULE",
         nargs="?",
         const=OWN_RULE,
-        help="break a rule, by default that of the lesson; --rules lists the names",
+        help="see what goes wrong without this rule of Raft (default: the rule that the lesson is about)",
     )
-    parser.add_argument(
-        "--new", action="store_true", help="play freely, at a prompt; with a lesson, begin in its middle"
-    )
-    parser.add_argument(
-        "--page", metavar="FILE", help="write the lesson or the game to an HTML file, as a film for a browser"
-    )
-    parser.add_argument("--rules", action="store_true", help="list the rules that can be broken")
+    offer(without, rule_names)
+    add("--new", action="store_true", help="type your own commands; with a lesson, begin in its middle")
+    add("--page", metavar="FILE", help="write the lesson or your game as an animated HTML page")
+    add("--rules", action="store_true", help="list the rules that --without takes")
     return parser
 
 
@@ -139,9 +147,8 @@ def _choose(name: str, known: Mapping[str, Lesson]) -> Lesson:
             return parse(name, content.decode("utf-16" if is_utf16 else "utf-8"))
         except UnicodeDecodeError:
             raise LessonError(f"{name} is no text: a lesson must be a text file in UTF-8") from None
-    close = get_close_matches(name, known, n=1, cutoff=0.4)
-    hint = f"Did you mean {close[0]}? " if close else ""
-    raise LessonError(f"there is no lesson {name}. {hint}`rusd learn` lists all of them")
+    guess = did_you_mean(name, known, cutoff=0.4)
+    raise LessonError(f"there is no lesson {name}. `rusd learn` lists all of them{guess}")
 
 
 def _next(lesson: Lesson, known: Mapping[str, Lesson]) -> str | None:

@@ -33,6 +33,7 @@ from importlib.resources import files
 
 import attrs
 
+from rusd.base.guessing import did_you_mean
 from rusd.raft import Log, Node
 from rusd.teaching.learn import commands, mutants
 from rusd.teaching.learn import lessons as scripts
@@ -276,4 +277,10 @@ def find_mutant(name: str, own: Rule | None = None) -> type[Node]:
         names = [each.__name__ for each in by_method]
         raise LessonError(f"{name} decides several rules. Choose a mutant: {' or '.join(names)}")
     hint = f"For this lesson, write `--without {own.short_name}`. " if own else ""
-    raise LessonError(f"there is no rule {name}. {hint}`rusd learn --rules` lists all of them")
+    guess = did_you_mean(name, rule_names())
+    raise LessonError(f"there is no rule {name}. {hint}`rusd learn --rules` lists all of them{guess}")
+
+
+def rule_names() -> list[str]:
+    """Return the names that :func:`find_mutant` takes."""
+    return [name for broken in all_mutants().values() for name in names_of(broken)]

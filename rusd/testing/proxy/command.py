@@ -16,6 +16,7 @@ from typing import NoReturn
 import attrs
 import trio
 
+from rusd.base.arguments import Parser
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Url, parse_url
 from rusd.control.api import ControlPort
@@ -30,14 +31,14 @@ from rusd.testing.proxy.grpc_proxy import Proxy, ProxyControl
 from rusd.testing.remote_backend import RemoteBackend
 
 DESCRIPTION = (
-    "Pass the calls of etcd's clients on to a real etcd, and let them fail, wait or get no answer when a test"
-    " asks for it. Tests do that through HTTP, see docs/testing/proxy.md."
+    "Run a proxy in front of a real etcd. Through an HTTP API, a test can make calls fail, wait or get no"
+    " answer. See docs/testing/proxy.md."
 )
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
     """Run the command until a signal ends the process."""
-    parser = _parser()
+    parser = make_parser()
     options = parser.parse_args(arguments)
     environment = real_environment()
     log = make_logger(environment.log_sink, environment.clock)
@@ -112,17 +113,28 @@ def _upstream_url(text: str) -> Url:
     return url
 
 
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="rusd fault-proxy", description=DESCRIPTION, allow_abbrev=False)
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
+        prog="rusd fault-proxy",
+        usage="%(prog)s --upstream URL --listen URL [options]",
+        description=DESCRIPTION,
+    )
     parser.add_argument(
         "--upstream",
         metavar="URL",
         action="extend",
         nargs="+",
         required=True,
-        help="address of etcd, for example http://127.0.0.1:2379; of several, the first that can be reached",
+        help="address of etcd, such as http://127.0.0.1:2379; "
+        "if you give several, the proxy uses the first one that it can reach",
     )
-    parser.add_argument("--listen", metavar="URL", required=True, help="address for clients")
+    parser.add_argument(
+        "--listen",
+        metavar="URL",
+        required=True,
+        help="address that clients connect to, such as http://127.0.0.1:23790",
+    )
     parser.add_argument(
         "--control",
         metavar="HOST:PORT",
@@ -130,13 +142,26 @@ def _parser() -> argparse.ArgumentParser:
         help="address of the HTTP API for tests (default: a free port, which is logged)",
     )
     parser.add_argument(
-        "--control-token", metavar="TOKEN", default="", help="token for --control (default: a random one)"
+        "--control-token",
+        metavar="TOKEN",
+        default="",
+        help="the token that requests to --control must have (default: a random one)",
     )
     parser.add_argument(
-        "--host-whitelist", metavar="NAMES", default="", help="names under which --control can be reached"
+        "--host-whitelist",
+        metavar="NAMES",
+        default="",
+        help="further host names that requests to --control may use",
     )
-    parser.add_argument("--cacert", metavar="FILE", default="", help="CA that has signed etcd's certificate")
-    parser.add_argument("--cert", metavar="FILE", default="", help="certificate to show to etcd")
+    parser.add_argument(
+        "--cacert",
+        metavar="FILE",
+        default="",
+        help="certificate of the CA that has signed etcd's certificate",
+    )
+    parser.add_argument(
+        "--cert", metavar="FILE", default="", help="client certificate that the proxy shows to etcd"
+    )
     parser.add_argument("--key", metavar="FILE", default="", help="private key of --cert")
     parser.add_argument(
         "--user",
@@ -144,13 +169,11 @@ def _parser() -> argparse.ArgumentParser:
         default="",
         help="login for commands such as /put and /restore, if etcd has access control",
     )
-    parser.add_argument(
-        "--end-with-parent", action="store_true", help="end when the parent process has ended"
-    )
+    parser.add_argument("--end-with-parent", action="store_true", help="end when the parent process ends")
     parser.add_argument(
         "--ready-file",
         metavar="FILE",
         default="",
-        help="file to write as soon as clients are served, as JSON; - for the standard output",
+        help="once clients are served, write the addresses to this file as JSON; - is the standard output",
     )
     return parser

@@ -1,0 +1,187 @@
+"""The parser and the types of values that all subcommands share.  A server doesn't import this module."""
+
+from __future__ import annotations
+
+import argparse
+import math
+import re
+import shutil
+import textwrap
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Any, NoReturn
+
+from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
+from rusd.base.guessing import closest, did_you_mean
+from rusd.base.printable import printable
+
+OTHER_NAMES = {"--nodes": "--members", "--size": "--members", "--time": "--duration", "-help": "--help"}
+"""Another name of a flag → the name that the help shows.  Each command with that flag accepts both."""
+
+SHELLS = ("bash", "zsh", "fish")
+
+_FLAG = re.compile(r"--?[^\W\d][^ ]*")
+"""As for argparse, a negative number and text with a space are values."""
+
+
+class Parser(argparse.ArgumentParser):
+    """A parser whose errors are short, and end with a guess at what a mistyped word means.
+
+    ``other_flags`` are flags that the caller reads itself, from the rest that ``parse_known_args`` returns.
+    """
+
+    def __init__(self, *, other_flags: Collection[str] = (), **settings: Any) -> None:
+        settings.setdefault("allow_abbrev", False)
+        super().__init__(formatter_class=_Formatter, **settings)
+        self._other_flags = other_flags
+
+    def parse_known_args(  # type: ignore[override]
+        self, args: Iterable[str], namespace: argparse.Namespace | None = None
+    ) -> tuple[argparse.Namespace, list[str]]:
+        """Refuse unknown flags first.  argparse would complain about what is missing because of them."""
+        words = self.with_usual_names(args)
+        if not {"-h", "--help"} & set(words):
+            for position in self._own_flags(words):
+                if not self._knows(words[position].partition("=")[0]):
+                    self._refuse_flag(words[position], words[position - 1] if position else "")
+        return super().parse_known_args(words, namespace or argparse.Namespace())
+
+    def with_usual_names(self, arguments: Iterable[str]) -> list[str]:
+        """Return ``arguments`` with the usual name in place of each of ``OTHER_NAMES``."""
+        words = list(arguments)
+        for position in self._own_flags(words):
+            name, equals, value = words[position].partition("=")
+            words[position] = self._usual_name(name) + equals + value
+        return words
+
+    def parse_args(self, args: Iterable[str]) -> argparse.Namespace:  # type: ignore[override]
+        """Return the values of the arguments, or end the program with an error."""
+        options, rest = self.parse_known_args(args)
+        for word in rest:
+            if word != "--":
+                guess = did_you_mean(word.partition("=")[0], self._flags())
+                self.error(f"unexpected argument {word!r}{guess}")
+        return options
+
+    def error(self, message: str) -> NoReturn:
+        """End the program with status 2.  The message comes last, where the user looks first."""
+        advice = f"Run '{self.prog} --help' for all flags."
+        self.exit(2, f"{self.format_usage()}{advice}\n\n{self.prog}: error: {printable(message)}\n")
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        if action.choices is not None and value not in action.choices:
+            kind = "command" if action.nargs == argparse.PARSER else action.dest
+            names = list(action.choices)
+            self.error(
+                f"there is no {kind} {value!r}; choose from {', '.join(names)}{did_you_mean(value, names)}"
+            )
+
+    def _own_flags(self, words: list[str]) -> Iterator[int]:
+        """Yield the positions of the flags, up to ``--`` or to a command, which has its own parser."""
+        has_commands = any(action.nargs == argparse.PARSER for action in self._actions)
+        for position, word in enumerate(words):
+            may_be_command = not any(each.startswith("-") for each in (word, *words[:position][-1:]))
+            if _FLAG.fullmatch(word):
+                yield position
+            elif word == "--" or (has_commands and may_be_command):
+                return
+
+    def _flags(self) -> list[str]:
+        return [*self._other_flags, *self._option_string_actions]
+
+    def _matches(self, name: str, flags: Iterable[str]) -> list[str]:
+        may_be_short = self.allow_abbrev and name.startswith("--")
+        return [flag for flag in flags if flag == name or (may_be_short and flag.startswith(name))]
+
+    def _usual_name(self, name: str) -> str:
+        """Return the usual name for one of ``OTHER_NAMES``.  These never make an abbreviation ambiguous."""
+        if self._matches(name, self._flags()):
+            return name
+        usual = [OTHER_NAMES[other] for other in self._matches(name, OTHER_NAMES)]
+        return next((flag for flag in usual if flag in self._option_string_actions), name)
+
+    def _knows(self, name: str) -> bool:
+        is_short = name[:2] in self._option_string_actions  # with its value, as in -wjson
+        is_other = f"-{name}" in self._other_flags  # with one dash, as Go allows
+        return is_other or bool(self._matches(name, self._flags())) or is_short
+
+    def _refuse_flag(self, word: str, previous: str) -> NoReturn:
+        before = self._option_string_actions.get(previous)
+        if before is not None and before.nargs is None:
+            self.error(f"{previous} needs a value. If that is {word}, write {previous}={word}")
+        name = word.partition("=")[0]
+        others = [other for other, usual in OTHER_NAMES.items() if usual in self._flags()]
+        guess = did_you_mean(name, self._flags())
+        if not guess and (other := closest(name, others)):
+            guess = did_you_mean(OTHER_NAMES[other], self._flags())
+        self.error(f"there is no flag {name}{guess}")
+
+
+class _Formatter(argparse.HelpFormatter):
+    """Fills paragraphs to the width of the terminal, but leaves indented lines alone: they are examples."""
+
+    def __init__(self, prog: str, **settings: Any) -> None:
+        width = min(shutil.get_terminal_size().columns - 2, 110)
+        super().__init__(prog, **settings | {"max_help_position": 28, "width": width})
+
+    def _split_lines(self, text: str, width: int) -> list[str]:
+        return textwrap.wrap(text, width, break_on_hyphens=False, break_long_words=False)
+
+    def _fill_text(self, text: str, width: int, indent: str) -> str:
+        lines: list[str] = []
+        for line in text.splitlines():
+            is_prose = line and not line.startswith(" ")
+            lines += self._split_lines(line, width - len(indent)) if is_prose else [line]
+        return textwrap.indent("\n".join(lines), indent)
+
+
+# -- types of values --------------------------------------------------------------------------------
+
+
+def seconds(text: str) -> float:
+    """Return the seconds of a duration such as ``30``, ``30s``, ``5m`` or ``1h30m``."""
+    try:
+        value = float(text) if text[-1:] in "0123456789." else parse_duration(text) / NANOSECONDS_PER_SECOND
+    except ValueError:
+        value = math.nan
+    if not math.isfinite(value):
+        raise argparse.ArgumentTypeError(f"must be a time such as 30, 30s or 5m, not {text!r}")
+    return value
+
+
+# -- completion -------------------------------------------------------------------------------------
+
+
+def offer(action: argparse.Action, names: Callable[[], Iterable[str]]) -> None:
+    """Let a shell complete the value of an argument with ``names()``.  Other values remain allowed."""
+    vars(action)["offered"] = names
+
+
+def describe_completion(parser: argparse.ArgumentParser, program: str) -> None:
+    """Make ``parser`` that of the command ``completion`` of ``program``."""
+    parser.description = "Print a script that lets your shell complete commands and flags when you press Tab."
+    parser.epilog = f"""\
+Add one line to the file that your shell reads when it starts:
+  ~/.bashrc                    eval "$({program} completion bash)"
+  ~/.zshrc, after compinit     eval "$({program} completion zsh)"
+  ~/.config/fish/config.fish   {program} completion fish | source"""
+    parser.add_argument("shell", choices=SHELLS, help="the shell that you use")
+
+
+def completion_script(parser: argparse.ArgumentParser, shell: str) -> str:
+    """Return the script for one of ``SHELLS``.  Afterwards, ``parser`` is no longer fit for parsing.
+
+    The shell offers files for an argument whose metavar is FILE or PATH, and folders for FOLDER.
+    """
+    import shtab
+
+    paths = {"FILE": shtab.FILE, "PATH": shtab.FILE, "FOLDER": shtab.DIRECTORY}
+    actions = list(parser._actions)
+    while actions:
+        action = actions.pop()
+        if isinstance(action, argparse._SubParsersAction):
+            actions += [each for command in action.choices.values() for each in command._actions]
+        elif "offered" in vars(action):
+            action.choices = list(vars(action)["offered"]())
+        elif action.metavar in paths:
+            vars(action)["complete"] = paths[action.metavar]
+    return f"{shtab.complete(parser, shell)}\n"

@@ -1,0 +1,63 @@
+"""How a command ends after Ctrl-C or at a closed pipe: as other programs do, without a traceback."""
+
+from __future__ import annotations
+
+import _thread
+import os
+import signal
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def quiet_endings() -> Iterator[None]:
+    """Run all the work of a process.
+
+    In the block, Ctrl-C raises :class:`KeyboardInterrupt`, so that the command can clean up.  If the command
+    doesn't catch it, the process then dies by SIGINT.  A closed pipe ends it with status 141, like SIGPIPE.
+    """
+    sys.unraisablehook = _repeat_lost_interrupt
+    try:
+        try:
+            if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
+                signal.signal(signal.SIGINT, signal.default_int_handler)
+            yield
+        finally:
+            if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+                signal.signal(signal.SIGINT, signal.SIG_DFL)
+            _flush()
+    except SystemExit:
+        raise
+    except BaseException as error:
+        if _comes_from(error, KeyboardInterrupt):
+            sys.excepthook = lambda *_: None
+            raise KeyboardInterrupt from None  # Python runs its exit handlers, and then raises the signal
+        if _comes_from(error, BrokenPipeError):
+            sys.exit(128 + signal.SIGPIPE)
+        raise
+
+
+def _comes_from(error: BaseException | None, kind: type[BaseException]) -> bool:
+    """Return whether ``error`` is or wraps a ``kind``.  Trio wraps errors, and so does a class statement."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(_comes_from(each, kind) for each in error.exceptions)
+    return error is not None and (isinstance(error, kind) or _comes_from(error.__cause__, kind))
+
+
+def _repeat_lost_interrupt(ignored: sys.UnraisableHookArgs) -> None:
+    """Repeat a Ctrl-C that has hit a finalizer or a callback.  Python would print it, and go on."""
+    if not isinstance(ignored.exc_value, KeyboardInterrupt):
+        sys.__unraisablehook__(ignored)
+    elif threading.main_thread().is_alive():  # otherwise, the process is ending anyway
+        _thread.start_new_thread(os.kill, (os.getpid(), signal.SIGINT))  # after this hook has returned
+
+
+def _flush() -> None:
+    """Write the rest of the output, or drop it if the pipe is closed.  Python would complain at its exit."""
+    for stream in filter(None, (sys.stdout, sys.stderr)):
+        try:
+            stream.flush()
+        except BrokenPipeError:
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())

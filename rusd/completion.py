@@ -1,0 +1,58 @@
+"""The command ``rusd completion``.  The script has all names in it, so pressing Tab starts no Python."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Mapping, Sequence
+
+from rusd.base.arguments import Parser, completion_script, describe_completion, offer
+from rusd.config import FLAGS
+from rusd.config.usage import COMMANDS
+
+_VALUES = {
+    "auto-compaction-mode": ("periodic", "revision"),
+    "initial-cluster-state": ("new", "existing"),
+    "log-format": ("json", "console"),
+    "log-level": ("debug", "info", "warn", "error", "panic", "fatal"),
+    "metrics": ("basic", "extensive"),
+    "tls-max-version": ("TLS1.2", "TLS1.3"),
+    "tls-min-version": ("TLS1.2", "TLS1.3"),
+}
+
+
+def main(arguments: Sequence[str], parsers: Callable[[], Mapping[str, Parser]]) -> int:
+    """Print the script, and return the exit status.  ``parsers`` returns those of the subcommands."""
+    shell = make_parser().parse_args(arguments).shell
+    sys.stdout.write(completion_script(_whole_parser(parsers()), shell))
+    return 0
+
+
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(prog="rusd completion")
+    describe_completion(parser, "rusd")
+    return parser
+
+
+def _whole_parser(parsers: Mapping[str, Parser]) -> Parser:
+    """Return a description of all of ``rusd``.  It never parses, because a server reads flags as Go does."""
+    whole = Parser(prog="rusd")
+    add = whole.add_argument
+    add("-V", "--version", action="store_true", help="show the version")
+    add("--config-file", metavar="FILE", help="read all settings from this YAML file")
+    for name, flag in FLAGS.items():
+        about = flag.about.replace("%", "%%")
+        if flag.kind.is_boolean:
+            add(f"--{name}", action="store_true", help=about)
+        else:
+            is_file = re.search(r"-(file|cert|cacert|key)$", name)
+            metavar = "FOLDER" if name.endswith("-dir") else "FILE" if is_file else "VALUE"
+            add(f"--{name}", metavar=metavar, choices=_VALUES.get(name), help=about)
+    commands = whole.add_subparsers()
+    for name, summary in COMMANDS.items():
+        parents = [parsers[name]] if name in parsers else []
+        command = commands.add_parser(name, help=summary, parents=parents, add_help=False)
+        if name == "help":
+            offer(command.add_argument("command", nargs="?"), parsers.keys)
+    return whole
