@@ -227,7 +227,7 @@ class Load:
 
 @attrs.frozen
 class Call:
-    """One call of the user's application, as the proxy before ``member`` has seen it.
+    """One call of the user's application, as the proxy in front of ``member`` has seen it.
 
     ``ended`` is the time of the answer, or the time when the application or the cluster gave up.
     ``text`` and ``answer`` are for people.  A write has a ``digest``, which is the same for the same

@@ -62,7 +62,7 @@ class Logger:
         self._file = file
 
     def debug(self, msg: str, /, **fields: object) -> None:
-        """Log what helps to debug the server."""
+        """Log a detail that helps to debug the server."""
         if self._core.rank <= _DEBUG:
             self._core.write(_DEBUG, msg, self._bound, fields, self._file)
 
@@ -72,7 +72,7 @@ class Logger:
             self._core.write(_INFO, msg, self._bound, fields, self._file)
 
     def warn(self, msg: str, /, **fields: object) -> None:
-        """Log what an operator should look at."""
+        """Log a problem that an operator should look at."""
         if self._core.rank <= _WARN:
             self._core.write(_WARN, msg, self._bound, fields, self._file)
 
@@ -90,7 +90,8 @@ class Logger:
         return Logger(self._core, self._bound + _rendered(fields), self._file)
 
     def of_module(self, name: str) -> Logger:
-        """Return a logger for the module ``name``, which may be compiled.
+        """Return a logger that names the module ``name`` as the source of its lines.  Compiled modules need
+        this.
 
         Compiled functions have no frames, so a logger can't find out which line has called it.  With the name
         of the module, it can at least write the file.

@@ -36,7 +36,7 @@ def varint(value: int) -> bytes:
 
 
 def tag(field_number: int, wire_type: int) -> bytes:
-    """Return the key that stands before a field's value."""
+    """Return the key that stands in front of a field's value."""
     return varint(field_number << 3 | wire_type)
 
 

@@ -1,4 +1,5 @@
-"""The configuration: etcd's flags, ``ETCD_*`` variables and YAML file → one frozen :class:`Config`.
+"""The configuration of a server.  This package turns etcd's flags, the ``ETCD_*`` variables and the YAML file
+into one immutable :class:`Config`.
 
 ``config`` has all settings, and is the place to start.  ``flags`` explains how one is declared and
 read, with ``urls`` and ``gates`` for values of their own kind.  ``parsing`` goes from a command line

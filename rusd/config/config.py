@@ -37,6 +37,7 @@ from rusd.config.urls import Url, as_urls
 from rusd.environment.log_rotation import LogRotation
 
 IN_MEMORY = ":memory:"
+"""The value of ``data_dir`` with which a server keeps its data only in memory."""
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 NO_BBOLT = "rusd doesn't store its data in bbolt"

@@ -23,7 +23,8 @@ _PAIRS = (
 
 
 def with_name(config: Config) -> Config:
-    """Return ``config`` with its own name and addresses in the initial cluster, if that is the default one.
+    """Return ``config`` with the member's own name and addresses in ``initial_cluster``, if that setting
+    still has its default.
 
     As in etcd, this needs a name: with ``--name a``, the initial cluster is ``a=http://localhost:2380``.
     """
@@ -35,7 +36,8 @@ def with_name(config: Config) -> Config:
 
 
 def with_default_host(config: Config, host: str) -> Config:
-    """Return ``config`` with ``host``, this machine's address, where it would advertise localhost in vain.
+    """Return ``config`` with this machine's address ``host`` in place of localhost in the advertised URLs, if
+    other machines are meant to connect.
 
     As in etcd, this is done for advertised URLs that have their default value while the server listens
     on 0.0.0.0, because that means that other machines should reach it.
@@ -104,7 +106,8 @@ def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
 
 
 def mismatch(config: Config, own: Sequence[Url], difference: str) -> UsageError:
-    """Return the error for a founder that advertises other URLs than the initial cluster lists for it.
+    """Return the error for a member of a new cluster whose advertised URLs differ from its URLs in
+    ``--initial-cluster``.
 
     ``own`` are the listed URLs.  ``difference`` shows in what they differ, after names were resolved.
     """

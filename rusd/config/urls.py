@@ -47,7 +47,7 @@ class Url:
 
     @property
     def authority(self) -> str:
-        """``host:port``, with IPv6 addresses in brackets; the path for a unix URL."""
+        """The text ``host:port``, with an IPv6 address in brackets.  For a unix URL, this is the path."""
         if self.is_unix:
             return self.host
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -132,7 +132,8 @@ def format_urls(urls: Iterable[Url]) -> str:
 
 
 def parse_initial_cluster(text: str) -> Mapping[str, tuple[Url, ...]]:
-    """Read ``--initial-cluster``: for ``a=http://1:1,a=http://1:2,b=http://2:1``, two URLs of a and one of b.
+    """Parse ``--initial-cluster``.  For example, ``a=http://1:1,a=http://1:2,b=http://2:1`` gives two URLs
+    for the member a and one for b.
 
     Empty parts are skipped, so a trailing comma does no harm.  Raises :class:`ValueError` with
     etcd's message.

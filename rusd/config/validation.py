@@ -28,7 +28,8 @@ TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
 
 def validate(config: Config, notices: list[Notice]) -> Config:
-    """Return ``config`` with harmless mistakes corrected, and its own name in a default initial cluster.
+    """Check ``config``, and return it with harmless mistakes corrected.  If ``initial_cluster`` has its
+    default, the member's own name is filled in.
 
     Lines to log are added to ``notices``.  A second call changes nothing.  Raises
     :class:`UsageError`.

@@ -22,7 +22,7 @@ data         keys for the test itself, and checkpoints, with ``server_backend``
 api          the HTTP API of ``--control``, with ``routes`` and ``requests``
 ===========  ===================================================================
 
-:mod:`rusd.testing` offers this to tests in Python, and :mod:`rusd.testing.proxy` before any etcd.
+:mod:`rusd.testing` offers this to tests in Python, and :mod:`rusd.testing.proxy` in front of any etcd.
 """
 
 from rusd.control.calls import SeenCall

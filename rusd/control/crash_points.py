@@ -269,7 +269,7 @@ def _parse(text: str) -> Setting:
         if match is None:
             raise ValueError(
                 f'cannot read {text!r}: expected panic, sleep(MILLISECONDS), sleep("1.5s"), print, '
-                "return or off, each with an optional 50.0% or 3* before it, and joined by ->"
+                "return or off, each with an optional 50.0% or 3* in front of it, and joined by ->"
             )
         seconds = _seconds(match["value"] or "") if match["action"] == "sleep" else 0.0
         times = None if match["times"] is None else int(match["times"])

@@ -109,13 +109,15 @@ class Checkpoint:
     """The granted TTL of each lease, in seconds."""
     exclusion: Exclusion
     spared: frozenset[int] = frozenset()
-    """The leases of excluded keys.  A restore leaves them alone, even if their keys are gone."""
+    """The leases of the keys that were excluded.  A restore does not change them, even if their keys are
+    gone.
+    """
 
     def __repr__(self) -> str:
         return f"<checkpoint of {len(self.keys)} keys and {len(self.leases)} leases>"
 
     def without(self, exclusion: Exclusion) -> Checkpoint:
-        """Return a checkpoint that has nothing of what ``exclusion`` leaves alone."""
+        """Return a copy of this checkpoint without the keys and leases that ``exclusion`` excludes."""
         keys = {key: saved for key, saved in self.keys.items() if not exclusion.covers(key)}
         needed = {lease for _, lease in keys.values()}
         alone = set(self.leases) if exclusion.other_leases else {lease for _, lease in self.keys.values()}

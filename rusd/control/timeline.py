@@ -126,7 +126,8 @@ class Entry:
 
 
 class Timeline:
-    """What a server or a cluster has seen, in order.  ``str()`` gives one line for each :class:`Entry`.
+    """A list of what has happened on a server or in a cluster.  ``str()`` gives one line for each
+    :class:`Entry`.
 
     The latest ``most_entries`` are kept, or fewer if their messages have more than ``most_bytes`` together.
     Any thread may read it.
@@ -144,7 +145,9 @@ class Timeline:
         self._ended: OrderedDict[tuple[int, int], Counter[str]] = OrderedDict()
         self._change: trio.Event | None = None
         self.last_number = 0
-        """The number of the newest entry.  As ``since``, it selects the entries from now on."""
+        """The number of the newest entry.  Pass it as ``since`` later, to get only the entries that were
+        added in between.
+        """
 
     # -- views
 
@@ -161,7 +164,7 @@ class Timeline:
         return self.text()
 
     def entries(self, *, last: int | None = None, since: int = 0) -> list[Entry]:
-        """Return the entries after the number ``since``, or the ``last`` so many of them."""
+        """Return the entries after entry number ``since``.  ``last=5`` returns only the last five."""
         entries = list(self)
         del entries[: bisect_right(entries, since, key=lambda entry: entry.number)]
         if last is None:
@@ -169,7 +172,9 @@ class Timeline:
         return entries[max(0, len(entries) - checked_count("last", last, least=0)) :]
 
     def text(self, values: bool = False, *, last: int | None = None, since: int = 0) -> str:
-        """Return one line for each of the :meth:`entries`.  Values can be secret, so they need ``values``."""
+        """Return one line for each of the :meth:`entries`.  The values of keys can be secret, so they are
+        shown only with ``values=True``.
+        """
         from rusd.control.describing import as_lines
 
         return "\n".join(as_lines(self.entries(last=last, since=since), values))
@@ -213,7 +218,7 @@ class Timeline:
         self.add(Entry("action", member=member, text=text, size=len(text)))
 
     def add(self, entry: Entry) -> None:
-        """Make ``entry`` the newest one.  A call that was late is added again when it goes on."""
+        """Add ``entry`` as the newest entry.  A call that had to wait is added again when it continues."""
         if self._entries.pop(entry.number, None) is None:
             self._bytes += entry.size
         self.last_number += 1
@@ -223,7 +228,9 @@ class Timeline:
         self.notify()
 
     def answer(self, entry: Entry, payload: bytes, size: int = 0) -> None:
-        """Record that a call was carried out.  With ``size``, ``payload`` is only the answer's beginning."""
+        """Record that a call was carried out.  If ``size`` is given, ``payload`` is only the beginning of the
+        answer.
+        """
         if (size := size or len(payload)) > KEPT_BYTES:
             entry.cut_bytes = size
             payload = payload[: 2 + payload[1]] if payload.startswith(_HEADER_TAG) else b""

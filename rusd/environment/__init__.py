@@ -1,4 +1,5 @@
-"""The seam between rusd and the outside world.
+"""Everything that a server needs from the outside world: the clock, the disk, the network and threads.  A
+test can replace each of them.
 
 The clock, the disk, the network, threads and random numbers come in through an :class:`Environment`, so
 that a test can replace each of them.  This package has their interfaces and the real implementations,
@@ -65,7 +66,7 @@ __all__ = [
 
 
 class LogSink(Protocol):
-    """Where finished log lines go."""
+    """The destination of the server's log lines."""
 
     def write(self, line: str) -> None:
         """Write one line, which has no line feed yet.  Must not raise, and must not block for long."""
@@ -84,7 +85,7 @@ class Hooks:
         """Called before WAL batch ``batch_number`` is synced.  An :class:`OSError` makes the sync fail."""
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
-        """Return what answers the calls of ``method``, by default its handler.
+        """Return the function that answers the calls of ``method``.  By default, this is its own handler.
 
         ``method`` is a :class:`rusd.rpc.grpc.Method`.  Called once for each method when a server is built.
         A wrapper can act before and after each call.
@@ -93,7 +94,7 @@ class Hooks:
         return handler
 
     async def extend_listener(self, listener: Listener, url: Any, transport: Transport) -> Listener:
-        """Return what accepts the clients of the first client URL, by default its ``listener``.
+        """Return the listener for the first client URL.  By default, this is ``listener`` itself.
 
         ``url`` is a :class:`rusd.config.Url`.  The server closes the result when it ends.
         """
@@ -111,11 +112,12 @@ class Hooks:
         return node_class
 
     def choose_sizes(self, sizes: Any) -> Any:
-        """Return how finely the server cuts its work, by default ``sizes``."""
+        """Return the sizes of the steps into which the server divides its work.  The default is ``sizes``."""
         return sizes
 
     def wrap_peers(self, replica: Any, peers: Any) -> Any:
-        """Return what ``replica`` sends its messages with, by default ``peers``, the real network.
+        """Return the object through which ``replica`` sends messages to the other members.  By default, this
+        is ``peers``, the real network.
 
         The types are ``Replica`` and ``peers.Peers`` of :mod:`rusd.member.replica`.
         """
@@ -139,7 +141,7 @@ def _unknown_wait() -> None:
 
 @attrs.frozen
 class Environment:
-    """The outside world of one server.
+    """The clock, disk, network and other things from the outside world that one server uses.
 
     ``lease_clock`` decides when leases expire.  It is ``clock`` unless a test controls the time of leases.
 
@@ -189,12 +191,14 @@ class Environment:
     log_write_wait: float | None = None
 
     def reach(self, point: str) -> float | None:
-        """Call ``crash_point``, if there is one.  Code that runs for each request checks that itself."""
+        """Report that the server has reached the crash point ``point``, by calling ``crash_point`` if it is
+        set.  Code that runs for each request does this without the method.
+        """
         return None if self.crash_point is None else self.crash_point(point)
 
 
 def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> Environment:
-    """Return the environment of a real process: machine clock, files, sockets, kernel randomness.
+    """Return the environment of a real process, with the system's clock, files, sockets and randomness.
 
     The log goes to standard error unless a ``log_sink`` is given.
     """

@@ -9,20 +9,20 @@ import trio
 
 
 class Clock(Protocol):
-    """Two readings and one way to wait.  All in seconds."""
+    """A clock that can be read and waited for.  All times are in seconds."""
 
     def monotonic(self) -> float:
-        """Seconds since an arbitrary start; never goes back."""
+        """Return the seconds since an arbitrary start.  This time never goes back."""
 
     def time(self) -> float:
-        """Seconds since the Unix epoch; for log lines and ids, never for deadlines."""
+        """Return the seconds since the Unix epoch.  Use this for log lines and ids, never for deadlines."""
 
     async def sleep_until(self, deadline: float) -> None:
-        """Return once :meth:`monotonic` has reached ``deadline``; always a checkpoint."""
+        """Wait until :meth:`monotonic` has reached ``deadline``.  This is always a Trio checkpoint."""
 
 
 class RealClock:
-    """The machine's clock, waited for through Trio."""
+    """The machine's clock.  It uses Trio to wait."""
 
     # The functions themselves and no methods around them, because each Put reads the clock eight times.
     monotonic = staticmethod(time.monotonic)

@@ -33,7 +33,7 @@ class DiskFile(Protocol):
 
 
 class Disk(Protocol):
-    """A file system.  Paths are absolute or relative strings; errors are :class:`OSError`."""
+    """A file system.  Paths are strings, either absolute or relative.  The methods raise :class:`OSError`."""
 
     @property
     def wants_space_prepared(self) -> bool:
@@ -177,7 +177,7 @@ class RealDisk:
             os.close(fd)
 
     def shared_free_bytes(self, path: str, other: str) -> float:
-        """Return the free space for which two directories compete: infinite if they are on two disks."""
+        """Return the free bytes of the disk that has both directories, or infinity if no disk has both."""
         space = os.statvfs(path)
         if not space.f_blocks or os.stat(path).st_dev != os.stat(other).st_dev:  # ramfs reports no size
             return math.inf

@@ -242,7 +242,7 @@ class MemoryDisk:
     # -- the power cut
 
     def allow_crash(self) -> None:
-        """Do what ``can_crash=True`` does, from now on."""
+        """Track unsynced changes from now on, as ``can_crash=True`` does, so that :meth:`crash` works."""
         self._can_crash = True
         for inode in self._files.values():
             inode.can_crash = True
@@ -257,7 +257,8 @@ class MemoryDisk:
         return items
 
     def crash(self, keep: Collection[Unsynced] = ()) -> MemoryDisk:
-        """Return the disk after a power cut that only ``keep`` survived, of the changes in :meth:`unsynced`.
+        """Return the disk as it would be after a power cut.  Of the changes in :meth:`unsynced`, only those
+        in ``keep`` survive.
 
         The result is a new disk on which everything is durable.  This disk and its open files don't change,
         so a test can try many outcomes.

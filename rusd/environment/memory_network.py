@@ -251,7 +251,7 @@ class MemoryListener:
 
 
 class MemoryTransport:
-    """One network; a :class:`rusd.environment.Transport` that its servers and clients share.
+    """A network in memory.  It is a :class:`rusd.environment.Transport` that servers and clients share.
 
     ``latency()`` is asked after each write how many seconds the bytes take.
     """
@@ -268,7 +268,9 @@ class MemoryTransport:
         self._cut_changed = trio.lowlevel.ParkingLot()
 
     def machine(self, name: str) -> Machine:
-        """Return the network as the machine ``name`` sees it.  The network itself is the machine ``""``."""
+        """Return a view of the network for the machine ``name``.  If you use the network without such a view,
+        you are the machine ``""``.
+        """
         return Machine(self, name)
 
     def part(self, links: Iterable[tuple[str, str]]) -> None:

@@ -51,7 +51,9 @@ class Channel(Protocol):
         """Wait until :meth:`try_send` may send something.  It may also wake too early."""
 
     def stop_receiving(self) -> None:
-        """Report the end of the stream from now on, also to those that wait or poll."""
+        """Stop receiving.  From now on, every reader sees the end of the stream, even one that is already
+        waiting or polling.
+        """
 
     def close(self) -> None:
         """Close both directions.  Tasks that wait, now or later, get :class:`trio.ClosedResourceError`."""
@@ -182,7 +184,9 @@ class SocketChannel:
 
 
 class SocketListener:
-    """A listening socket.  ``host`` replaces the socket's own host in :attr:`address`, but not in logs."""
+    """A listening socket.  If ``host`` is given, :attr:`address` shows it instead of the socket's own host.
+    Log lines still show the socket's own.
+    """
 
     def __init__(self, sock: socket.socket, host: str = "") -> None:
         self._socket = sock

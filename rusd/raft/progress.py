@@ -30,7 +30,7 @@ from rusd.raft.messages import Entry
 
 
 class Flow(Enum):
-    """Decides what a leader sends to a peer.  The module's docstring explains the states."""
+    """The state that decides what a leader sends to a peer.  The module's docstring explains the states."""
 
     PROBE = "probe"
     REPLICATE = "replicate"

@@ -1,4 +1,5 @@
-"""etcd for tests: servers that a test can steer, and fakes of everything that a server needs.
+"""etcd for tests.  This package has servers that a test can control, and fakes of the clock, the disk and the
+network.
 
 For tests of programs that use etcd (docs/testing.md):
 

@@ -16,17 +16,21 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
 class Address:
-    """Where the client ``name`` connects.  On a cluster, ``url``, ``host`` and ``port`` are of member 0."""
+    """The address that ``address_for`` has made for the client ``name``.  In a cluster, ``url``, ``host`` and
+    ``port`` are those of member 0.
+    """
 
     def __init__(self, name: str, urls: Sequence[str], env: Mapping[str, str]) -> None:
         self.name = name
-        """The name, which selects this client's calls as ``client``."""
+        """The name of the client.  Pass it as ``client`` to select this client's calls."""
         self.urls = list(urls)
-        """One address for each member, or for each endpoint at a single server."""
+        """The client's URLs.  A cluster has one for each member, and a single server has one for each
+        endpoint.
+        """
         self.endpoints = [urlsplit(url).netloc for url in urls]
-        """The same without the scheme."""
+        """The same addresses as :attr:`urls`, without ``http://`` or ``https://``."""
         self.url = self.urls[0]
-        """For example ``http://127.0.0.1:41234``."""
+        """The client's URL, for example ``http://127.0.0.1:41234``."""
         self.endpoint = self.endpoints[0]
         """The address without the scheme: ``127.0.0.1:41234``."""
         self.host = urlsplit(self.url).hostname or ""
@@ -34,7 +38,7 @@ class Address:
         self.port = urlsplit(self.url).port or 0
         """The port of the address."""
         self.env = {**env, "ETCDCTL_ENDPOINTS": ",".join(urls)}
-        """Environment variables with which ``etcdctl`` is this client."""
+        """Environment variables that make ``etcdctl`` connect as this client."""
         user, _, password = self.env.get("ETCDCTL_USER", "").partition(":")
         self.user = user
         """The name with which this client logs in, or ""."""
@@ -46,7 +50,9 @@ class Address:
 
 
 class Held:
-    """Calls or events that stand still until :meth:`release`, or until the end of a ``with`` block."""
+    """Calls or watch events that the server holds back until :meth:`release`, or until the end of a ``with``
+    block.
+    """
 
     def __init__(self, loop: EventLoop, hold: Hold | EventHold) -> None:
         self._loop = loop
@@ -69,7 +75,8 @@ class Held:
             raise error.with_traceback(None) from None
 
     def release(self, timeout: float = WAIT_SECONDS) -> None:
-        """Let everything go on.  When this returns, the calls are carried out in order, or wait for a lock.
+        """Release all held calls and events.  When this returns, the server has carried out the calls in
+        order, except for those that wait for a lock.
 
         Raises :class:`TimeoutError` with the calls that are left as soon as one takes longer than ``timeout``
         seconds, for example on a paused member.  They stay released.
@@ -101,7 +108,9 @@ class Outage:
         self._end = end
 
     def end(self) -> None:
-        """Serve the clients again.  When this returns, they can connect, and their calls have gone on."""
+        """End the outage.  When this returns, clients can connect again, and their waiting calls have
+        continued.
+        """
         with suppress(RuntimeError):  # the server has ended, and with it the outage
             self._loop.run(self._end)
 

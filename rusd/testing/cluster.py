@@ -98,7 +98,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     @property
     def endpoints(self) -> list[str]:
-        """The same without the scheme: ``127.0.0.1:41234``."""
+        """The same addresses as :attr:`urls` without the scheme, for example ``127.0.0.1:41234``."""
         return [member.endpoint for member in self]
 
     @property
@@ -128,7 +128,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         return self._loop.run(self._move_leader, to)
 
     def lose_leader(self, seconds: float = 3.0) -> None:
-        """Let the cluster be without a leader for ``seconds`` from now on.  This returns at once.
+        """Leave the cluster without a leader for the next ``seconds``.  This method returns at once.
 
         No member can talk to another one meanwhile.  A later call replaces an earlier one.
         """
@@ -145,7 +145,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._loop.run(self._advance, seconds)
 
     def compact(self, revision: int = 0) -> int:
-        """Compact the history before ``revision``, by default the current one.  Return the revision."""
+        """Delete the history that is older than ``revision``, and return this revision.  The default is the
+        current revision.
+        """
         return self[self.leader].compact(revision)
 
     def fill_quota(self) -> None:
@@ -160,7 +162,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> int:
-        """End the streams that have a selected watch, as :meth:`Member.break_watches` does.  Count them.
+        """Do what :meth:`Member.break_watches` does, on all members.  Return how many streams were ended.
 
         Watches on paused members go on.  With "required revision has been compacted", so do those on members
         that can't reach a leader, because these members can't compact their history.
@@ -177,7 +179,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         return self._loop.run(breaking, error, partial(_compact, members))
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
-        """Let tokens expire on all members, as :meth:`Member.expire_logins` does on one.  Count them."""
+        """Do what :meth:`Member.expire_logins` does, on all members.  Return how many tokens have expired."""
         return self._loop.run(self._expire_logins, client.name if isinstance(client, Address) else client)
 
     async def _expire_logins(self, client: str | None) -> int:
@@ -194,7 +196,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._loop.run(self._machines.kill, self._noted("kill", index))
 
     def restart(self, index: int | None = None, *, wiped: bool = False) -> None:
-        """Start a member, which is killed before if it runs.  Without ``index``, this is for all at once.
+        """Start a member again.  If it is still running, kill it first.  Without ``index``, restart all
+        members at once.
 
         This returns when the member serves clients again, or at once if it may not reach a leader.  With
         ``wiped``, its disk is empty.  Then the other members refuse it, because it could have forgotten
@@ -212,7 +215,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             self._loop.run(self._restart_all)
 
     def pause(self, index: int) -> None:
-        """Let a member stand still, as SIGSTOP does, until :meth:`resume`."""
+        """Pause a member, as SIGSTOP does, until :meth:`resume`."""
         self._loop.call(partial(self._set_paused, self._noted("pause", index), True))
 
     def resume(self, index: int) -> None:
@@ -227,7 +230,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
     # -- crash points
 
     def crash_at(self, index: int, point: str, *, skip: int = 0, power_loss: bool = False) -> None:
-        """Let a member die at a crash point, such as "walBeforeSync", after passing it ``skip`` times.
+        """Make a member crash when it reaches a named point in its code, such as "walBeforeSync".  With
+        ``skip=2``, it passes the point twice and crashes the third time.
 
         With ``power_loss``, it also loses all that it has not synced.  A member that is not running gets the
         point for its next start.  Raises :class:`ValueError` for an unknown point.
@@ -237,7 +241,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
     def sleep_at(
         self, index: int, point: str, seconds: float, *, skip: int = 0, times: int | None = 1
     ) -> None:
-        """Pause a member for ``seconds`` at a crash point, ``times`` times or with None always."""
+        """Pause a member for ``seconds`` when it reaches a crash point.  This happens ``times`` times, or
+        every time with ``times=None``.
+        """
         member = self._member(index)
         set_paused = partial(self._machines.set_paused, member)
         self._loop.call(partial(member.crashes.sleep_at, point, seconds, skip, times, set_paused))

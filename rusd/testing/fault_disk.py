@@ -30,7 +30,7 @@ class _Fault:
 
 
 class FaultDisk:
-    """Passes every operation on to ``disk``, except those that are planned to fail.
+    """A disk that passes every operation on to ``disk``, except those that are planned to fail.
 
     ``counts`` is the number of times that each :data:`Operation` was tried.
     """
@@ -44,14 +44,15 @@ class FaultDisk:
         self._faults: list[_Fault] = []
 
     def fail(self, operation: Operation | None, nth: int = 1, error: OSError | None = None) -> None:
-        """Make the ``nth`` ``operation`` from now raise ``error``, by default EIO, and do nothing.
+        """Make one operation raise ``error`` instead of doing its work.  With ``nth=2``, the second
+        ``operation`` from now fails.  The default error is EIO.
 
         Without an ``operation``, all of them count.
         """
         self._faults.append(_Fault(operation, nth, error or disk_error(errno.EIO), 0))
 
     def stop_after(self, operation: Operation | None, nth: int = 1, *, written: int = 0) -> None:
-        """Stop the disk at the ``nth`` ``operation`` from now.  This one fails, and all after it.
+        """Make the ``nth`` ``operation`` from now fail, and every operation after it too.
 
         If it is a write, its first ``written`` bytes still reach the disk, which is called a torn write.
         """

@@ -50,7 +50,7 @@ class Faulty:
 
     @property
     def calls(self) -> list[SeenCall]:
-        """What clients have asked, in order, for example ``["KV/Put", "KV/Range"]``.
+        """The calls that clients have made, in order, for example ``["KV/Put", "KV/Range"]``.
 
         Each call is text with the attributes ``request``, which is etcd's protobuf message, and ``client``.
         The latest 10,000 calls are kept.
@@ -71,7 +71,8 @@ class Faulty:
         raise NotImplementedError
 
     def address_for(self, name: str, *, port: int = 0, endpoints: int = 1) -> Address:
-        """Return an address of its own for a client.  The calls that come in there are those of ``name``.
+        """Return a separate address for one client.  All calls to this address count as calls of the client
+        ``name``.
 
         A name keeps its address, also when the server restarts.  On a single server, ``port`` fixes the port,
         and raises :class:`ValueError` if it is in use.  With ``endpoints=3``, the client gets three ports,
@@ -88,7 +89,10 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> list[SeenCall]:
-        """Return the selected ones of :attr:`calls`."""
+        """Return the :attr:`calls` that the arguments select.  For example, ``calls_matching("KV/Put",
+        key="a")`` selects the Puts of the key a, and ``skip=2`` leaves out the first two of them.  The
+        methods for faults select calls with the same arguments.
+        """
         return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
 
     def fail(
@@ -103,7 +107,8 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Let the next ``times`` selected calls fail with one of etcd's errors; ``None`` means all.
+        """Make the next ``times`` selected calls fail with one of etcd's errors.  ``times=None`` fails all of
+        them.
 
         ``error`` is the error's text, for example "request timed out".  With ``applied``, the server carries
         the calls out before they fail.  That happens to real clients too, when the answer gets lost.
@@ -126,7 +131,9 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Let the next ``times`` selected calls wait before they are served; ``None`` means all."""
+        """Make the next ``times`` selected calls wait for ``seconds`` before they are served.  ``times=None``
+        delays all of them.
+        """
         which = _selected(key, prefix, client, skip)
         self._loop.call(lambda: self._faults.delay(method, seconds, times=times, **which))
 
@@ -140,7 +147,8 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Carry out the next ``times`` selected calls, but don't answer them; ``None`` means all.
+        """Carry out the next ``times`` selected calls, but don't answer them.  ``times=None`` does this to
+        all of them.
 
         Their clients wait until they give up.  If fewer calls come, the test fails at its end.
         """
@@ -157,7 +165,8 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> Held:
-        """Let the next ``times`` selected calls stand still until their release; ``None`` means all.
+        """Hold back the next ``times`` selected calls until the test releases them.  ``times=None`` holds all
+        of them.
 
         Use the result in a ``with`` block.  After the block, the calls have been carried out, even if their
         clients have given up.
@@ -168,7 +177,7 @@ class Faulty:
     def hold_events(
         self, *, key: Text | None = None, prefix: Text | None = None, client: str | Address | None = None
     ) -> Held:
-        """Keep the events of the selected keys from watchers, until the end of a ``with`` block.
+        """Hold back the watch events of the selected keys until the end of a ``with`` block.
 
         Later events of the same watch wait behind them, and so do progress notifications.
         """
@@ -177,7 +186,7 @@ class Faulty:
         return Held(self._loop, hold)
 
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
-        """Let ``client``, or all clients, be unable to use the server until the end of a ``with`` block.
+        """Make the server unavailable to ``client``, or to all clients, until the end of a ``with`` block.
 
         "refused"    connections are closed, and new ones are refused
         "no leader"  streams end and calls fail with this error
@@ -189,7 +198,7 @@ class Faulty:
         return Outage(self._loop, partial(self._faults.end_outage, outage))
 
     def break_renewals(self, error: str = "no leader", *, client: str | Address | None = None) -> int:
-        """End the streams that renew leases with one of etcd's errors.  Return their number.
+        """End the streams that renew leases, with one of etcd's errors.  Return how many streams were ended.
 
         The leases stay until they expire, so a client that opens a new stream keeps them.
         """
@@ -288,7 +297,9 @@ class FaultyServer(Faulty):
         self._run(self.control.advance, seconds)
 
     def compact(self, revision: int = 0) -> int:
-        """Compact the history before ``revision``, by default the current one.  Return the revision."""
+        """Delete the history that is older than ``revision``, and return this revision.  The default is the
+        current revision.
+        """
         return self._run(self.control.compact, revision)
 
     def fill_quota(self) -> None:
@@ -306,7 +317,7 @@ class FaultyServer(Faulty):
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> int:
-        """End the streams that have a selected watch with one of etcd's errors.  Return their number.
+        """End each stream that has a selected watch, with one of etcd's errors.  Return how many were ended.
 
         The other watches of these streams end too, and many clients have only one stream.  Only "required
         revision has been compacted" ends no stream: it compacts the history, cancels the selected watches as
@@ -315,14 +326,14 @@ class FaultyServer(Faulty):
         return self._run(self.control.break_watches, error, key, prefix, _name_of(client))
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
-        """Let the tokens that ``client`` has got expire, or those of all clients.  Return their number.
+        """Make the login tokens of ``client``, or of all clients, expire.  Return how many have expired.
 
         Calls and new watches with these tokens fail with "invalid auth token", and a new login works.
         """
         return self._run(self.control.expire_logins, _name_of(client))
 
     def lose_leader(self, seconds: float = 3.0) -> None:
-        """Let the server be without a leader for ``seconds``.  This returns at once.
+        """Make the server act as if it had no leader for ``seconds``.  This method returns at once.
 
         Writes and reads wait meanwhile, and time out after 7 s.  Clients that require a leader get the error
         "no leader".

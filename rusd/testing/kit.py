@@ -25,7 +25,7 @@ from rusd.testing.disk import MemoryDisk
 
 
 class ListSink:
-    """Keeps log lines, in ``lines`` as text."""
+    """A destination for the server's log that keeps all lines, as text, in the list ``lines``."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -40,7 +40,8 @@ class ListSink:
 
 
 class ApplyGate(Hooks):
-    """Hooks that hold committed entries back while the gate is closed.
+    """:class:`~rusd.environment.Hooks` that keep the server from applying committed log entries while the
+    gate is closed.
 
     Meanwhile, writes reach the disk but aren't answered.  Linearizable reads wait, and serializable reads
     see the state from before the writes.
@@ -50,7 +51,7 @@ class ApplyGate(Hooks):
         self._open = trio.Event()
         self._open.set()
         self.waiting = trio.Event()
-        """Set as soon as an entry waits at the closed gate."""
+        """An event that is set as soon as an entry waits at the closed gate."""
 
     def close(self) -> None:
         """Hold back all entries from now on."""

@@ -24,7 +24,7 @@ class Machine:
         """The latest server that got as far as serving clients."""
         self.is_serving = False
         self.failure: Exception | None = None
-        """Why the latest server has ended, if that was its own decision."""
+        """The error with which the latest server has ended by itself, if it has."""
         self.ended = trio.Event()
         self.ended.set()
         self._settled = trio.Event()
@@ -32,7 +32,7 @@ class Machine:
 
     @property
     def is_running(self) -> bool:
-        """Whether there is a server, which may still be starting."""
+        """Whether a server is running or starting."""
         return not self.ended.is_set()
 
     def launch(

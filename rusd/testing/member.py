@@ -62,7 +62,8 @@ class RecentLines:
 
 
 class Member(FaultyServer, WithData, WithCredentials, Machine):
-    """A server that a test controls.  :class:`~rusd.testing.Etcd` and :class:`~rusd.testing.Cluster` make it.
+    """A server that a test controls.  You get one from :class:`~rusd.testing.Etcd` or
+    :class:`~rusd.testing.Cluster`.
 
     All methods can be called from any thread, also from that of another event loop.  They block it for about
     a millisecond.
@@ -165,7 +166,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def faults(self) -> Faults:
-        """The faults of this member alone."""
+        """The faults that are planned for this member alone."""
         return self._faults
 
     @property
@@ -175,7 +176,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def control(self) -> Control:
-        """Controls the running server, and after a restart the next one."""
+        """The object that controls the running server.  After a restart, it controls the new server."""
         if not self.is_serving and not self._restarting.locked():
             raise RuntimeError("the server is not running")
         return self._control
@@ -193,7 +194,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         return self._disk.copy()
 
     async def restart_with(self, disk: MemoryDisk | None) -> None:
-        """Restart a server that is in no cluster, with a copy of ``disk`` or else with its own."""
+        """Restart a server that is not part of a cluster.  It gets a copy of ``disk`` if one is given, and
+        otherwise keeps its own disk.
+        """
         async with self._restarting:
             config = self.components.inputs.config  # with real ports in place of port 0
             self.configure(**{name: getattr(config, name) for name in _ADDRESSES})
@@ -213,7 +216,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         return self.is_serving and self._replica.is_leader
 
     def known_voters(self) -> tuple[int, list[members.Member]]:
-        """Return the applied index, and the voting members at that index.
+        """Return the index of the last applied log entry, and the members that had a vote at that index.
 
         A server that has ended gives its last values, and one that has never served knows no voters.
         """
@@ -240,7 +243,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             self._disk.allow_crash()
 
     def configure(self, **settings: Any) -> None:
-        """Change settings.  They hold from the next start on."""
+        """Change settings.  They take effect at the next start."""
         self._settings = self._settings | settings
 
     async def start(self, *, wiped: bool = False) -> None:
@@ -264,7 +267,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         )
 
     def start_soon(self, *, wiped: bool = False) -> None:
-        """Start the server, which may wait for other members, and return at once."""
+        """Start the server, and return at once, even if the server has to wait for other members."""
         # The copy is what a killed process leaves: its files, without its locks.
         self._disk = MemoryDisk(can_crash=False) if self._disk is None or wiped else self._disk.copy()
         self._crashes.started()

@@ -13,7 +13,8 @@ T = TypeVar("T")
 
 
 class InlineThreads:
-    """A :class:`~rusd.environment.Threads` for Trio's mock clock.
+    """A fake :class:`~rusd.environment.Threads` that makes its calls in the event loop, so that it works with
+    Trio's mock clock.
 
     The mock clock jumps ahead when no task can run.  With a real thread it would do so during the call.
 

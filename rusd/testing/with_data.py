@@ -21,7 +21,9 @@ class WithData(Faulty):
 
     @property
     def data(self) -> Data:
-        """The methods for keys and leases as coroutines, for code that runs in the server's event loop."""
+        """Async versions of the methods for keys and leases, for code that runs in the server's
+        event loop.
+        """
         return Data(self._find_backend, self._faults)
 
     async def _find_backend(self) -> Backend:
@@ -56,7 +58,7 @@ class WithData(Faulty):
         until_quiet: float = 0.0,
         timeout: float = 10.0,
     ) -> int:
-        """Make keys and leases what they were at ``checkpoint``, and return how many of them had changed.
+        """Reset the keys and leases to their state at ``checkpoint``.  Return how many of them had changed.
 
         All keys change in one new revision, so watchers and caches follow.  Leases get their full TTL, and
         :meth:`fill_quota` ends.  ``exclude`` and ``preset`` add to those of the checkpoint.  Calls that

@@ -33,7 +33,7 @@ COMPACTED = "required revision has been compacted"
 
 
 class Proxied(FaultyServer, WithData, WithBlock):
-    """The proxy before ``upstream``."""
+    """The proxy in front of ``upstream``."""
 
     url = control = None
 

@@ -1,4 +1,4 @@
-"""Aimed faults through the proxy before a real etcd, as a client of the JSON gateway sees them."""
+"""Aimed faults through the proxy in front of a real etcd, as a client of the JSON gateway sees them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The faults of ``rusd fault-proxy`` before a real etcd, as etcdctl sees them."""
+"""The faults of ``rusd fault-proxy`` in front of a real etcd, as etcdctl sees them."""
 
 from __future__ import annotations
 

@@ -265,7 +265,7 @@ class LeaseService:
         since: int,
         sleep: float | None,
     ) -> bytes:
-        """Ask the leader, and put this member's header before its answer.
+        """Ask the leader, and put this member's header in front of its answer.
 
         ``since`` is the auth revision at which the permissions were checked, or 0.  ``sleep`` is how many
         seconds to wait first, because of a crash point.

@@ -84,7 +84,7 @@ class Sender:
         self._room = self._output_limit  # bytes of DATA that may still join `out` before it is taken
         self._waiting: dict[int, Stream] = {}  # streams with a queue, the next one to send first
         self._relieved: list[int] = []  # streams for which on_window is due
-        self._block_prefix = b""  # goes before the next header block
+        self._block_prefix = b""  # goes in front of the next header block
         self._table_in_use = True  # as far as the peer knows, our encoder may use its table
         self._blocks_sent = 0
 

@@ -1,4 +1,5 @@
-"""The network side, on Trio: from sockets to handlers and back.
+"""The network code, which uses Trio to connect sockets with the handlers of calls.  Only its gRPC client is
+public.
 
 ===============  ====================================================================
 server           serves a listener: accepting, telling protocols apart, draining

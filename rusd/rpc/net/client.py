@@ -54,7 +54,8 @@ class Answer:
 
 
 class ClientStream:
-    """One streaming call, as an async context manager.  Its end cancels the call, unless that is over.
+    """One streaming call, as an async context manager.  Leaving the block cancels the call if it is still
+    open.
 
     One task may send while another receives.
     """
@@ -79,7 +80,9 @@ class ClientStream:
             await self._writable.wait()
 
     def send_nowait(self, payload: bytes) -> None:
-        """Send a message, however much is queued.  The caller must limit that."""
+        """Send a message without waiting, even if much is queued already.  The caller must keep the queue
+        bounded.
+        """
         self._call.send(payload)
 
     def end(self) -> None:
@@ -112,12 +115,14 @@ class ClientStream:
 
     @property
     def headers(self) -> Metadata:
-        """The server's first metadata; empty before the first message."""
+        """The metadata at the start of the server's response.  It is empty until the first message has
+        arrived.
+        """
         return self._call.headers
 
     @property
     def trailers(self) -> Metadata:
-        """The server's last metadata; empty before the end."""
+        """The metadata at the end of the server's response.  It is empty until the call has ended."""
         return self._call.trailers
 
     def cancel(self) -> None:
@@ -157,7 +162,7 @@ class _ServerTraffic:
 
 
 class Client:
-    """Calls over one connection.  Made by :func:`connect`."""
+    """A gRPC client that makes its calls over one connection.  :func:`connect` creates it."""
 
     def __init__(self, clock: Clock, authority: str, limits: ConnectionLimits, deadlines: Deadlines) -> None:
         self.monotonic = clock.monotonic
@@ -185,7 +190,7 @@ class Client:
     async def call(
         self, path: str, payload: bytes, metadata: Pairs = (), timeout: float | None = None
     ) -> Answer:
-        """Like :meth:`unary`, with the answer's metadata."""
+        """Make the same call as :meth:`unary`, but return the answer together with its metadata."""
         call = self.engine.start(path, metadata, timeout)
         call.send_last(payload)
         async with ClientStream(call) as stream:

@@ -1,1 +1,1 @@
-"""A proxy that puts faults before any etcd, and its command ``rusd fault-proxy``."""
+"""A proxy that adds faults in front of any etcd, and its command ``rusd fault-proxy``."""

@@ -1,4 +1,4 @@
-"""A proxy that puts faults before any etcd: ``rusd fault-proxy``.
+"""A proxy that adds faults in front of any etcd: ``rusd fault-proxy``.
 
 Messages are passed on as bytes, with the client's metadata and deadline, and with etcd's errors.  Metadata of
 successful answers is dropped.  etcd sends none.

@@ -1,4 +1,4 @@
-"""``rusd fault-proxy`` before a rusd.  tests/interop has it before a real etcd."""
+"""``rusd fault-proxy`` in front of a rusd.  tests/interop has it in front of a real etcd."""
 
 from __future__ import annotations
 
