@@ -1,4 +1,6 @@
-"""Finds races and retry bugs in programs that use etcd, by running them with many orders and faults.
+"""The explorer, which finds races and retry bugs in programs that use etcd.  The programs under test are
+called *actors*.  The explorer runs them many times, each time with another *schedule*, which is an order of
+their calls together with some faults.
 
 A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repeats it for each schedule, and
 ``rusd explore`` does the same for commands.  See docs/explore.md.

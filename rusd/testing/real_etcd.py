@@ -33,7 +33,9 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
 
     def __init__(self, path: str, *, tls: bool = False, auth: bool = False, **settings: Any) -> None:
         if tls:
-            raise ValueError("tls=True needs rusd.testing.Etcd, because the proxy in front of etcd serves no TLS")
+            raise ValueError(
+                "tls=True needs rusd.testing.Etcd, because the proxy in front of etcd serves no TLS"
+            )
         super().__init__(EventLoop(), settings)
         self._credentials = Credentials(auth=auth)
         self._backend: RemoteBackend | None = None

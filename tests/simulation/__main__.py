@@ -1,4 +1,4 @@
-"""Run as many seeds as you like: ``python -m tests.simulation --seeds 0:1000 --nodes 3``.
+"""Run as many seeds as you like: ``python -m tests.simulation --seeds 0:1000 --members 3``.
 
 Prints how many seeds a second were run, what they have been through, and for a
 failing one how to see it again.  ``--trace`` shrinks one failing seed and tells
@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     parser.add_argument("--seeds", default="0:100", help="first:last, the last not included; or one")
-    parser.add_argument("--nodes", type=int, default=3, help="servers that found the cluster")
+    parser.add_argument("--members", "--nodes", type=int, default=3, help="servers that found the cluster")
     parser.add_argument("--profile", choices=PROFILES, default="rough", help="what happens to the cluster")
     parser.add_argument("--minutes", type=float, help="stop after so much time")
     parser.add_argument("--seconds", type=int, help="of simulated time with faults in each run")
@@ -62,8 +62,8 @@ def _parser() -> argparse.ArgumentParser:
 def _cluster(options: argparse.Namespace) -> tuple[Settings, Profile]:
     profile = PROFILES[options.profile]
     settings = Settings(
-        size=options.nodes + spare_hosts(profile),
-        voters=options.nodes,
+        size=options.members + spare_hosts(profile),
+        voters=options.members,
         pre_vote=not (options.plain or options.no_pre_vote),
         check_quorum=not options.plain,
     )

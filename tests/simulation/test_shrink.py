@@ -68,7 +68,7 @@ def test_a_failing_schedule_shrinks_to_a_story_that_fails_in_the_same_way() -> N
 
 
 def test_the_command_line_tells_what_it_ran(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seeds", "0:2", "--nodes", "3", "--seconds", "4"]) == 0
+    assert main(["--seeds", "0:2", "--members", "3", "--seconds", "4"]) == 0
     out = capsys.readouterr().out
     assert "2 seeds, 0 failed" in out
     assert "elections" in out

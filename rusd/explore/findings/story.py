@@ -51,7 +51,9 @@ class Line:
 
 
 class Finding(AssertionError):  # noqa: N818 - it is what the search is for
-    """A schedule with which the program fails.  ``str()`` tells its story."""
+    """A schedule with which the program fails.  ``str()`` gives its *story*, which lists what happened step
+    by step.
+    """
 
     def __init__(
         self,
@@ -69,35 +71,37 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         verbose: bool = False,
     ) -> None:
         self.kind: str = failure.kind
-        """The name of the rule, for example "check", "hang" or "no-recovery"."""
+        """The name of the rule that the program has broken, for example "check", "hang" or "no-recovery"."""
         self.is_warning = failure.is_warning
-        """Whether it only warns, and does not fail the search."""
+        """Whether this finding is only a warning, which does not make the search fail."""
         self.headline = printable(failure.headline)
         self.details = tuple(printable(line.expandtabs(4)) for line in failure.details)
         self.actors = sorted(actors)
         self.commands = {name: printable(text) for name, text in (commands or {}).items()}
         self.lines = tuple(lines)
         self.faults = [line.fault for line in lines if line.fault]
-        """The names of the faults that it takes."""
+        """The names of the faults that lead to the failure."""
         self.hints = [line.hint for line in lines if line.hint]
-        """The classic mistakes that the story proves."""
+        """Descriptions of the well-known mistakes that the story shows."""
         self.replay = replay
-        """The token that repeats the schedule."""
+        """A short text that identifies the schedule.  Pass it as ``replay`` to run this schedule again."""
         self.command = command
         self.run = run
-        """The number of the run that has found it, or 0 if it was replayed or remembered."""
+        """The number of the run that found the failure.  It is 0 if the schedule was replayed, or remembered
+        from an earlier search.
+        """
         self.origin = f"{origin}; {count(len(self.faults), 'fault') if self.faults else 'no fault'}"
         self.notes = tuple(map(printable, notes))
         self.on_etcd = on_etcd
-        """Whether it fails on a real etcd too, or None if that was not tried."""
+        """Whether the program also fails on a real etcd, or None if that was not tried."""
         self.others: list[Finding] = []
-        """The further findings of a search that has gone on."""
+        """The other findings, if the search went on after this one."""
         self.verbose = verbose
         super().__init__("\n".join(self._text()))
 
     @property
     def title(self) -> str:
-        """The headline, after the name of the rule."""
+        """The headline of the finding.  For most rules, it begins with the name of the rule."""
         name = "" if self.kind in OWN_WORDS else f"{self.kind}: "
         return (
             f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"
@@ -107,7 +111,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
 
     @property
     def advice(self) -> str:
-        """The name of the rule, and one sentence about the repair."""
+        """The name of the rule, and one sentence that says how to repair the program."""
         mistake = next((line.rule for line in self.lines if line.rule in RULES), "")
         if mistake and self.kind in OWN_WORDS:
             return f"Rule {self.kind}, after the mistake {mistake}: {RULES[mistake]}"

@@ -62,10 +62,10 @@ _RELEASE_SECONDS = 0.2
 
 @attrs.frozen
 class Run:
-    """What :meth:`rusd.testing.Etcd.explore` returns: how the actors of one run have ended."""
+    """The result of :meth:`rusd.testing.Etcd.explore`, which says how the actors of one run have ended."""
 
     gave_up: list[str]
-    """The names of the actors that were crashed, or that failed after a fault."""
+    """The names of the actors that the explorer has crashed, or that have failed after a fault."""
     results: dict[str, Any]
     """What each function has returned, by the name of its actor."""
     errors: dict[str, BaseException]

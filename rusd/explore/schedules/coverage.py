@@ -19,42 +19,52 @@ class Undecided(NamedTuple):
 
 @attrs.define
 class Coverage:
-    """What a search has covered.  ``str()`` gives it as a sentence."""
+    """A summary of the schedules that a search has tried.  ``str()`` gives it as a sentence."""
 
     depth: int
-    """The most departures that a schedule may have."""
+    """The most departures that a schedule may have.  A *departure* is a point where a run differs from the
+    default run, because another actor goes next or a fault happens.
+    """
     runs: int = 0
     """How many schedules were run."""
     skipped: int = 0
-    """How many schedules were not run, because they only reorder commuting calls of another one."""
+    """How many schedules were not run, because they differ from another schedule only in the order of calls
+    that don't affect each other.
+    """
     unrepeated: int = 0
-    """In how many runs the program made other calls than before, so that the run missed its schedule."""
+    """How many runs could not follow their schedule, because the program made other calls than before."""
     inconclusive: int = 0
-    """How many runs gave no verdict: a failure did not repeat, a client timed out, or a run was too long."""
+    """How many runs neither passed nor failed, because a failure did not repeat, a client timed out, or the
+    run was too long.
+    """
     full_depth: int = -1
-    """All schedules with up to so many departures were tried."""
+    """The search has tried all schedules with up to this number of departures."""
     silent: tuple[str, ...] = ()
     """The actors that have made no call."""
     sleepers: tuple[str, ...] = ()
-    """The actors that have slept for so long that the others went on, so that some orders were not tried."""
+    """The actors that slept for so long that the explorer let the others go on.  Because of this, some orders
+    were not tried.
+    """
     doubt: str = ""
-    """The headline of the first failure that was not confirmed."""
+    """The headline of the first failure that the explorer could not confirm."""
     failed: int = 0
     """How many runs have failed."""
     undecided: list[Undecided] = attrs.Factory(list)
-    """The token and the reason for each run that is unrepeated or inconclusive."""
+    """The runs that count as :attr:`unrepeated` or :attr:`inconclusive`, each with the token that repeats it
+    and the reason.
+    """
     untested: tuple[str, ...] = ()
-    """The faults for which no run has given a verdict, although they were to strike."""
+    """The faults that the search was meant to try, but for which no run has clearly passed or failed."""
     deviation: str = ""
-    """The first call at which the program has not repeated itself."""
+    """The first call at which the program behaved differently than in an earlier run."""
     stopped_by: str = ""
-    """What has ended the search early, if it was not the budget of runs."""
+    """The reason why the search ended early, unless it had simply used up its number of runs."""
     warnings: list[AssertionError] = attrs.Factory(list)
     """The findings that are only warnings."""
 
     @property
     def is_exact(self) -> bool:
-        """Whether every run has followed its schedule, and has given a verdict."""
+        """Whether every run has followed its schedule, and has clearly passed or failed."""
         return not self.unrepeated and not self.inconclusive and not self.sleepers
 
     @property
