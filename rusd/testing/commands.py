@@ -92,8 +92,10 @@ class Family:
         return state not in (b"Z", b"X") or fields[16] != b"1"  # the threads of a zombie may still end
 
     def _has_mark(self, pid: int) -> bool:
-        if sys.platform == "linux" and resource.prlimit(pid, _RLIMIT_LOCKS)[0] == self._mark:
-            return True
+        # prlimit would refuse a process of another user, also to root in a container.
+        with open(f"/proc/{pid}/limits", "rb") as file:
+            if b" %d " % self._mark in file.read():
+                return True
         if pid <= self._first:
             return False
         with open(f"/proc/{pid}/environ", "rb") as file:

@@ -135,8 +135,18 @@ def test_wrong_flags_are_refused(arguments, message, capsys):
 
 @pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and timeout")
-@pytest.mark.parametrize("start", ["timeout 600 sleep 600", "setsid sleep 600", "env -i setsid sleep 600"])
+@pytest.mark.parametrize(
+    "start",
+    [
+        "timeout 600 sleep 600",
+        "setsid sleep 600",
+        "env -i setsid sleep 600",
+        "env -i setpriv --reuid 65534 setsid sleep 600",
+    ],
+)
 def test_a_child_with_a_group_or_a_session_of_its_own_ends_with_its_run(place, start):
+    if "setpriv" in start and os.geteuid():
+        pytest.skip("only root can become another user")
     os.mkfifo(place["cwd"] / "alive")
     alive = os.open(place["cwd"] / "alive", os.O_RDONLY | os.O_NONBLOCK)
     with open(alive, "rb") as pipe:
