@@ -14,6 +14,7 @@ import pytest
 
 from tests.interop.conftest import ROOT
 from tests.support.installed_pytest import run_pytest
+from tests.support.pages import fences
 from tests.support.prepare import GO_WORKER, RUSD_AND_ETCD3GW, go_program, python_with
 from tests.support.tools import etcd_binary
 
@@ -52,7 +53,7 @@ def project(tmp_path):
 
 
 def fenced(page, language):
-    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+    return [block for kind, block in fences((ROOT / page).read_text()) if kind == language]
 
 
 @pytest.mark.parametrize("page", ["README.md", "docs/explore.md"])

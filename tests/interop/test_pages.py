@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.conftest import ROOT
+from tests.support.pages import is_printed
 from tests.support.tools import etcd_binary, missing, program
 
 pytestmark = pytest.mark.interop
@@ -171,5 +172,4 @@ def test_commands_work_when_they_are_pasted(page: str, tmp_path: Path) -> None:
     )
     assert done.returncode == 0, done.stdout + done.stderr
     for block in expected:
-        pattern = ".*".join(map(re.escape, re.split("…", block)))
-        assert re.search(pattern, done.stdout, re.DOTALL), f"not printed:\n{block}\nbut:\n{done.stdout}"
+        assert is_printed(block, done.stdout), f"not printed:\n{block}\nbut:\n{done.stdout}"

@@ -22,16 +22,21 @@ class Run:
     output: str
 
 
-def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **variables: str) -> Run:
-    """Run the tests in ``folder`` with the interpreter ``python``."""
+def with_rusd_installed(folder: Path) -> dict[str, str]:
+    """Return the variables with which any Python finds rusd and its plugin.  This writes to ``folder``."""
     entry_points = ConfigParser()
     entry_points.read(ROOT / "setup.cfg")
-    package = folder.parent / f"{folder.name}-installed" / "rusd-0.dist-info"
+    package = folder / "rusd-0.dist-info"
     package.mkdir(parents=True, exist_ok=True)
     (package / "METADATA").write_text("Name: rusd\nVersion: 0\n")
     points = entry_points["options.entry_points"]["pytest11"]
     (package / "entry_points.txt").write_text(f"[pytest11]\n{points.strip()}\n")
-    own = {"PYTHONPATH": f"{ROOT}{os.pathsep}{package.parent}", "PYTEST_ADDOPTS": ""}
+    return {"PYTHONPATH": f"{ROOT}{os.pathsep}{folder}", "PYTEST_ADDOPTS": ""}
+
+
+def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **variables: str) -> Run:
+    """Run the tests in ``folder`` with the interpreter ``python``."""
+    own = with_rusd_installed(folder.parent / f"{folder.name}-installed")
     done = subprocess.run(
         [python, "-m", "pytest", "-p", "no:cacheprovider", "--color=no", *arguments],
         cwd=folder,

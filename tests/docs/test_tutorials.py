@@ -1,0 +1,159 @@
+"""Follow the tutorials as a reader does: save their files, run their commands, and compare the output.
+
+A tutorial has three kinds of blocks:
+
+- ``python`` begins with a comment that says where it goes: ``# jobs.py``, ``# jobs.py, at the end``,
+  ``# jobs.py, at the end of claim`` or ``# jobs.py, in place of claim``.
+- ``sh`` is a command.  The first one installs rusd, and only a long test runs it.
+- ``text`` is a part of what the command before it prints.  "…" stands for any text.
+
+Each step is a test of its own, because some commands take half a minute.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from scripts.compiled import SOURCES
+from tests.support.installed_pytest import ROOT, with_rusd_installed
+from tests.support.pages import fences, is_printed
+from tests.support.prepare import RUSD_AND_ETCD3GW, python_with
+from tests.support.processes import started
+from tests.support.tools import etcd_binary
+
+TUTORIALS = {
+    page.stem: [fences(step) for step in re.split(r"^## \d+\. ", page.read_text(), flags=re.MULTILINE)[1:]]
+    for page in sorted((ROOT / "docs" / "tutorials").glob("*.md"))
+}
+"""The blocks of each step, by tutorial."""
+
+STEPS = [
+    (name, number)
+    for name, steps in TUTORIALS.items()
+    for number, blocks in enumerate(steps[1:], 2)
+    if "sh" in dict(blocks)
+]
+PLACE = re.compile(r" *# (?P<file>\w+\.py)(, (?P<where>at the end|in place)( of (?P<function>\w+))?)?\n")
+NUMBERS_VARY = ("rusd explore", "rusd chaos", "rusd course check", "rusd lab", "pytest")
+WRITES_FILES = "rusd course start"
+ENDS_WITH_CTRL_C = "rusd lab"
+SECONDS = 110
+
+
+def save(block: str, folder: Path) -> None:
+    """Put a block of Python where its first line says."""
+    place = PLACE.match(block)
+    assert place, f"this block doesn't say where it goes:\n{block}"
+    file = folder / place["file"]
+    lines = file.read_text().splitlines(keepends=True) if place["where"] else []
+    start = end = len(lines)
+    if place["function"]:
+        nodes = ast.walk(ast.parse("".join(lines)))
+        [old] = [
+            node for node in nodes if isinstance(node, ast.FunctionDef) and node.name == place["function"]
+        ]
+        end = old.end_lineno
+        start = old.lineno - 1 if place["where"] == "in place" else end
+    lines[start:end] = [block]
+    file.write_text("".join(lines))
+
+
+def run(command: str, folder: Path, variables: dict[str, str]) -> str:
+    """Return what a command prints."""
+    options = {"cwd": folder, "env": variables, "stdin": subprocess.DEVNULL, "text": True}
+    with started(
+        ["sh", "-c", f"exec {command}"], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options
+    ) as process:
+        if not command.startswith(ENDS_WITH_CTRL_C):
+            return process.communicate(timeout=SECONDS)[0]
+        output = ""
+        for line in process.stdout:
+            output += line
+            if "Ctrl-C" in line:
+                process.send_signal(signal.SIGINT)
+        return output
+
+
+def comparable(text: str, command: str) -> str:
+    """Return output without the widths of columns and lines, and without numbers if those vary."""
+    if command.startswith(NUMBERS_VARY) and "--show-schedule" not in command:
+        text = re.sub(r"\b\d+(\.\d+)?(?![\d.]| (passed|failed in|failed, \d+ passed|bug))", "0", text)
+    return re.sub(r" ?… ?", "…", " ".join(text.split()))
+
+
+def follow(blocks: list[tuple[str, str]], folder: Path, variables: dict[str, str]) -> None:
+    """Do what a step says, and compare the output."""
+    command = output = ""
+    for language, block in blocks:
+        if language == "python":
+            save(block, folder)
+        elif language == "sh":
+            command, output = block, run(block, folder, variables)
+        else:
+            assert is_printed(comparable(block, command), comparable(output, command)), (
+                f"{command}has not printed:\n{block}\nbut:\n{output}"
+            )
+
+
+def with_programs(folder: Path) -> dict[str, str]:
+    """Return the variables of a shell that finds the programs in ``folder``, and etcd."""
+    path = os.pathsep.join([str(folder), str(etcd_binary().parent), os.environ["PATH"]])
+    return os.environ | {"PATH": path, "PYTEST_ADDOPTS": "", "NO_COLOR": "1", "COLUMNS": "80"}
+
+
+@pytest.fixture
+def installed(tmp_path: Path) -> dict[str, str]:
+    """The variables of a shell after the first step."""
+    python = shlex.quote(str(python_with(RUSD_AND_ETCD3GW)))
+    programs = tmp_path / "bin"
+    programs.mkdir()
+    for name, arguments in {"python": "", "rusd": "-m rusd", "pytest": "-m pytest"}.items():
+        (programs / name).write_text(f'#!/bin/sh\nexec {python} {arguments} "$@"\n')
+        (programs / name).chmod(0o755)
+    return with_programs(programs) | with_rusd_installed(tmp_path / "installed")
+
+
+@pytest.mark.parametrize("name", TUTORIALS)
+def test_each_command_is_shown_with_its_output(name: str) -> None:
+    assert [language for language, _ in TUTORIALS[name][0]] == ["sh"]
+    for blocks in TUTORIALS[name][1:]:
+        assert re.fullmatch("(python|shtext)*", "".join(language for language, _ in blocks)), blocks
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("name", "number"), STEPS)
+def test_a_step_prints_what_it_shows(
+    name: str, number: int, installed: dict[str, str], tmp_path: Path
+) -> None:
+    folder = tmp_path / "reader"
+    folder.mkdir()
+    _, *earlier, step = TUTORIALS[name][:number]
+    for blocks in earlier:
+        with_files = [each for each in blocks if each[0] == "python" or each[1].startswith(WRITES_FILES)]
+        follow(with_files, folder, installed)
+    follow(step, folder, installed)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", TUTORIALS)
+def test_a_tutorial_works_from_an_empty_folder(name: str, tmp_path: Path) -> None:
+    checkout, home = tmp_path / "checkout", tmp_path / "home"
+    for folder in (checkout, home):
+        folder.mkdir()
+    for source in SOURCES:  # a copy, because pip builds in the folder that it installs
+        (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, checkout / source)
+    [(_, installation)], *steps = TUTORIALS[name]
+    script = installation.replace("~/src/rusd", shlex.quote(str(checkout)))
+    subprocess.run(["sh", "-ec", script], cwd=home, check=True, timeout=900)
+    [folder] = home.iterdir()
+    for blocks in steps:
+        follow(blocks, folder, with_programs(folder / ".venv" / "bin") | {"PYTHONPATH": ""})
