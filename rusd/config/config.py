@@ -92,10 +92,10 @@ class Config:
         UINT,
         5,
         "snapshot files to keep",
-        no_effect="rusd keeps two",
+        no_effect="rusd always keeps two snapshots",
         deprecated="--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
     )
-    max_wals: int = flag(UINT, 5, "log files to keep", no_effect="rusd keeps the files it needs")
+    max_wals: int = flag(UINT, 5, "log files to keep", no_effect="rusd keeps the log files that it needs")
     quota_backend_bytes: int = flag(
         INT64,
         2 << 30,
@@ -123,7 +123,7 @@ class Config:
     grpc_keepalive_timeout: float = flag(DURATION, 20.0, "disconnect if a ping takes longer; 0: never")
     socket_reuse_port: bool = flag(BOOL, False, "share ports with other processes (SO_REUSEPORT)")
     socket_reuse_address: bool = flag(
-        BOOL, False, "reuse recently closed ports (SO_REUSEADDR)", no_effect="rusd always does"
+        BOOL, False, "reuse recently closed ports (SO_REUSEADDR)", no_effect="rusd always sets SO_REUSEADDR"
     )
     raft_read_timeout: float = flag(
         DURATION, 5.0, "reconnect to a peer that sends nothing this long, at least 5s"
@@ -186,7 +186,7 @@ class Config:
         ),
         "write-only",
         "handling of etcd 2's data",
-        no_effect="rusd never has such data",
+        no_effect="rusd never has data of etcd's v2 API",
         deprecated="--v2-deprecation is deprecated and scheduled for removal in v3.8. "
         "The default value is enforced, ignoring user input.",
     )

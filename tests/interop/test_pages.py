@@ -28,6 +28,8 @@ PAGES = {
     "docs/command-line.md": "",
     "docs/access-control.md": "scripts/serve",
     "docs/chaos.md": "",
+    "docs/chaos/checks.md": "",
+    "docs/chaos/faults.md": "",
     "docs/course.md": "",
     "docs/http.md": "",
     "docs/metrics.md": "scripts/serve",

@@ -22,6 +22,7 @@ from tests.test_cli import Running, running
 pytestmark = pytest.mark.interop
 
 PAGE = (ROOT / "docs" / "testing.md").read_text()
+DETAILS = (ROOT / "docs" / "testing" / "details.md").read_text()
 OTHER_LANGUAGES = (ROOT / "docs" / "testing" / "other-languages.md").read_text()
 CRASH_POINTS = (ROOT / "docs" / "testing" / "crash-points.md").read_text()
 
@@ -66,7 +67,7 @@ def test_a_watch_ends_with_its_client(client):
 """Tests for what the page says without an example."""
 
 
-def indented(begin: str, page: str = PAGE) -> list[str]:
+def indented(begin: str, page: str) -> list[str]:
     """Return the indented blocks of the page whose first line begins with ``begin``."""
     blocks = re.finditer(rf"^    {re.escape(begin)}.*\n(    .*\n)*", page, re.MULTILINE)
     return [textwrap.dedent(block[0]) for block in blocks]
@@ -77,7 +78,7 @@ def project(tmp_path: Path) -> Path:
     """A project whose tests are the examples."""
     examples = re.findall(r"^```python\n(.*?)^```", PAGE + CRASH_POINTS, re.MULTILINE | re.DOTALL)
     assert len(examples) > 7
-    settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]")]
+    settings = [block.removeprefix("[pytest]\n") for block in indented("[pytest]", DETAILS)]
     assert len(settings) == 2
     folder = tmp_path / "project"
     folder.mkdir()

@@ -30,7 +30,7 @@ impl Etcd {
         Client::connect([self.ready["client_urls"][0].as_str().unwrap()], None).await.unwrap()
     }
 
-    /// Sends one of the commands in docs/testing.md, for example "fail".
+    /// Sends one of the commands in docs/testing/other-languages.md, for example "fail".
     fn control(&self, command: &str, arguments: Value) {
         let token = self.ready["control_token"].as_str().unwrap();
         ureq::post(format!("{}/{command}", self.ready["control_url"].as_str().unwrap()))

@@ -43,7 +43,7 @@ class GreetingsTest {
         etcd.destroyForcibly();
     }
 
-    /** Sends one of the commands in docs/testing.md, for example "fail". */
+    /** Sends one of the commands in docs/testing/other-languages.md, for example "fail". */
     private void control(String command, String arguments) throws Exception {
         var request = HttpRequest.newBuilder(URI.create(ready.get("control_url").getAsString() + "/" + command))
                 .header("Authorization", "Bearer " + ready.get("control_token").getAsString())
