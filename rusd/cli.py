@@ -47,8 +47,8 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     _open_standard_streams()
     argv = list(sys.argv if arguments is None else arguments)
     first, *rest = argv[1:] or [""]
-    if first == "help" or (first == "version" and rest):
-        _help(rest if first == "help" else [])
+    if first == "help" or (first == "version" and rest in (["-h"], ["--help"])):
+        _help(rest)
     if first in MODULES:
         if argv[1:3] == ["course", "check"] and arguments is None:
             _restart_with_fixed_hashes()

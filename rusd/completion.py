@@ -8,17 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from rusd.base.arguments import Parser, completion_script, describe_completion, offer
 from rusd.config import FLAGS
-from rusd.config.usage import COMMANDS
-
-_VALUES = {
-    "auto-compaction-mode": ("periodic", "revision"),
-    "initial-cluster-state": ("new", "existing"),
-    "log-format": ("json", "console"),
-    "log-level": ("debug", "info", "warn", "error", "panic", "fatal"),
-    "metrics": ("basic", "extensive"),
-    "tls-max-version": ("TLS1.2", "TLS1.3"),
-    "tls-min-version": ("TLS1.2", "TLS1.3"),
-}
+from rusd.config.usage import COMMANDS, VALUES
 
 
 def main(arguments: Sequence[str], parsers: Callable[[], Mapping[str, Parser]]) -> int:
@@ -48,7 +38,7 @@ def _whole_parser(parsers: Mapping[str, Parser]) -> Parser:
         else:
             is_file = re.search(r"-(file|cert|cacert|key)$", name)
             metavar = "FOLDER" if name.endswith("-dir") else "FILE" if is_file else "VALUE"
-            add(f"--{name}", metavar=metavar, choices=_VALUES.get(name), help=about)
+            add(f"--{name}", metavar=metavar, choices=VALUES.get(name), help=about)
     commands = whole.add_subparsers()
     for name, summary in COMMANDS.items():
         parents = [parsers[name]] if name in parsers else []

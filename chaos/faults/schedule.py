@@ -9,6 +9,8 @@ from collections.abc import Iterator, Sequence
 
 import attrs
 
+from rusd.base.durations import parse_seconds
+
 from .base import Fault, Plan
 
 FIRST_AT_SECONDS = 2.0
@@ -88,12 +90,14 @@ def parse_selection(text: str) -> Selection:
         return ()
     chosen: dict[int, float | None] = {}
     for word in text.split(","):
-        found = re.fullmatch(r"([0-9]+)(?:@([0-9]+(?:\.[0-9]+)?))?", word.strip())
+        found = re.fullmatch(
+            r"([0-9]+)(?:@([0-9]+(?:\.[0-9]+)?|(?:[0-9]+(?:\.[0-9]+)?(?:ms|s|m|h))+))?", word.strip()
+        )
         if found is None or not 1 <= int(found[1]) <= _MOST_NUMBER or int(found[1]) in chosen:
             raise ValueError(
                 f"--only takes different numbers from --show-schedule, such as 3,7@2.5, or none; not {text!r}"
             )
-        chosen[int(found[1])] = None if found[2] is None else float(found[2])
+        chosen[int(found[1])] = None if found[2] is None else parse_seconds(found[2])
     return tuple(chosen.items())
 
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import math
 import re
 import shutil
 import textwrap
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, NoReturn
 
-from rusd.base.durations import NANOSECONDS_PER_SECOND, parse_duration
+from rusd.base.durations import parse_seconds
 from rusd.base.guessing import closest, did_you_mean
 from rusd.base.printable import printable
 
@@ -140,12 +139,9 @@ class _Formatter(argparse.HelpFormatter):
 def seconds(text: str) -> float:
     """Return the seconds of a duration such as ``30``, ``30s``, ``5m`` or ``1h30m``."""
     try:
-        value = float(text) if text[-1:] in "0123456789." else parse_duration(text) / NANOSECONDS_PER_SECOND
-    except ValueError:
-        value = math.nan
-    if not math.isfinite(value):
-        raise argparse.ArgumentTypeError(f"must be a time such as 30, 30s or 5m, not {text!r}")
-    return value
+        return parse_seconds(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 # -- completion -------------------------------------------------------------------------------------

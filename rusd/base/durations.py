@@ -6,6 +6,7 @@ etcd has them in flags, log lines and error messages.  The rules are those of Go
 
 from __future__ import annotations
 
+import math
 import re
 
 NANOSECONDS_PER_SECOND = 1_000_000_000
@@ -50,6 +51,20 @@ def parse_duration(text: str) -> int:
     if total > MAXIMUM_NANOSECONDS + (sign < 0):
         raise ValueError(f'time: invalid duration "{text}"')
     return sign * total
+
+
+def parse_seconds(text: str) -> float:
+    """Return the seconds of a duration in rusd's own flags: ``30``, ``30s``, ``5m`` or ``1h30m``.
+
+    Raises :class:`ValueError` with a message that follows the name of the flag.
+    """
+    try:
+        value = float(text) if text[-1:] in "0123456789." else parse_duration(text) / NANOSECONDS_PER_SECOND
+    except ValueError:
+        value = math.nan
+    if not math.isfinite(value):
+        raise ValueError(f"must be a time such as 30, 30s or 5m, not {text!r}")
+    return value
 
 
 def _fraction(digits: str, unit: int) -> int:

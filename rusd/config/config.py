@@ -38,6 +38,7 @@ from rusd.environment.log_rotation import LogRotation
 
 IN_MEMORY = ":memory:"
 """The value of ``data_dir`` with which a server keeps its data only in memory."""
+"""The value of ``data_dir`` with which a server keeps its data only in memory."""
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 NO_BBOLT = "rusd doesn't store its data in bbolt"
@@ -70,111 +71,179 @@ class Config:
     Raises :class:`ValueError` for text that isn't a URL.  Other checks run when a server starts.
     """
 
-    name: str = flag(STRING, "default", "name of this member", heading="Member")
-    data_dir: str = flag(STRING, "", "data directory (default: <name>.etcd); :memory: stores nothing on disk")
-    wal_dir: str = flag(STRING, "", "directory of the write-ahead log (default: in the data directory)")
-    snapshot_count: int = flag(UINT64, 10000, "requests between two snapshots", zero_is_default=True)
-    heartbeat_interval: int = flag(UINT, 100, "milliseconds between heartbeats")
-    election_timeout: int = flag(UINT, 1000, "milliseconds without a heartbeat until an election")
-    initial_election_tick_advance: bool = flag(BOOL, True, "hold the first election sooner")
+    name: str = flag(STRING, "default", "the name of this member in its cluster", heading="Member")
+    data_dir: str = flag(
+        STRING,
+        "",
+        "the directory for the data (default: <name>.etcd); with :memory:, nothing is stored on disk",
+    )
+    wal_dir: str = flag(
+        STRING, "", "a separate directory for the write-ahead log (default: inside the data directory)"
+    )
+    snapshot_count: int = flag(
+        UINT64,
+        10000,
+        "take a snapshot after this many writes, so that the log can be shortened",
+        zero_is_default=True,
+    )
+    heartbeat_interval: int = flag(UINT, 100, "the time between the leader's heartbeats, in milliseconds")
+    election_timeout: int = flag(
+        UINT, 1000, "start an election after this many milliseconds without a heartbeat from the leader"
+    )
+    initial_election_tick_advance: bool = flag(
+        BOOL, True, "after a start, hold the first election without waiting for a whole election timeout"
+    )
     listen_peer_urls: tuple[Url, ...] = attrs.field(
-        default=_PEER_URLS, converter=as_urls, metadata=describe(URLS, "where to listen for peers")
+        default=_PEER_URLS,
+        converter=as_urls,
+        metadata=describe(URLS, "the URLs on which this member listens for the other members (its peers)"),
     )
     listen_client_urls: tuple[Url, ...] = attrs.field(
-        default=_CLIENT_URLS, converter=as_urls, metadata=describe(URLS, "where to listen for clients")
+        default=_CLIENT_URLS,
+        converter=as_urls,
+        metadata=describe(URLS, "the URLs on which this member listens for clients"),
     )
     listen_client_http_urls: tuple[Url, ...] = attrs.field(
         default=(),
         converter=as_urls,
-        metadata=describe(URLS, "where to listen for HTTP only; --listen-client-urls then serve gRPC only"),
+        metadata=describe(
+            URLS, "separate URLs for HTTP clients; with this flag, --listen-client-urls serves only gRPC"
+        ),
     )
     max_snapshots: int = flag(
         UINT,
         5,
-        "snapshot files to keep",
+        "how many snapshot files to keep",
         no_effect="rusd always keeps two snapshots",
         deprecated="--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.",
     )
-    max_wals: int = flag(UINT, 5, "log files to keep", no_effect="rusd keeps the log files that it needs")
+    max_wals: int = flag(
+        UINT,
+        5,
+        "how many files of the write-ahead log to keep",
+        no_effect="rusd keeps the log files that it needs",
+    )
     quota_backend_bytes: int = flag(
         INT64,
         2 << 30,
-        "data size at which writes are refused (alarm NOSPACE); negative: no limit",
+        "refuse writes and raise the alarm NOSPACE when the data reaches this size; a negative number means "
+        "no limit",
         zero_is_default=True,
     )
-    backend_bbolt_freelist_type: str = flag(STRING, "map", "array or map", no_effect=NO_BBOLT)
+    backend_bbolt_freelist_type: str = flag(
+        STRING, "map", "how etcd's database tracks free pages: array or map", no_effect=NO_BBOLT
+    )
     backend_batch_interval: float = flag(
-        DURATION, 0.1, "longest time between commits", zero_is_default=True, no_effect=NO_BBOLT
+        DURATION,
+        0.1,
+        "the longest time between two commits of etcd's database",
+        zero_is_default=True,
+        no_effect=NO_BBOLT,
     )
     backend_batch_limit: int = flag(
-        INT, 10000, "most operations per commit", zero_is_default=True, no_effect=NO_BBOLT
+        INT,
+        10000,
+        "the largest number of operations in one commit of etcd's database",
+        zero_is_default=True,
+        no_effect=NO_BBOLT,
     )
-    max_txn_ops: int = flag(UINT, 128, "most operations per transaction")
-    max_request_bytes: int = flag(UINT, 1572864, "largest request")
+    max_txn_ops: int = flag(UINT, 128, "the largest number of operations in one transaction")
+    max_request_bytes: int = flag(UINT, 1572864, "the largest size of a request, in bytes")
     max_concurrent_streams: int = flag(
-        UINT32, 4294967295, "most open calls per connection", zero_is_default=True
+        UINT32,
+        4294967295,
+        "how many calls one connection may have open at the same time",
+        zero_is_default=True,
     )
     grpc_keepalive_min_time: float = flag(
         DURATION,
         5.0,
-        "disconnect clients that ping more often",
+        "disconnect a client that keeps sending pings with less than this time between them",
     )
-    grpc_keepalive_interval: float = flag(DURATION, 7200.0, "how often to ping quiet clients; 0: never")
-    grpc_keepalive_timeout: float = flag(DURATION, 20.0, "disconnect if a ping takes longer; 0: never")
-    socket_reuse_port: bool = flag(BOOL, False, "share ports with other processes (SO_REUSEPORT)")
+    grpc_keepalive_interval: float = flag(
+        DURATION, 7200.0, "ping a client that has been silent for this long; 0 turns the pings off"
+    )
+    grpc_keepalive_timeout: float = flag(
+        DURATION,
+        20.0,
+        "disconnect a client that doesn't answer a ping within this time; 0 means never",
+    )
+    socket_reuse_port: bool = flag(BOOL, False, "let other processes listen on the same ports (SO_REUSEPORT)")
     socket_reuse_address: bool = flag(
-        BOOL, False, "reuse recently closed ports (SO_REUSEADDR)", no_effect="rusd always sets SO_REUSEADDR"
+        BOOL,
+        False,
+        "allow listening on a port that was closed a moment ago (SO_REUSEADDR)",
+        no_effect="rusd always sets SO_REUSEADDR",
     )
     raft_read_timeout: float = flag(
-        DURATION, 5.0, "reconnect to a peer that sends nothing this long, at least 5s"
+        DURATION,
+        5.0,
+        "reconnect to a peer that has sent nothing for this long; a value below 5s counts as 5s",
     )
     raft_write_timeout: float = flag(
         DURATION,
         5.0,
-        "reconnect to a peer that reads nothing this long, at least 5s",
+        "reconnect to a peer that has read nothing for this long; a value below 5s counts as 5s",
     )
     feature_gates: Mapping[str, bool] = flag(
         FEATURE_GATES,
         MappingProxyType({}),
-        f"switch features on trial: Name=true,Other=false (there are {', '.join(GATES)})",
+        f"turn optional features on or off, as Name=true,Other=false; the names are {', '.join(GATES)}",
     )
     memory_mlock: bool = flag(
         BOOL,
         False,
-        "lock the data in memory",
+        "keep the data from being swapped to disk",
         no_effect="switch swap off for the process instead",
         was_experimental=True,
     )
-    enable_grpc_gateway: bool = flag(BOOL, True, "serve the JSON gateway under /v3/")
+    enable_grpc_gateway: bool = flag(BOOL, True, "also serve the API as JSON over HTTP, under /v3/")
 
     initial_advertise_peer_urls: tuple[Url, ...] = attrs.field(
         default=_PEER_URLS,
         converter=as_urls,
-        metadata=describe(URLS, "where peers reach this member", heading="Clustering"),
+        metadata=describe(
+            URLS, "the URLs that the other members use to reach this member", heading="Clustering"
+        ),
     )
     advertise_client_urls: tuple[Url, ...] = attrs.field(
         default=_CLIENT_URLS,
         converter=as_urls,
-        metadata=describe(URLS, "where clients reach this member"),
+        metadata=describe(URLS, "the URLs that clients are told to use for this member"),
     )
     initial_cluster: str = flag(
         STRING,
         f"default={_PEER_URLS[0]}",
-        "the first members: name=url,other=url; repeat a name for several URLs",
+        "all members of a new cluster, as name=url,other=url; repeat a name if its member has several URLs",
     )
-    initial_cluster_state: str = flag(one_of("new", "existing"), "new", "new, or existing to join a cluster")
+    initial_cluster_state: str = flag(
+        one_of("new", "existing"), "new", "new to create a cluster, or existing to join one that is running"
+    )
     initial_cluster_token: str = flag(
-        STRING, "etcd-cluster", "any text; keeps clusters with equal URLs apart"
+        STRING,
+        "etcd-cluster",
+        "any text, the same for all members; it tells apart clusters that have the same URLs",
     )
-    force_new_cluster: bool = flag(BOOL, False, "restart as the only member, keeping the data (unsafe)")
-    strict_reconfig_check: bool = flag(BOOL, True, "refuse member changes that could cost the quorum")
-    pre_vote: bool = flag(BOOL, True, "start only elections that can be won")
-    max_learners: int = flag(INT, 1, "most learners")
-    auto_compaction_mode: str = flag(STRING, "periodic", "periodic or revision")
+    force_new_cluster: bool = flag(
+        BOOL, False, "keep the data, but remove all other members from the cluster (unsafe)"
+    )
+    strict_reconfig_check: bool = flag(
+        BOOL, True, "refuse to add or remove a member if too few working members would be left for a majority"
+    )
+    pre_vote: bool = flag(
+        BOOL, True, "before starting an election, ask the other members whether it could be won"
+    )
+    max_learners: int = flag(INT, 1, "how many learners (members without a vote) the cluster may have")
+    auto_compaction_mode: str = flag(
+        STRING,
+        "periodic",
+        "what --auto-compaction-retention counts: periodic for time, or revision for revisions",
+    )
     auto_compaction_retention: str = flag(
         STRING,
         "0",
-        "history to keep: hours or a duration like 30m, or revisions in that mode; 0: everything",
+        "how much history to keep; in periodic mode, a number of hours or a duration such as 30m; in "
+        "revision mode, a number of revisions; 0 keeps everything",
     )
     v2_deprecation: str = flag(
         one_of(
@@ -185,133 +254,185 @@ class Config:
             error='invalid value "{}"',
         ),
         "write-only",
-        "handling of etcd 2's data",
+        "what to do with data in the format of etcd 2",
         no_effect="rusd never has data of etcd's v2 API",
         deprecated="--v2-deprecation is deprecated and scheduled for removal in v3.8. "
         "The default value is enforced, ignoring user input.",
     )
 
-    discovery_srv: str = flag(STRING, "", "DNS domain with SRV records of the members", heading="Discovery")
-    discovery_srv_name: str = flag(STRING, "", "suffix of the SRV names")
-    discovery_token: str = flag(STRING, "", "name of the cluster at the discovery service")
-    discovery_endpoints: tuple[str, ...] = attrs.field(
-        default=(), converter=as_strings, metadata=describe(UNIQUE_STRINGS, "addresses of that service")
+    discovery_srv: str = flag(
+        STRING, "", "find the other members in the DNS SRV records of this domain", heading="Discovery"
     )
-    discovery_dial_timeout: float = flag(DURATION, 2.0, "limit for connecting", zero_is_default=True)
-    discovery_request_timeout: float = flag(DURATION, 5.0, "limit for a request", zero_is_default=True)
-    discovery_keepalive_time: float = flag(DURATION, 2.0, "time between pings, at least 10s")
-    discovery_keepalive_timeout: float = flag(DURATION, 6.0, "limit for a ping")
-    discovery_insecure_transport: bool = flag(BOOL, True, "no TLS by default")
-    discovery_insecure_skip_tls_verify: bool = flag(BOOL, False, "accept any certificate")
-    discovery_cert: str = flag(STRING, "", "client certificate")
-    discovery_key: str = flag(STRING, "", "its private key")
-    discovery_cacert: str = flag(STRING, "", "CA of the service")
-    discovery_user: str = flag(STRING, "", "user, or user:password")
-    discovery_password: str = flag(STRING, "", "password")
-    discovery_fallback: str = flag(one_of("exit", "proxy"), "exit", "only exit")
+    discovery_srv_name: str = flag(
+        STRING, "", "a suffix for the names of the SRV records, so that one domain can have several clusters"
+    )
+    discovery_token: str = flag(STRING, "", "the name of this cluster at the discovery service")
+    discovery_endpoints: tuple[str, ...] = attrs.field(
+        default=(),
+        converter=as_strings,
+        metadata=describe(UNIQUE_STRINGS, "the addresses of the discovery service, which is another etcd"),
+    )
+    discovery_dial_timeout: float = flag(
+        DURATION, 2.0, "how long to wait for a connection to the discovery service", zero_is_default=True
+    )
+    discovery_request_timeout: float = flag(
+        DURATION, 5.0, "how long to wait for an answer of the discovery service", zero_is_default=True
+    )
+    discovery_keepalive_time: float = flag(
+        DURATION,
+        2.0,
+        "the time between pings to the discovery service; gRPC pings at most every 10s, so the default acts "
+        "as 10s; 0 turns the pings off",
+    )
+    discovery_keepalive_timeout: float = flag(DURATION, 6.0, "how long to wait for the answer to such a ping")
+    discovery_insecure_transport: bool = flag(
+        BOOL,
+        True,
+        "use no TLS for a discovery address like host:port, unless another flag for TLS is given",
+    )
+    discovery_insecure_skip_tls_verify: bool = flag(
+        BOOL, False, "accept any certificate from the discovery service (unsafe)"
+    )
+    discovery_cert: str = flag(STRING, "", "the client certificate to show to the discovery service")
+    discovery_key: str = flag(STRING, "", "the private key of --discovery-cert")
+    discovery_cacert: str = flag(
+        STRING, "", "the CA that has signed the certificate of the discovery service"
+    )
+    discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
+    discovery_password: str = flag(STRING, "", "the password of --discovery-user")
+    discovery_fallback: str = flag(
+        one_of("exit", "proxy"), "exit", "what to do if discovery fails; exit is the only choice"
+    )
 
-    cert_file: str = flag(STRING, "", "certificate for clients", heading="Security")
-    key_file: str = flag(STRING, "", "its private key")
-    client_cert_auth: bool = flag(BOOL, False, "require certificates from clients")
-    trusted_ca_file: str = flag(STRING, "", "CA of clients")
-    client_cert_file: str = flag(STRING, "", "certificate for calling the own client port")
-    client_key_file: str = flag(STRING, "", "its private key")
-    client_crl_file: str = flag(STRING, "", "revoked client certificates")
+    cert_file: str = flag(STRING, "", "the certificate that this member shows to clients", heading="Security")
+    key_file: str = flag(STRING, "", "the private key of --cert-file")
+    client_cert_auth: bool = flag(
+        BOOL, False, "require every client to show a certificate that --trusted-ca-file has signed"
+    )
+    trusted_ca_file: str = flag(STRING, "", "the CA that signs the certificates of clients")
+    client_cert_file: str = flag(
+        STRING,
+        "",
+        "the certificate for calls to this member's own client port (default: that of --cert-file)",
+    )
+    client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
+    client_crl_file: str = flag(STRING, "", "a list of revoked client certificates (CRL), which are refused")
     client_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "host names accepted in client certificates"),
+        metadata=describe(STRINGS, "accept only client certificates for one of these host names"),
     )
-    auto_tls: bool = flag(BOOL, False, "generate a certificate for clients")
-    peer_cert_file: str = flag(STRING, "", "certificate for peers")
-    peer_key_file: str = flag(STRING, "", "its private key")
-    peer_client_cert_auth: bool = flag(BOOL, False, "require certificates from peers")
-    peer_trusted_ca_file: str = flag(STRING, "", "CA of peers")
-    peer_client_cert_file: str = flag(STRING, "", "certificate for calling peers")
-    peer_client_key_file: str = flag(STRING, "", "its private key")
-    peer_crl_file: str = flag(STRING, "", "revoked peer certificates")
+    auto_tls: bool = flag(BOOL, False, "generate a self-signed certificate to show to clients")
+    peer_cert_file: str = flag(STRING, "", "the certificate that this member shows to the other members")
+    peer_key_file: str = flag(STRING, "", "the private key of --peer-cert-file")
+    peer_client_cert_auth: bool = flag(
+        BOOL, False, "require every other member to show a certificate that --peer-trusted-ca-file has signed"
+    )
+    peer_trusted_ca_file: str = flag(STRING, "", "the CA that signs the certificates of members")
+    peer_client_cert_file: str = flag(
+        STRING,
+        "",
+        "a separate certificate for the connections that this member opens to the others (default: that of "
+        "--peer-cert-file)",
+    )
+    peer_client_key_file: str = flag(STRING, "", "the private key of --peer-client-cert-file")
+    peer_crl_file: str = flag(
+        STRING, "", "a list of revoked certificates of members (CRL), which are refused"
+    )
     peer_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "common names accepted in peer certificates"),
+        metadata=describe(STRINGS, "accept only members whose certificate has one of these common names"),
     )
     peer_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "host names accepted in peer certificates"),
+        metadata=describe(STRINGS, "accept only members whose certificate is for one of these host names"),
     )
-    peer_auto_tls: bool = flag(BOOL, False, "generate a certificate for peers")
+    peer_auto_tls: bool = flag(BOOL, False, "generate a self-signed certificate to show to the other members")
     peer_skip_client_san_verification: bool = flag(
         BOOL,
         False,
-        "don't compare a peer's certificate with its address",
+        "don't check that a member's certificate names the address that it connects from",
         was_experimental=True,
     )
-    self_signed_cert_validity: int = flag(UINT, 1, "years until generated certificates expire")
+    self_signed_cert_validity: int = flag(UINT, 1, "how many years a generated certificate is valid")
     cipher_suites: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "TLS ciphers, by Go's names"),
+        metadata=describe(STRINGS, "the allowed TLS cipher suites, by the names that they have in Go"),
     )
-    tls_min_version: str = flag(STRING, "TLS1.2", "TLS1.2 or TLS1.3")
-    tls_max_version: str = flag(STRING, "", "TLS1.2 or TLS1.3; empty: the newest")
+    tls_min_version: str = flag(STRING, "TLS1.2", "the oldest allowed version of TLS: TLS1.2 or TLS1.3")
+    tls_max_version: str = flag(
+        STRING, "", "the newest allowed version of TLS: TLS1.2 or TLS1.3 (default: no limit)"
+    )
     cors: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
-        metadata=describe(ORIGINS, "web origins allowed to use the HTTP API"),
+        metadata=describe(ORIGINS, "the origins of the web pages that may use the HTTP API"),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
-        metadata=describe(HOSTS, "host names accepted for HTTP"),
+        metadata=describe(HOSTS, "the host names that HTTP requests without TLS may use"),
     )
 
     auth_token: str = flag(
         STRING,
         "simple",
-        "simple, or jwt with options",
+        "the kind of token that a client gets when it logs in: simple, or jwt followed by its options",
         heading="Access control",
     )
-    bcrypt_cost: int = flag(UINT, 10, "cost of password hashes, 4 to 31")
-    auth_token_ttl: int = flag(UINT, 300, "seconds until an unused token expires")
+    bcrypt_cost: int = flag(
+        UINT, 10, "the cost of hashing a password, from 4 to 31; each step doubles the time"
+    )
+    auth_token_ttl: int = flag(
+        UINT, 300, "a simple token expires when it has not been used for this many seconds"
+    )
 
     enable_pprof: bool = flag(
         BOOL,
         False,
-        "serve the tree of tasks at /debug/tasks",
+        "show the server's running tasks at /debug/tasks; unlike etcd, rusd serves no profiles",
         heading="Monitoring and logging",
     )
-    metrics: str = flag(STRING, "basic", "basic, or extensive for histograms of calls")
+    metrics: str = flag(STRING, "basic", "basic, or extensive to add histograms of how long calls take")
     listen_metrics_urls: tuple[Url, ...] = attrs.field(
         default=(),
         converter=as_urls,
-        metadata=describe(URLS, "more addresses for /metrics, /health, /livez and /readyz"),
+        metadata=describe(URLS, "additional URLs that serve only /metrics, /health, /livez and /readyz"),
     )
-    logger: str = flag(STRING, "zap", "only zap")
+    logger: str = flag(STRING, "zap", "the logging library of etcd; zap is the only choice")
     log_outputs: tuple[str, ...] = attrs.field(
         default=("default",),
         converter=as_strings,
-        metadata=describe(UNIQUE_STRINGS, "stderr (default), stdout, or files to append to"),
+        metadata=describe(
+            UNIQUE_STRINGS,
+            "where to write the log: stderr, stdout or the paths of files; default means stderr",
+        ),
     )
-    log_level: str = flag(STRING, "info", "debug, info, warn, error, panic or fatal")
-    log_format: str = flag(STRING, "json", "json or console")
+    log_level: str = flag(
+        STRING, "info", "the least important level to log: debug, info, warn, error, panic or fatal"
+    )
+    log_format: str = flag(STRING, "json", "json, or console for lines that are easier to read")
     enable_log_rotation: bool = flag(
         BOOL,
         False,
-        "replace full log files",
+        "start a new log file when the current one is full",
     )
     log_rotation_config_json: str = flag(
         STRING,
         ROTATION_DEFAULT,
-        "MB per file, and days and files to keep (0: no limit)",
+        "maxsize is the size of a full log file in MB; maxage is the days and maxbackups the number of old "
+        "files to keep, where 0 means no limit",
     )
     warning_apply_duration: float = flag(
-        DURATION, 0.1, "log requests that take longer to apply", was_experimental=True
+        DURATION, 0.1, "log a warning if applying a request takes longer than this", was_experimental=True
     )
     warning_unary_request_duration: float = flag(
         DURATION,
         0.3,
-        "log calls that take longer",
+        "log a warning if a whole call takes longer than this",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -319,89 +440,123 @@ class Config:
         BOOL, False, "send traces to OpenTelemetry", refused=NO_TRACING, was_experimental=True
     )
     distributed_tracing_address: str = flag(
-        STRING, "localhost:4317", "collector", no_effect=NO_TRACING, was_experimental=True
+        STRING,
+        "localhost:4317",
+        "the address of the collector of traces",
+        no_effect=NO_TRACING,
+        was_experimental=True,
     )
     distributed_tracing_service_name: str = flag(
-        STRING, "etcd", "service name in traces", no_effect=NO_TRACING, was_experimental=True
+        STRING, "etcd", "the name of the service in traces", no_effect=NO_TRACING, was_experimental=True
     )
     distributed_tracing_instance_id: str = flag(
-        STRING, "", "member id in traces", no_effect=NO_TRACING, was_experimental=True
+        STRING, "", "the id of this member in traces", no_effect=NO_TRACING, was_experimental=True
     )
     distributed_tracing_sampling_rate: int = flag(
-        INT, 0, "traces per million calls", no_effect=NO_TRACING, was_experimental=True
+        INT, 0, "how many of a million calls to trace", no_effect=NO_TRACING, was_experimental=True
     )
 
     corrupt_check_time: float = flag(
         DURATION,
         0.0,
-        "how often members compare their data; 0: never",
+        "how often the members compare their data to detect corruption; 0 means never",
         was_experimental=True,
         heading="Integrity and tuning",
     )
     compact_hash_check_time: float = flag(
         DURATION,
         60.0,
-        "how often members compare hashes of compactions (feature gate CompactHashCheck)",
+        "how often the members compare the hashes from their last compactions; this needs the feature gate "
+        "CompactHashCheck",
         was_experimental=True,
     )
     compaction_batch_limit: int = flag(
-        INT, 1000, "revisions removed per batch", zero_is_default=True, was_experimental=True
+        INT,
+        1000,
+        "how many revisions a compaction removes in one batch",
+        zero_is_default=True,
+        was_experimental=True,
     )
     compaction_sleep_interval: float = flag(
-        DURATION, 0.01, "pause between these batches", zero_is_default=True, was_experimental=True
+        DURATION,
+        0.01,
+        "the pause between two batches of a compaction",
+        zero_is_default=True,
+        was_experimental=True,
     )
     watch_progress_notify_interval: float = flag(
         DURATION,
         600.0,
-        "time between progress notifications, at least 100ms",
+        "the time between progress notifications, for watchers that ask for them; a value below 100ms "
+        "counts as 100ms",
         zero_is_default=True,
         was_experimental=True,
     )
     bootstrap_defrag_threshold_megabytes: int = flag(
         UINT,
         0,
-        "defragment at start to free this much",
+        "defragment at the start if that would free at least this many MB",
         no_effect="there is no file to defragment",
         was_experimental=True,
     )
     snapshot_catchup_entries: int = flag(
-        UINT64, 5000, "log entries kept for slow members", zero_is_default=True, was_experimental=True
+        UINT64,
+        5000,
+        "how many log entries to keep after a snapshot, so that a slow member can catch up without the "
+        "snapshot",
+        zero_is_default=True,
+        was_experimental=True,
     )
     downgrade_check_time: float = flag(
-        DURATION, 5.0, "how often to check a downgrade's progress", was_experimental=True
+        DURATION, 5.0, "how often to check whether a downgrade has finished", was_experimental=True
     )
     unsafe_no_fsync: bool = flag(
-        BOOL, False, "don't sync; a machine crash loses acknowledged writes (unsafe)"
+        BOOL,
+        False,
+        "don't wait until writes are on the disk; a crash of the machine then loses acknowledged writes "
+        "(unsafe)",
     )
 
     ready_file: str = flag(
         STRING,
         "",
-        "gets ids and addresses as JSON once clients are served; - for standard output",
+        "once clients are served, write the ids and addresses to this file as JSON; - is the standard output",
         heading="Only in rusd",
     )
     control: str = flag(
         STRING,
         "",
-        "address of an HTTP API for injecting faults, like 127.0.0.1:0 (unsafe)",
+        "serve an HTTP API through which tests inject faults, at an address such as 127.0.0.1:0 (unsafe)",
     )
-    control_token: str = flag(STRING, "", "token for --control (default: random, and logged)")
-    frozen_time: bool = flag(BOOL, False, "leases age only by /advance of --control")
-    end_with_parent: bool = flag(BOOL, False, "end when the parent process has ended, as with --ready-file=-")
+    control_token: str = flag(
+        STRING, "", "the token that requests to --control must have (default: a random one, which is logged)"
+    )
+    frozen_time: bool = flag(
+        BOOL, False, "stop the clock of leases; a test moves it with the command /advance of --control"
+    )
+    end_with_parent: bool = flag(
+        BOOL,
+        False,
+        "end when the parent process ends; this is always on if --ready-file is the standard output",
+    )
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "memory for all watchers (768 bytes and the keys of each); above it, the client with the most is "
-        "refused; 0: no limit",
+        "the memory that all watchers together may use, where each counts as 768 bytes plus its keys; above "
+        "this limit, the client that uses the most is refused; 0 means no limit",
     )
     # etcd has the following only in its configuration file.
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "common names accepted in client certificates"),
+        metadata=describe(STRINGS, "accept only client certificates with one of these common names"),
     )
-    discovery_server_name: str = flag(STRING, "", "name in the discovery service's certificate")
-    discovery_auth_token: str = flag(STRING, "", "token in place of --discovery-user")
+    discovery_server_name: str = flag(
+        STRING, "", "the host name that the certificate of the discovery service must have"
+    )
+    discovery_auth_token: str = flag(
+        STRING, "", "a token for the discovery service, in place of --discovery-user"
+    )
 
     discovery: str = ""
     discovery_proxy: str = ""

@@ -208,7 +208,11 @@ def _read_value(name: str, text: str) -> object:
     except ValueError as error:
         if KINDS[name].is_boolean:
             raise _bad_flag(f'invalid boolean value "{text}" for -{name}: {error}') from None
-        raise _bad_flag(f'invalid value "{text}" for flag -{name}: {error}') from None
+        from rusd.config.usage import guess_value
+
+        raise _bad_flag(
+            f'invalid value "{text}" for flag -{name}: {error}', guess_value(name, text)
+        ) from None
 
 
 def _bad_flag(message: str, last_lines: str = "") -> UsageError:

@@ -7,7 +7,8 @@ import textwrap
 from rusd.base.guessing import closest
 from rusd.base.printable import printable
 from rusd.config.config import FLAGS
-from rusd.config.flags import Flag
+from rusd.config.flags import DURATION, Flag
+from rusd.config.gates import GATES
 
 USAGE = """\
 Usage:
@@ -58,6 +59,18 @@ _MEANINGS = {
 }
 """A word that people type after ``rusd`` → the command that they mean."""
 
+VALUES = {
+    "auto-compaction-mode": ("periodic", "revision"),
+    "feature-gates": tuple(f"{name}={word}" for name in GATES for word in ("true", "false")),
+    "initial-cluster-state": ("new", "existing"),
+    "log-format": ("json", "console"),
+    "log-level": ("debug", "info", "warn", "error", "panic", "fatal"),
+    "metrics": ("basic", "extensive"),
+    "tls-max-version": ("TLS1.2", "TLS1.3"),
+    "tls-min-version": ("TLS1.2", "TLS1.3"),
+}
+"""A flag → its usual values, for completion and for guesses."""
+
 HELP_WIDTH = 100
 
 
@@ -99,6 +112,15 @@ def unknown_topic(word: str) -> str:
     close = closest(word, known)
     hint = f" Did you mean `{known[close]}`?" if close else ""
     return f'{_COMMAND_LIST}\n"{printable(word)}" is not a command.{hint}\n'
+
+
+def guess_value(name: str, text: str) -> str:
+    """Return the lines that follow etcd's error for a malformed value, or "" if there is no guess."""
+    if name in FLAGS and FLAGS[name].kind is DURATION and text.isdecimal():
+        return f"\nThis flag needs a unit. Did you mean --{name}={text}s?\n"
+    known = VALUES.get(name, ())
+    meant = ",".join(closest(part, known) or part for part in text.split(","))
+    return f"\nDid you mean --{name}={printable(meant)}?\n" if meant != text else ""
 
 
 def guess_flag(name: str) -> str:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
+from rusd.base.durations import parse_seconds
 from rusd.version import platform_problem
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of this plugin."""
     group = parser.getgroup("etcd", "etcd for tests (rusd)")
     group.addoption(
-        "--etcd-binary", metavar="PATH", help="run the tests on this program of a real etcd instead of rusd"
+        "--etcd-binary", metavar="PATH", help="run the tests on this etcd program in place of rusd"
     )
     group.addoption(
         "--etcd-option",
@@ -61,7 +62,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addini("etcd_restore_preset", "kubernetes: leave alone what its API server needs", default="")
     parser.addini(
-        "etcd_restore_until_quiet", "restore until nothing has changed for so many seconds", default="0"
+        "etcd_restore_until_quiet",
+        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms",
+        default="0",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)
     parser.addini("etcd_binary", "the same as --etcd-binary", type="string", default="")
@@ -74,7 +77,8 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers",
         "etcd(**settings): settings for the servers of a test, with the names of etcd's flags: "
         "@pytest.mark.etcd(quota_backend_bytes=1_000_000); frozen_time=True lets leases expire only when "
-        "the test says so; tls=True and auth=True make certificates and a user; size=5 is for etcd_cluster",
+        "the test says so; tls=True and auth=True make certificates and a user; "
+        "members=5 is for etcd_cluster",
     )
     config.stash[_running] = {}
     if config.getoption("--etcd-restore") or config.getini("etcd_restore"):
@@ -88,13 +92,11 @@ class _Resets:
     def __init__(self, config: pytest.Config) -> None:
         self._exclude = config.getini("etcd_restore_exclude")
         self._preset = config.getini("etcd_restore_preset") or None
-        seconds = config.getini("etcd_restore_until_quiet")
+        text = config.getini("etcd_restore_until_quiet")
         try:
-            self._until_quiet = float(seconds)
-        except ValueError:
-            raise pytest.UsageError(
-                f"etcd_restore_until_quiet must be seconds, like 0.3, not {seconds!r}"
-            ) from None
+            self._until_quiet = parse_seconds(text)
+        except ValueError as error:
+            raise pytest.UsageError(f"etcd_restore_until_quiet {error}") from None
         self._saved: tuple[Etcd | RealEtcd, Checkpoint] | None = None
         self._has_failed = False
 
@@ -180,7 +182,7 @@ def etcd(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
     """An empty etcd for this test alone.  Clients reach it at ``etcd.host`` and ``etcd.port``."""
     settings = _settings(request)
     if "size" in settings:
-        raise pytest.UsageError("size is for the fixture etcd_cluster, and this test uses etcd")
+        raise pytest.UsageError("members (or size) is for the fixture etcd_cluster, and this test uses etcd")
     with _listed(request, _single(request.config, settings)) as server:
         yield server
 
@@ -269,17 +271,19 @@ def _settings(request: pytest.FixtureRequest) -> dict[str, Any]:
     for marker in reversed(list(request.node.iter_markers("etcd"))):
         if marker.args:
             raise pytest.UsageError(f"settings of @pytest.mark.etcd need names, unlike {marker.args[0]!r}")
-        settings |= marker.kwargs
+        settings |= {"size" if name == "members" else name: value for name, value in marker.kwargs.items()}
     return settings
 
 
 def _parse(option: str) -> dict[str, Any]:
+    from rusd.base.guessing import did_you_mean
     from rusd.config import FLAGS
 
     name, separator, text = option.removeprefix("--").partition("=")
     flag = FLAGS.get(name)
     if flag is None:
-        raise pytest.UsageError(f"etcd has no flag --{name}")
+        guess = did_you_mean(name, [f"--{each}" for each in FLAGS])
+        raise pytest.UsageError(f"etcd has no flag --{name}{guess}")
     if not separator and flag.kind.is_boolean:
         text = "true"
     try:

@@ -133,7 +133,7 @@ def test_without_a_run_no_folder_is_left(
     [
         ["--faults=nonsense"],
         ["--workloads=nonsense"],
-        ["--nodes=0"],
+        ["--members=0"],
         ["--duration=-1"],
         ["--server=/nowhere"],
         ["--stale-reads", "--tls"],
@@ -164,7 +164,7 @@ def test_a_server_that_does_not_come_up_is_no_verdict(
     broken = tmp_path / "server"
     broken.write_text("#!/bin/sh\necho not today\nexit 3\n")
     broken.chmod(0o755)
-    arguments = [f"--server={broken}", "--nodes=1", f"--report={tmp_path / 'report'}", "--faults=none"]
+    arguments = [f"--server={broken}", "--members=1", f"--report={tmp_path / 'report'}", "--faults=none"]
     assert main(arguments) == NOTHING
     assert "n0 exited (status 3): not today\n" in capsys.readouterr().err
 
@@ -176,7 +176,7 @@ def test_a_missing_etcd_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_command_that_plays_a_run_again_has_its_seed() -> None:
-    assert shlex.split(replay_command(["--nodes=3"], 7))[-1] == "--seed=7"
+    assert shlex.split(replay_command(["--members=3"], 7))[-1] == "--seed=7"
     assert replay_command(["--seed", "7"], 7).count("seed") == 1
     assert replay_command(["--seed=7"], 7).count("seed") == 1
 
@@ -188,7 +188,7 @@ def test_files_in_the_report_folder_stay_and_the_seed_comes_first(
     (tmp_path / "members").mkdir()
     for path in earlier:
         path.write_text("earlier")
-    assert main([f"--server={shutil.which('false')}", "--nodes=1", f"--report={tmp_path}"]) == NOTHING
+    assert main([f"--server={shutil.which('false')}", "--members=1", f"--report={tmp_path}"]) == NOTHING
     seed, folder, *_ = capsys.readouterr().out.splitlines()
     assert seed.startswith("seed=")
     assert folder.endswith(str(tmp_path / "run-3"))

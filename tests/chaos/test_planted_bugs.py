@@ -41,7 +41,7 @@ def test_a_planted_bug_is_found_only_by_its_fault(
     fault: str, is_used: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nodes = 3 if fault == "bit-flip" else 1  # Damage to old revisions shows only in a comparison.
-    arguments = [with_bug(fault, tmp_path), f"--nodes={nodes}", "--duration=25", "--seed=1"]
+    arguments = [with_bug(fault, tmp_path), f"--members={nodes}", "--duration=25", "--seed=1"]
     status, _ = played(tmp_path / "report", *arguments, f"--faults={fault if is_used else OTHERS}")
     assert status == (BROKEN if is_used else PASSED), capsys.readouterr().out
 
@@ -51,7 +51,7 @@ def test_a_planted_bug_is_found_only_by_its_fault(
 def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     if fault == "power-loss" and not available():
         pytest.skip("no seccomp user notification here")
-    arguments = ["--nodes=1", "--seed=7", "--rate=30", f"--faults={fault}"]
+    arguments = ["--members=1", "--seed=7", "--rate=30", f"--faults={fault}"]
     status, _ = played(tmp_path, *arguments, until=lambda so_far: bool(so_far.faults))
     said = capsys.readouterr().out
     assert status == PASSED, said

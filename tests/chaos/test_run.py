@@ -77,7 +77,7 @@ def test_a_member_that_is_killed_under_load_comes_back_and_passes(
     def is_enough(so_far: History) -> bool:
         return bool(so_far.faults) and len(so_far.of(Operation)) > 50
 
-    arguments = ["--nodes=1", "--seed=4", "--faults=kill", "--only=1@0.5", "--rate=100"]
+    arguments = ["--members=1", "--seed=4", "--faults=kill", "--only=1@0.5", "--rate=100"]
     status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     assert {fault.name for fault in happened.faults} == {"kill"}
@@ -101,7 +101,7 @@ def test_a_member_that_is_killed_at_work_comes_back_and_passes(
     plans = make_schedule(4, 1, 600, [FAULTS["crash"]])
     numbers = [number for number, plan in enumerate(plans, 1) if plan.shape == "compact"][:8]
     only = ",".join(f"{number}@{0.5 + 10 * turn}" for turn, number in enumerate(numbers))
-    arguments = ["--nodes=1", "--seed=4", "--faults=crash", f"--only={only}", "--rate=50"]
+    arguments = ["--members=1", "--seed=4", "--faults=crash", f"--only={only}", "--rate=50"]
     status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     (fault, *_) = happened.faults
@@ -123,7 +123,7 @@ def test_clients_work_with_certificates_and_few_rights(
     def is_enough(so_far: History) -> bool:
         return worked(so_far) >= set(WORKLOADS) and any("denied" in error for error in refusals(so_far))
 
-    arguments = ["--nodes=1", "--seed=4", "--faults=none", "--tls", "--auth", "--rate=100"]
+    arguments = ["--members=1", "--seed=4", "--faults=none", "--tls", "--auth", "--rate=100"]
     status, happened = played(tmp_path, *arguments, until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     assert worked(happened) > set(WORKLOADS)
@@ -135,7 +135,7 @@ def test_clients_work_with_certificates_and_few_rights(
 def test_a_command_that_never_calls_the_cluster_proves_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert played(tmp_path, "--nodes=1", "--command=echo hello")[0] == NOTHING
+    assert played(tmp_path, "--members=1", "--command=echo hello")[0] == NOTHING
     said = capsys.readouterr().out.splitlines()
     assert "hello" in said
     assert re.match("NOT TESTED .* the command made no call", said[-1])
@@ -157,7 +157,7 @@ def test_the_calls_of_a_command_are_recorded_and_must_meet_a_fault(
     which = "rusd" if server == "rusd" else str(etcd_binary())
     command = shlex.join([sys.executable, "-c", script])
     status, happened = played(
-        tmp_path, f"--server={which}", "--nodes=1", "--faults=none", f"--command={command}"
+        tmp_path, f"--server={which}", "--members=1", "--faults=none", f"--command={command}"
     )
     assert status == NOTHING
     assert "the command met no fault" in capsys.readouterr().out.splitlines()[-1]
@@ -168,7 +168,7 @@ def test_the_calls_of_a_command_are_recorded_and_must_meet_a_fault(
 def test_shrinking_finds_that_a_command_fails_without_faults(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    status, happened = played(tmp_path, "--nodes=1", "--seed=1", "--shrink", "1", "--command=exit 3")
+    status, happened = played(tmp_path, "--members=1", "--seed=1", "--shrink", "1", "--command=exit 3")
     assert status == BROKEN
     (shrunk,) = happened.of(Shrunk)
     assert (shrunk.faults, shrunk.total) == ((), 1)
@@ -190,7 +190,7 @@ def test_a_blind_retry_shrinks_to_few_faults_and_the_report_shows_the_repeated_c
 
 
 def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "chaos", "--nodes=1", "--faults=none"]
+    command = [sys.executable, "-m", "chaos", "--members=1", "--faults=none"]
     with started(
         command, env={**os.environ, "TMPDIR": str(tmp_path)}, stderr=subprocess.PIPE, text=True
     ) as process:
@@ -230,7 +230,7 @@ async def test_a_cluster_leaves_no_process_behind(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_three_etcds_pass_with_all_faults(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    arguments = ["--nodes=3", "--duration=60", "--seed=1"]
+    arguments = ["--members=3", "--duration=60", "--seed=1"]
     status, happened = played(tmp_path, f"--server={etcd_binary()}", *arguments)
     assert status == PASSED, capsys.readouterr().out
     assert len(happened.faults) > 5
@@ -243,7 +243,7 @@ def test_a_proxy_that_serves_stale_reads_is_caught(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     which = "rusd" if server == "rusd" else str(etcd_binary())
-    arguments = ["--nodes=1", "--duration=10", "--seed=2", "--faults=none", "--stale-reads"]
+    arguments = ["--members=1", "--duration=10", "--seed=2", "--faults=none", "--stale-reads"]
     status, _ = played(tmp_path, f"--server={which}", *arguments)
     assert status == BROKEN
     assert "linearizability" in capsys.readouterr().out.splitlines()[-1]

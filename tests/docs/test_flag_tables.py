@@ -21,7 +21,8 @@ def test_the_tables_of_flags_are_up_to_date(name: str) -> None:
 
 
 def test_every_flag_is_explained() -> None:
-    rows = re.findall(r"^\| `--([\w-]+)` \|", (DOCS / "command-line.md").read_text(), re.MULTILINE)
+    text = (DOCS / "command-line.md").read_text().partition("\n## The flags of the server\n")[2]
+    rows = re.findall(r"^\| `--([\w-]+)` \|", text, re.MULTILINE)
     assert sorted(rows) == sorted(FLAGS)
 
 

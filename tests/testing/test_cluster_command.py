@@ -96,7 +96,7 @@ def test_a_wrong_member_is_told_the_right_ones(api: Api) -> None:
 
 
 def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
-    cluster = Running(tmp_path, "cluster", "--size=1", "--tls", "--auth", "--log-level=error")
+    cluster = Running(tmp_path, "cluster", "--members=1", "--tls", "--auth", "--log-level=error")
     try:
         ready = cluster.ready
         assert ready["client_urls"][0].startswith("https://")
@@ -115,7 +115,7 @@ def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flag", "advice"),
     [
-        ("--size=0", "--members must be 1 to 25"),
+        ("--members=0", "--members must be 1 to 25"),
         ("5", "use --members 5"),
         ("--data-dir=here", "the members are in memory"),
         ("--sise=5", "Did you mean --members?"),

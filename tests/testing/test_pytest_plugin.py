@@ -63,7 +63,7 @@ def test_settings_come_from_the_ini_file_the_command_line_and_markers(project: P
     more = run(project, SETTINGS, "--etcd-option=quota-backend-bytes=900", "-k", "ini_file")
     assert "assert 1000 == 1000000" in more.output
     wrong = run(project, SETTINGS, "--etcd-option=quota=90", "-k", "ini_file")
-    assert "etcd has no flag --quota" in wrong.output
+    assert "etcd has no flag --quota. Did you mean --quota-backend-bytes?" in wrong.output
 
 
 def test_each_test_has_an_empty_server_and_a_failed_one_shows_its_log(project: Path) -> None:
@@ -88,12 +88,16 @@ def test_failing(etcd):
     with Client(etcd.endpoint) as client:
         client.put(b"k", bytes(1000))
 
-@pytest.mark.etcd(size=1)
+@pytest.mark.etcd(members=1)
 def test_cluster(etcd_cluster):
+    assert len(etcd_cluster) == 1
+
+@pytest.mark.etcd(size=1)
+def test_cluster_by_the_other_name(etcd_cluster):
     assert len(etcd_cluster) == 1
 """
     result = run(project, test)
-    assert "1 failed, 5 passed" in result.output
+    assert "1 failed, 6 passed" in result.output
     assert re.search(r"Captured etcd timeline call.*\n.*KV/Put k.*database space exceeded", result.output)
     assert "Captured etcd log call" in result.output
     assert "exceeded backend quota; raising alarm" in result.output

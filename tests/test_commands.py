@@ -1,0 +1,327 @@
+"""What all subcommands have in common: names, durations, guesses, help, completion, and quiet endings."""
+
+from __future__ import annotations
+
+import os
+import pty
+import re
+import select
+import shutil
+import signal
+import subprocess
+import sys
+from importlib import import_module
+
+import pytest
+
+from chaos import __main__ as chaos
+from chaos.faults.schedule import parse_selection
+from rusd import cli, completion
+from rusd.base.arguments import SHELLS
+from rusd.base.durations import parse_seconds
+from rusd.config import ExitRequest, UsageError, parse
+from rusd.config.usage import COMMANDS
+from rusd.rusdutl import command as rusdutl
+from tests.support.processes import started
+from tests.test_cli import DEADLINE, environment, run
+
+
+def module_of(command):
+    return chaos if command == "chaos" else import_module(cli.MODULES[command])
+
+
+def parsed(line):
+    command, *words = line.split()
+    return vars(module_of(command).make_parser().parse_args(words))
+
+
+def errors_of(line, capsys) -> str:
+    command, *words = line.split()
+    with pytest.raises(SystemExit) as end:
+        sys.exit((rusdutl if command == "rusdutl" else module_of(command)).main(words))
+    assert end.value.code == (1 if command == "rusdutl" else 2)
+    return capsys.readouterr().err
+
+
+# -- names and durations ----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("command", ["chaos", "cluster", "lab"])
+@pytest.mark.parametrize("flag", ["--members 7", "--nodes 7", "--size=7"])
+def test_the_number_of_members_has_the_same_names_everywhere(command, flag) -> None:
+    assert parsed(f"{command} {flag}")["members"] == 7
+
+
+@pytest.mark.parametrize(
+    ("short", "whole"),
+    [
+        ("chaos --n 1 --t --dur=5 --c x", "chaos --members 1 --tls --duration=5 --command x"),
+        ("chaos --tls --node=1", "chaos --tls --members=1"),
+        ("course check --sta 1 --d", "course check --stage 1 --debug"),
+        ("learn --with --s", "learn --without --step"),
+    ],
+)
+def test_abbreviations_of_the_last_release_keep_working(short, whole) -> None:
+    assert parsed(short) == parsed(whole)
+
+
+def test_another_name_is_found_after_a_value_with_spaces() -> None:
+    assert chaos.make_parser().parse_args(["--command=echo --nodes", "--nodes=1"]).members == 1
+
+
+@pytest.mark.parametrize("flag", ["--etcd-binary=false", f"--server={shutil.which('false')}"])
+def test_chaos_runs_the_program_that_is_named(flag, capsys, tmp_path) -> None:
+    assert chaos.main([flag, "--members=1", "--faults=none", f"--report={tmp_path}"]) == chaos.NOTHING
+    assert " server=false " in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("30", 30), ("30s", 30), ("5m", 300), ("1m0.5s", 60.5)])
+def test_every_duration_is_written_in_the_same_way(text, seconds) -> None:
+    for flag in ("--duration", "--time"):
+        assert parsed(f"chaos {flag} {text}")["duration"] == seconds
+        assert parsed(f"explore {flag} {text}")["time"] == seconds
+    assert parsed(f"explore --patience {text}")["patience"] == seconds
+    assert parse_selection(f"1@{text}") == ((1, seconds),)
+    assert rusdutl.main(["version", "--timeout", text]) == 0
+
+
+@pytest.mark.parametrize("text", ["", "soon", "5 minutes", "nan", "inf", "1e999", "1m30"])
+def test_a_wrong_duration_is_told_the_right_ones(text) -> None:
+    with pytest.raises(ValueError, match="such as 30, 30s or 5m"):
+        parse_seconds(text)
+
+
+# -- guesses ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("line", "meant"),
+    [
+        ("chaos --membrs 3", "--members"),
+        ("chaos -members 3", "--members"),
+        ("chaos --nodess=3", "--members"),
+        ("chaos hceck file", "check"),
+        ("chaos --faults all,-kil", "kill"),
+        ("chaos --workloads locks", "lock"),
+        ("chaos --server etdc", "etcd"),
+        ("cluster --log-levl=error", "--log-level"),
+        ("course hceck", "check"),
+        ("course check --stag3 1", "--stage"),
+        ("course start mine --language golang", "go"),
+        ("course solution --language py", "python"),
+        ("course hint elektions", "elections"),
+        ("explore --act x", "--actor"),
+        ("explore --actor x --faults crsh", "crash"),
+        ("fault-proxy --upstrem x", "--upstream"),
+        ("lab port", "--port"),
+        ("learn figur8", "figure-8"),
+        ("learn figure-8 --without may_comit", "may_commit"),
+        ("rusdutl snapshot rstore file", "restore"),
+        ("rusdutl migrate --datadir x", "--data-dir"),
+        ("rusdutl completion bsh", "bash"),
+    ],
+)
+def test_a_mistyped_word_ends_with_a_guess(line, meant, capsys) -> None:
+    assert errors_of(line, capsys).endswith(f"Did you mean {meant}?\n")
+
+
+def test_a_word_that_resembles_nothing_gets_no_guess(capsys) -> None:
+    assert errors_of("lab --xylophone", capsys).endswith("there is no flag --xylophone\n")
+
+
+def test_a_value_that_looks_like_a_flag_is_told_to_use_an_equals_sign(capsys) -> None:
+    assert errors_of("chaos --flag --pre-vote", capsys).endswith("write --flag=--pre-vote\n")
+
+
+@pytest.mark.parametrize(
+    ("word", "first", "meant"),
+    [
+        ("--data-dri=x", "flag provided but not defined: -data-dri\n", "--data-dir"),
+        ("--explore", "flag provided but not defined: -explore\n", "`rusd explore`"),
+        ("--raft-read-timeout=30", 'invalid value "30" for flag', "--raft-read-timeout=30s"),
+        ("--initial-cluster-state=exists", "invalid value", "--initial-cluster-state=existing"),
+        ("--feature-gates=LeaseCheckpont=true", "invalid value", "--feature-gates=LeaseCheckpoint=true"),
+    ],
+)
+def test_a_guess_follows_the_error_of_etcd(word, first, meant) -> None:
+    with pytest.raises(UsageError) as caught:
+        parse([word], {}, str)
+    assert caught.value.exit_code == 2
+    assert caught.value.stderr.startswith(first)
+    assert caught.value.stderr.endswith(f"Did you mean {meant}?\n")
+
+
+# -- help -------------------------------------------------------------------------------------------
+
+
+def test_the_help_of_the_server_ends_with_all_commands() -> None:
+    with pytest.raises(ExitRequest) as caught:
+        parse(["--help"], {}, str)
+    last_screen = "\n".join(caught.value.output.splitlines()[-15:])
+    assert re.findall(r"^  rusd ([\w-]+) ", last_screen, re.MULTILINE) == list(COMMANDS)
+    assert set(COMMANDS) == {*cli.MODULES, "help", "version"}
+
+
+@pytest.mark.parametrize("command", cli.MODULES)
+def test_each_command_has_a_help(command) -> None:
+    assert module_of(command).make_parser().format_help().startswith(f"usage: rusd {command} ")
+
+
+@pytest.mark.parametrize(
+    ("line", "status", "text"),
+    [
+        ("help", 0, "Commands:"),
+        ("help course check", 0, "usage: rusd course check"),
+        ("learn help", 0, "usage: rusd learn"),
+        ("help explor", 2, "Did you mean `rusd help explore`?"),
+        ("version", 0, "etcd Version:"),
+        ("-V", 0, "etcd Version:"),
+    ],
+)
+def test_help_and_version_are_commands(line, status, text) -> None:
+    done = run(*line.split())
+    assert done.returncode == status
+    assert text in (done.stderr if status else done.stdout)
+
+
+# -- completion -------------------------------------------------------------------------------------
+
+COMPLETED = {
+    "rusd expl": "explore",
+    "rusd --listen-client-u": "--listen-client-urls",
+    "rusd --log-level deb": "debug",
+    "rusd --cert-file some": "some.pem",
+    "rusd chaos --mem": "--members",
+    "rusd chaos --faults parti": "partition",
+    "rusd course che": "check",
+    "rusd course start --language ru": "rust",
+    "rusd explore --allow no-rec": "no-recovery",
+    "rusd help cha": "chaos",
+    "rusd learn figure-8 --without may_com": "may_commit",
+    "rusdutl snapshot rest": "restore",
+}
+
+
+def scripts_for(shell, capsys) -> str:
+    assert (
+        completion.main([shell], lambda: {name: module_of(name).make_parser() for name in cli.MODULES}) == 0
+    )
+    assert rusdutl.main(["completion", shell]) == 0
+    return capsys.readouterr().out
+
+
+@pytest.mark.parametrize("shell", SHELLS)
+def test_the_script_of_each_shell_has_commands_flags_and_names(shell, capsys) -> None:
+    script = scripts_for(shell, capsys)
+    assert [word for word in COMPLETED.values() if word.lstrip("-") not in script] == ["some.pem"]
+
+
+def completed_in_terminal(command, folder) -> list[str]:
+    """Type each line with Tab and Enter, and return the last words of the commands that the shell runs."""
+    ours, theirs = pty.openpty()
+    variables = {"PATH": os.environ["PATH"], "HOME": str(folder), "TERM": "dumb"}
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), theirs)
+    with (
+        open(ours, "r+b", buffering=0) as terminal,
+        open(theirs),
+        subprocess.Popen(command, cwd=folder, env=variables, start_new_session=True, **streams) as shell,
+    ):
+        try:
+            shown = b""
+            for count, line in enumerate([*COMPLETED, ""], 1):
+                while shown.count(b"ready>") < count:
+                    assert select.select([terminal], [], [], 60)[0], shown
+                    shown += terminal.read(4096)
+                terminal.write(f"{line}\t\n".encode())
+        finally:
+            shell.kill()
+    return re.findall(r"RAN .* (\S+)\r", shown.decode())
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("shell", SHELLS)
+def test_real_shells_complete(shell, tmp_path, capsys) -> None:
+    if not shutil.which(shell):
+        pytest.skip(f"{shell} is not installed")
+    (tmp_path / "some.pem").touch()
+    (tmp_path / "script").write_text(scripts_for(shell, capsys))
+    if shell == "fish":
+        lines = ["source script", *(f"complete -C '{line}' | head -n 1" for line in COMPLETED)]
+        variables = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+        command = [shell, "--no-config", "-c", "\n".join(lines)]
+        output = subprocess.check_output(command, cwd=tmp_path, env=variables, text=True, timeout=DEADLINE)
+        found = [line.partition("\t")[0] for line in output.splitlines()]
+    else:
+        (tmp_path / f".{shell}rc").write_text(
+            "autoload -Uz compinit; compinit -u -D\n" * (shell == "zsh")
+            + 'eval "$(cat script)"; PS1="ready>"\n'
+            + 'rusd() { echo "RAN rusd $*"; }; rusdutl() { rusd "$@"; }\n'
+        )
+        found = completed_in_terminal([shell, "-i"], tmp_path)
+    assert found == list(COMPLETED.values())
+
+
+# -- Ctrl-C and closed pipes ------------------------------------------------------------------------
+
+INTERRUPT_AT_IMPORT = """
+import os, signal, sys
+
+def interrupt(event, details):
+    if event == "import" and details[0] == os.environ["INTERRUPT_AT"]:
+        signal.raise_signal(signal.SIGINT)
+
+sys.addaudithook(interrupt)
+"""
+
+
+@pytest.mark.parametrize(
+    ("line", "module"),
+    [
+        ("rusd --data-dir=:memory:", "rusd.old_paths"),
+        ("rusd --data-dir=:memory:", "rusd.config"),
+        ("rusd explore", "rusd.base.printable"),
+        ("rusd.rusdutl version", "rusd.old_paths"),
+        ("rusd.rusdutl version", "rusd.config"),
+    ],
+)
+def test_ctrl_c_during_the_imports_prints_nothing(line, module, tmp_path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(INTERRUPT_AT_IMPORT)
+    variables = environment(INTERRUPT_AT=module)
+    variables["PYTHONPATH"] += f":{tmp_path}"
+    with started([sys.executable, "-m", *line.split()], env=variables, stderr=subprocess.PIPE) as process:
+        assert process.communicate(timeout=DEADLINE)[1] == b""
+    assert process.returncode == -signal.SIGINT
+
+
+def test_a_program_that_imports_rusd_keeps_its_keyboard_interrupt() -> None:
+    code = "import rusd, signal; assert signal.getsignal(signal.SIGINT) is signal.default_int_handler"
+    subprocess.run([sys.executable, "-c", code], env=environment(), timeout=DEADLINE, check=True)
+
+
+@pytest.mark.parametrize(
+    ("work", "status"),
+    [
+        ("raise BaseExceptionGroup('', [KeyboardInterrupt()])", -signal.SIGINT),
+        ("raise RuntimeError from KeyboardInterrupt()", -signal.SIGINT),
+        ("Finalizer()\n    while True: pass", -signal.SIGINT),
+        ("print('x' * 100_000)", 128 + signal.SIGPIPE),
+        ("print('x'); raise SystemExit(3)", 3),
+    ],
+)
+def test_a_command_ends_quietly_wherever_it_is_hit(work, status) -> None:
+    code = (
+        "from rusd.base.endings import quiet_endings\n"
+        "class Finalizer:\n    def __del__(self): raise KeyboardInterrupt\n"
+        f"with quiet_endings():\n    {work}"
+    )
+    reader, writer = os.pipe()
+    os.close(reader)
+    variables = environment(PYTHONUNBUFFERED="")
+    with (
+        open(writer, "w") as closed,
+        started(
+            [sys.executable, "-c", code], env=variables, stdout=closed, stderr=subprocess.PIPE
+        ) as process,
+    ):
+        assert process.communicate(timeout=DEADLINE)[1] == b""
+    assert process.returncode == status
