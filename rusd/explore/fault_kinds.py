@@ -73,11 +73,13 @@ _ROWS = (
         "it doesn't log in (see --auth)",
         fails_call=False,
         ends_watches=True,
+        ends_leases=True,
     ),
     FaultKind(
         "bad-member",
         "its member keeps failing",
         "it has one address (see --endpoints)",
+        variants=("partitioned",),
         is_slow=True,
         ends_watches=True,
         ends_leases=True,

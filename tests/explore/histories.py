@@ -94,7 +94,8 @@ class Play:
 
     def expire(self, actor, lease, key):
         self.strike(actor, "expire")
-        self.add(Incident, actor, "is paused", "expire", self.change(actor, key, is_deletion=True), [lease])
+        changes = self.change(actor, key, is_deletion=True, lease=lease)
+        self.add(Incident, actor, "is paused", "expire", changes, [lease])
 
     def hold(self, actor, *watched, **leased):
         self.add(

@@ -1,5 +1,10 @@
 """The waiting, the supervisor, the choice of faults and the survey, without processes and real time."""
 
+import select
+import socket
+import subprocess
+import sys
+from subprocess import PIPE
 from types import SimpleNamespace
 
 import pytest
@@ -7,6 +12,7 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
 from rusd.explore.fault_kinds import FORMS, KINDS
+from rusd.explore.programs.sharing import is_self_contained
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.outcome import Mode
 from rusd.explore.runs.supervisor import Supervisor
@@ -20,7 +26,7 @@ CALL = Move("a.put.1", "a")
 
 
 def actor(**changes):
-    flags = "is_service is_blocked was_crashed gave_up expects_retry is_routine has_new_call"
+    flags = "is_service is_blocked was_crashed gave_up expects_retry has_repeated is_routine has_new_call"
     usual = dict.fromkeys(flags.split(), False) | {"name": "a", "is_live": True, "last_move": "put"}
     usual |= {"offers": [], "orphans": [], "awaited": [], "is_in_sleep": lambda: False}
     return SimpleNamespace(**usual | changes)
@@ -97,7 +103,7 @@ def test_calls_do_not_go_on_for_ever(party, steps, state):
 
 
 def test_a_long_look_at_a_service_ends_although_it_keeps_asking_for_progress():
-    limits = Mode(is_long=True).limits(12, has_check=True, retries_check=False)
+    limits = Mode(is_long=True).limits(12, has_check=True, retries_check=False, has_actors=True)
     waiting = Waiting([actor(is_service=True, awaited=["k"])], limits, Habits(), {})
     for now, state in ((0, State.BLOCKED), (5, State.BLOCKED), (10, State.IDLE)):
         waiting.note_move(Move("a.event.1", "a", Kind.EVENT), "", now)
@@ -160,12 +166,47 @@ def test_each_fault_has_a_row_and_a_class():
         (Target(Kind.CALL, PUT, is_first=True, has_endpoints=True), "lost applied late outage bad-member"),
         (Target(Kind.EVENT), "break-watch compact"),
         (Target(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
+        (Target(Kind.IDLE, has_leases=True, has_logged_in=True), "expire outage.long break-renewals token"),
         (Target(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite"),
         (Target(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
     ],
 )
 def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
     assert faults_for(target, KINDS) == tuple(faults.split())
+
+
+@pytest.mark.parametrize("requires_leader", [False, True])
+def test_only_a_watch_that_needs_no_leader_stays_open_on_a_member_without_one(requires_leader):
+    target = Target(
+        Kind.IDLE, has_watches=True, has_leases=True, has_endpoints=True, requires_leader=requires_leader
+    )
+    assert ("bad-member.partitioned" in faults_for(target, ["bad-member"])) != requires_leader
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [
+        ("x = open('own/log', 'w'), open(sys.executable, 'rb'), socket.socketpair()", True),
+        ("x = socket.create_connection(('127.0.0.1', int(sys.argv[1])))", True),
+        ("x = open('log', 'w')", False),
+        ("x = socket.create_server(('127.0.0.1', 0))", False),
+        ("x = socket.socket(socket.AF_UNIX); x.bind('admin')", False),
+    ],
+)
+def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_path, code, expected):
+    (tmp_path / "own").mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as etcd:
+        port = etcd.getsockname()[1]
+        command = [
+            sys.executable,
+            "-Suc",
+            f"import socket, sys; {code}; print(); sys.stdin.read()",
+            str(port),
+        ]
+        with subprocess.Popen(command, cwd=tmp_path, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
+            assert select.select([process.stdout], [], [], 30)[0]
+            assert is_self_contained([process.pid], [port], str(tmp_path / "own")) == expected
 
 
 # -- the survey
@@ -211,6 +252,14 @@ def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
 def test_a_survey_tries_each_kind_of_fault_before_it_repeats_one():
     _, _, tokens = survey_all(runs=5)
     assert [token.rpartition("=")[2] for token in tokens[1:]] == ["expire", "break-watch", "lost", "applied"]
+
+
+def test_schedules_that_wait_for_their_verdict_count_against_the_budget():
+    survey = Survey(3, 2)
+    survey.record(Plan(), run_service(Plan()))
+    (tour,) = survey.next_plans()
+    assert len(survey.split(tour, run_service(tour))) == 2
+    assert survey.next_plans() == []
 
 
 def test_the_faults_that_a_failed_tour_has_not_reached_get_another_start():

@@ -10,7 +10,8 @@ from rusd.explore.history import Incident, Start, Wait
 from rusd.explore.rules.endings import judge_end, programming_error
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.harm import data_of, judge_data
-from rusd.explore.rules.mistakes import find_mistakes, missed_events
+from rusd.explore.rules.leaders import two_leaders
+from rusd.explore.rules.mistakes import MistakeReader, find_mistakes, missed_events
 from rusd.explore.rules.recovery import (
     Routine,
     have_own_routines,
@@ -230,6 +231,63 @@ def test_a_key_that_is_gone_needs_no_watch():
     assert not lacks(play, a=STANDBY)
 
 
+@pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member.partitioned", 1), ("outage", 0)])
+def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
+    play = Play("a")
+    play.grant("a", 7)
+    play.hold("a", leader=7)
+    play.strike("a", fault)
+    assert len(list(missing_routines(play.history, {"a": LEADER}))) == waits
+    play.renew("a", 7)
+    assert not list(missing_routines(play.history, {"a": LEADER}))
+
+
+def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_lease_is_renewed():
+    play = Play("a")
+    play.grant("a", 7)
+    play.grant("a", 8)
+    play.renew("a", 8)
+    play.strike("a", "expire")
+    play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
+    assert lacks(play, a=LEADER) == [("never writes leader again, and never renews its lease", True)]
+
+
+@pytest.mark.parametrize(
+    ("writers", "change", "fails"),
+    [
+        ("abab", "", True),
+        ("abab", "b writes anyway", False),
+        ("abab", "a has no lease", False),
+        ("abab", "they compare", False),
+        ("ab-ab-ab", "", False),
+        ("aabbbb", "", False),
+        ("ababbbbbb", "", False),
+    ],
+)
+def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change, fails):
+    work = frozenset([b"work"])
+    routines = {
+        "a": Routine(keys=(b"first",), writes=work),
+        "b": Routine(
+            (keys("first"),), (b"second",), writes=work if change == "b writes anyway" else frozenset()
+        ),
+    }
+    play = Play("ab", pace=1)
+    play.strike("b", "break-watch")
+    play.hold("a", **{} if change == "a has no lease" else {"first": 7})
+    play.hold("b", second=8)
+    for name in writers:
+        if name == "-":  # a lock is released
+            delete = play.change("b", "lock", is_deletion=True)
+            play.call("b", "KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"lock"), changes=delete)
+        elif change == "they compare":
+            play.put_if(name, "work", "work")
+        else:
+            play.put(name, "work")
+    found = [each.failure.headline for each in two_leaders(play.history, routines, play.now) if each.failure]
+    assert found == ["a and b keep writing work in turns, which only the leader writes"] * fails
+
+
 def leader_without_lease(ttl=10, renews=True):
     play = Play("ab")
     play.grant("a", 7, ttl)
@@ -413,6 +471,20 @@ def test_a_mistake_fails_only_if_all_references_differ(value, is_complete, fails
     (mistake,) = find_mistakes(play.history)
     data = data_of({b"n": value, b"time": b"12:00"})
     assert judge_data(mistake, data, [data_of({b"n": b"2"})], is_complete=is_complete).is_warning != fails
+
+
+def test_a_history_that_grows_is_not_read_again():
+    play = Play("a")
+    reader = MistakeReader(play.history)
+    play.get("a", "k")
+    play.put("b", "k")
+    play.watch("a", "k")
+    assert [bool(each.unseen) for each in reader.find()] == [True]
+    read = len(play.history.records)
+    play.history.records[:] = [None] * read
+    play.get("a", "k")
+    assert [bool(each.unseen) for each in reader.find()] == [False]
+    assert reader.find(since=read) == []
 
 
 def calls_of_the_rules(size):

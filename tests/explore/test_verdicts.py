@@ -3,6 +3,7 @@
 import re
 import threading
 from contextlib import suppress
+from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
@@ -15,6 +16,7 @@ from rusd.explore.findings.report import write_report
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import conduct, player
+from rusd.explore.schedules.schedule import Plan
 from rusd.testing.ports import free_port
 from tests.explore.programs import (
     EtcdError,
@@ -107,6 +109,38 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
             lambda etcd: etcd.explore(services=[service], faults=faults, **QUICK),
             replay=result.failures[0].replay,
         )
+
+
+def test_the_search_goes_on_while_a_suspicion_is_confirmed():
+    runs = []
+
+    def test(etcd):
+        etcd.explore(services=[follower("sleep")], faults="lost,break-watch", first=False, **QUICK)
+
+    def play(plan, mode):
+        runs.append((plan.token.rpartition("=")[2], mode.confirms))
+        return player(exploration, test, {}, None)(plan, mode)
+
+    def start(plan, mode):
+        """Return a run that ends only when the search has nothing else to do."""
+        return SimpleNamespace(wait=bool, outcome=lambda: play(plan, mode))
+
+    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
+    result = exploration.finish(play(*exploration.beginning), play, SimpleNamespace(count=1, start=start))
+    assert verdicts(result) == [("no-recovery", False)]
+    assert runs.index(("lost", "")) < runs.index(("break-watch", "no-recovery"))
+
+
+def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
+    def test(etcd):
+        etcd.explore(services=[follower("sleep")], faults="break-watch", patience=600, time=0.3)
+
+    memory = Memory(tmp_path, "")
+    memory.keep(plan := Plan.from_token("a.idle.1=break-watch"))
+    exploration = Exploration(memory, lambda token: token, Progress(None), seconds=0.3)
+    with pytest.raises(ExploreError, match="the time was up while the last finding was tried again"):
+        conduct(exploration, player(exploration, test, {}, None), None)
+    assert memory.recall() == plan
 
 
 @pytest.mark.parametrize("fault", ["outage", "restore"])

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import math
 from collections.abc import Callable, Collection
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import attrs
 
@@ -14,6 +15,7 @@ from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import Data, judge_data, view
 from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.rules.recovery import EXITS
 from rusd.explore.runs.judge import Reference
 from rusd.explore.runs.outcome import CONFIRMATION, TIME_IS_UP, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
@@ -31,9 +33,22 @@ REPEATS = 2
 
 LOOPING_RULES = ("no-recovery", "endless-retry")
 """A service that retries for ever does not recover either, so a short run may show one for the other."""
+_SLOW_RULES = (*LOOPING_RULES, "missed-events", "two-leaders")
+"""A run that confirms one of these takes long."""
+_RULES_OF_ROUTINES = ("no-recovery", "two-leaders")
 _HANGS = ("hang", "waits-for-peer")
 _MOST_TURNS = 24
 _MOST_DATA = 1000
+
+
+class Running(Protocol):
+    """A run that is made in the background."""
+
+    def wait(self, seconds: float) -> bool:
+        """Return whether the run has ended, as soon as it has, or after so many seconds."""
+
+    def outcome(self) -> Outcome:
+        """Wait for the end of the run, and return what has come of it."""
 
 
 class Case(NamedTuple):
@@ -60,6 +75,7 @@ class Confirmation:
         """Whether a long run has shown that the services keep their routines."""
         self._play = play
         self._note = note
+        self._begun: dict[Plan, Running] = {}
         self._base: Outcome | None = None
         self._undisturbed: list[Data] = []
         self._serial: list[Data | None] | None = None
@@ -88,13 +104,40 @@ class Confirmation:
 
     # -- failures
 
+    def begin(self, case: Case, start: Callable[[Plan, Mode], Running]) -> Running:
+        """Start the run that :meth:`rerun` will need for the failure of ``case``, and return at once."""
+        failure = case.outcome.failure
+        assert failure is not None
+        if failure.kind == "two-leaders":
+            self.check_routines()
+        held = self._held()
+        running = start(case.pinned, self.careful(failure, case.outcome.options.patience))
+        if failure.kind in _RULES_OF_ROUTINES:
+            self.check_routines()
+        if held == self._held():  # else the run waits for something that a service gives up by itself
+            self._begun[case.plan] = running
+        return running
+
+    def _held(self) -> object:
+        routines = self.mode.reference.routines if self.mode.reference else {}
+        return {name: (each.awaits, each.keys) for name, each in routines.items()}
+
+    def _take_begun(self, plan: Plan) -> Outcome | None:
+        """Return what has come of the run from :meth:`begin`, unless the search may have disturbed it."""
+        with contextlib.suppress(ExploreError):
+            outcome = self._begun.pop(plan).outcome() if plan in self._begun else None
+            if outcome is not None and (outcome.failure is None or may_overlap(outcome.failure)):
+                return outcome
+        return None
+
     def rerun(self, case: Case, failure: Failure, patiences: float = CONFIRMATION) -> Outcome:
         """Run a case again with long waits.  A result without a failure refutes a suspicion."""
         patience = case.outcome.options.patience
-        if failure.kind == "no-recovery":
+        if failure.kind in _RULES_OF_ROUTINES:
             self.check_routines()
         for _ in range(TRIES):
-            outcome = self._play(case.pinned, self.careful(failure, patience, patiences))
+            mode = self.careful(failure, patience, patiences)
+            outcome = self._take_begun(case.plan) or self._play(case.pinned, mode)
             if outcome.fails or outcome.overrun.startswith(TIME_IS_UP):
                 break
             is_refuted = case.outcome.is_suspicion or case.outcome.failure is None
@@ -137,7 +180,7 @@ class Confirmation:
         """Return in how many of some more runs the failure comes again."""
         failure = case.outcome.failure
         assert failure is not None
-        if failure.kind in (*LOOPING_RULES, "missed-events"):  # it was seen twice, and each run takes long
+        if failure.kind in _SLOW_RULES:  # it was seen twice already
             return REPEATS
         self._note("repeating")
         mode = attrs.evolve(self.mode, waits_for_actors=False, deadline=math.inf)
@@ -240,6 +283,14 @@ class Confirmation:
             if math.factorial(len(actors)) > _MOST_TURNS:
                 self._serial.append(None)
         return self._serial
+
+
+def may_overlap(failure: Failure) -> bool:
+    """Return whether a failure is confirmed beside other runs.
+
+    That is worth it for the slow ones.  But a service that exits may have met a lock of its other copy.
+    """
+    return failure.kind in _SLOW_RULES and not failure.place.endswith(EXITS)
 
 
 def fails_alike(outcome: Outcome, failure: Failure) -> bool:

@@ -15,12 +15,14 @@ from rusd.explore.findings.story import Finding
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.recovery import NEVER_RENEWS
-from rusd.explore.runs.outcome import Mode, Outcome
+from rusd.explore.runs.outcome import TIME_IS_UP, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Search
 from rusd.explore.schedules.survey import Survey
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
+
+_NOT_AGAIN = "a failure did not come again: "
 
 
 class Listener(Protocol):
@@ -86,15 +88,17 @@ class Examiner:
         is_open = outcome.failure is None or outcome.failure.kind == "waits-for-peer"
         if not is_open or not (outcome.has_services or outcome.failure or outcome.mistakes):
             return case
-        base = self._play(Plan(timers=plan.timers), Mode()) if plan.departures else outcome
+        deadline = self.confirmation.mode.deadline
+        base = self._play(Plan(timers=plan.timers), Mode(deadline=deadline)) if plan.departures else outcome
+        if base.overrun.startswith(TIME_IS_UP):
+            return Case(plan, base)
         self.confirmation.take_base(base)
         if base.data is not None:
             self.confirmation.take_data(base.data)
         if plan.departures and (outcome.has_services or outcome.failure):
             self.confirmation.check_routines()
-            return Case(
-                plan, self._play(plan, attrs.evolve(CAREFUL, reference=self.confirmation.mode.reference))
-            )
+            mode = attrs.evolve(CAREFUL, reference=self.confirmation.mode.reference, deadline=deadline)
+            return Case(plan, self._play(plan, mode))
         return case
 
     def report_known(self, case: Case, origin: str, repeats: int) -> None:
@@ -106,6 +110,12 @@ class Examiner:
             self._report(case, outcome.failure, origin, repeats=repeats)
         else:
             self._examine_data(Case(plan, outcome), origin)
+
+    def is_known(self, case: Case) -> bool:
+        """Return whether the failure of a run has the cause of an earlier finding."""
+        plan, outcome = case
+        assert outcome.failure is not None
+        return self._result.find(outcome.failure, plan, outcome.hints - self._usual_hints) is not None
 
     def assess(self, case: Case, tour: Plan | None, search: Search | Survey) -> None:
         """Give a run its verdict, and tell ``search``.  Raises :class:`StopSearchError`."""
@@ -129,7 +139,8 @@ class Examiner:
             self._record(plan, attrs.evolve(verdict, has_failed=True), search)
             raise
         if verdict.doubt and (outcome.failure is not None or outcome.is_waiting):
-            result.note_suspicion(plan, verdict.doubt)
+            is_fleeting = outcome.is_suspicion and verdict.doubt.startswith(_NOT_AGAIN)
+            result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
         if verdict.doubt and outcome.failure is not None:
             coverage.doubt = coverage.doubt or printable(outcome.failure.headline)
         self._record(plan, verdict, search)
@@ -169,7 +180,7 @@ class Examiner:
             has_waited = again.longest_wait > 0 or suspected.kind not in LOOPING_RULES
             is_refuted = failure is None and outcome.is_suspicion and again.has_departed and has_waited
             is_refuted &= not again.doubt
-            reason = again.doubt or f"a failure did not come again: {suspected.headline}"
+            reason = again.doubt or _NOT_AGAIN + suspected.headline
             return _Verdict(again if is_refuted else outcome, doubt="" if is_refuted else reason)
         case = Case(plan, again)
         coverage = self._result.coverage
@@ -179,7 +190,7 @@ class Examiner:
         plan, failure = case.plan, case.outcome.failure or failure
         if not (known := self._result.find(failure, plan, case.outcome.hints - self._usual_hints)):
             if not (repeats := confirmation.repeat(case)):
-                return _Verdict(outcome, doubt=f"a failure did not come again: {failure.headline}")
+                return _Verdict(outcome, doubt=_NOT_AGAIN + failure.headline)
             known = self._report(case, failure, origin, suspected, repeats)
         return _Verdict(outcome, has_failed=not known.is_warning)
 

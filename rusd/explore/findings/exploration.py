@@ -12,7 +12,8 @@ from typing import Protocol
 
 import attrs
 
-from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case
+from rusd.explore.findings.backlog import Backlog, Job
+from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case, Running
 from rusd.explore.findings.confirmation import Play as Play  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.examiner import Examiner, Listener, StopSearchError
 from rusd.explore.findings.memory import Memory
@@ -41,6 +42,9 @@ class Workers(Protocol):
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> Sequence[Outcome]:
         """Make one run for each plan."""
+
+    def start(self, plan: Plan, mode: Mode) -> Running:
+        """Begin one more run, and return at once."""
 
 
 @attrs.define
@@ -83,8 +87,10 @@ class Exploration:
     @property
     def beginning(self) -> tuple[Plan, Mode]:
         """The first run.  Only that one shows whether a test explores, and with which options."""
-        known = self._replay or self._remembered
-        return (Plan(), Mode(deadline=self._first_deadline)) if known is None else (known, CAREFUL)
+        if self._replay is not None:
+            return self._replay, CAREFUL
+        mode = Mode() if self._remembered is None else CAREFUL
+        return self._remembered or Plan(), attrs.evolve(mode, deadline=self._first_deadline)
 
     def trial(self, plan: Plan, mode: Mode) -> Trial:
         """Return the trial for a run."""
@@ -126,20 +132,19 @@ class Exploration:
 
     def _search(self, first: Outcome, play: Play, workers: Workers | None, examiner: Examiner) -> None:
         options, confirmation = first.options, examiner.confirmation
-        if (plan := self._remembered) is not None:
-            if first.has_departed and len(plan.departures) <= options.depth:
-                case = examiner.complete(Case(plan, first))
-                if repeats := confirmation.repeat(case) if case.outcome.fails else REPEATS:
-                    examiner.report_known(case, "remembered from the last time", repeats)
-            self._memory.forget()
-            first = play(Plan(), Mode())
-        if first.overrun.startswith(TIME_IS_UP):
-            raise ExploreError("the time was up during the first run; give the search more time")
-        if first.overrun:
-            raise ExploreError(f"{first.overrun}. An actor must end; a program that doesn't is a service")
         is_survey = not first.has_check and len(first.services) == len(first.trace.actors)
         budget = options.time or (SURVEY_SECONDS if is_survey else None)
         confirmation.mode = attrs.evolve(confirmation.mode, deadline=self._began + (budget or math.inf))
+        if self._remembered is not None:
+            self._try_remembered(Case(self._remembered, first), examiner)
+            first = play(Plan(), Mode(deadline=confirmation.mode.deadline))
+        if first.overrun.startswith(TIME_IS_UP):
+            if self.result.findings:
+                self.result.coverage.stopped_by = "the time"
+                return
+            raise ExploreError("the time was up during the first run; give the search more time")
+        if first.overrun:
+            raise ExploreError(f"{first.overrun}. An actor must end; a program that doesn't is a service")
         timers: dict[str, float] = {}
         while True:  # again if the program turns out to have timers, because they change the schedules
             search = (
@@ -171,6 +176,19 @@ class Exploration:
                 + (coverage.doubt and f". The first failure was: {coverage.doubt}")
             )
 
+    def _try_remembered(self, case: Case, examiner: Examiner) -> None:
+        """Report the finding of the last time if it is still there, and else forget it."""
+        plan, outcome = case
+        if outcome.has_departed and len(plan.departures) <= outcome.options.depth:
+            case = case if outcome.overrun.startswith(TIME_IS_UP) else examiner.complete(case)
+            if repeats := examiner.confirmation.repeat(case) if case.outcome.fails else REPEATS:
+                examiner.report_known(case, "remembered from the last time", repeats)
+        if case.outcome.overrun.startswith(TIME_IS_UP) and not self.result.failures:
+            raise ExploreError(
+                "the time was up while the last finding was tried again; give the search more time"
+            )
+        self._memory.forget()
+
     def _cases(  # noqa: PLR0917
         self,
         search: Search | Survey,
@@ -179,23 +197,34 @@ class Exploration:
         play: Play,
         workers: Workers | None,
         examiner: Examiner,
-    ) -> Iterator[tuple[Case, Plan | None]]:
+    ) -> Iterator[Job]:
         """Yield each schedule with its run, and with the tour up to it if it was a later part of one."""
         yield Case(Plan(timers=tuple(timers.items())), first), None
         coverage = search.coverage
+        # Without workers, two copies of the program must not run at once, because they may share a port.
+        backlog = Backlog(examiner, workers.start) if workers and isinstance(search, Survey) else None
         while True:
-            jobs = workers.count if workers else 1
+            yield from backlog.take_ready() if backlog else ()
+            jobs, mode = workers.count if workers else 1, examiner.confirmation.mode
             # With two runs for each worker, a slow one keeps the others waiting less often.
-            if coverage.stopped_by or not (plans := search.next_plans(2 * jobs if jobs > 1 else 1)):
-                return
-            mode = examiner.confirmation.mode
-            if time.monotonic() >= mode.deadline:
-                coverage.stopped_by = "the time"
-                return
+            plans = [] if coverage.stopped_by else search.next_plans(2 * jobs if jobs > 1 else 1)
+            if plans and time.monotonic() >= mode.deadline:
+                coverage.stopped_by, plans = "the time", []
+            if not plans:
+                if not backlog:
+                    return
+                self._listener.show("making sure of the last suspicions")
+                yield from backlog.take_all()
+                continue
             plans = [attrs.evolve(plan, timers=tuple(timers.items())) for plan in plans]
             self._listener.show(f"schedule {coverage.runs + 1} of at most {first.options.runs}")
-            is_parallel = workers is not None and len(plans) > 1
-            outcomes = workers.play_many(plans, mode) if workers and is_parallel else [play(plans[0], mode)]
+            try:
+                outcomes = _play_all(plans, mode, play, workers)
+            except ExploreError:
+                if not backlog:
+                    raise
+                yield from backlog.take_all()  # the program may refuse to start beside its other copy
+                backlog, outcomes = None, _play_all(plans, mode, play, workers)
             for plan, outcome in zip(plans, outcomes, strict=True):
                 cases = _parts(search, plan, outcome)
                 if cases[1:] and outcome.failure is None and not outcome.doubt and not outcome.warnings:
@@ -203,15 +232,19 @@ class Exploration:
                 if outcome.overrun == TIME_IS_UP:  # its last schedule was not tried
                     coverage.stopped_by = "the time"
                     cases.pop()
-                yield from cases
+                yield from cases if backlog is None else backlog.pass_on(cases)
 
 
-def _parts(search: Search | Survey, plan: Plan, outcome: Outcome) -> list[tuple[Case, Plan | None]]:
+def _play_all(plans: Sequence[Plan], mode: Mode, play: Play, workers: Workers | None) -> Sequence[Outcome]:
+    return workers.play_many(plans, mode) if workers and plans[1:] else [play(plans[0], mode)]
+
+
+def _parts(search: Search | Survey, plan: Plan, outcome: Outcome) -> list[Job]:
     """Return the schedules of a run, each with an outcome as if it had been run alone."""
     parts = search.split(plan, outcome.trace) if isinstance(search, Survey) else []
     if len(parts) < 2:
         return [(Case(parts[0][0] if parts else plan, outcome), None)]
-    cases: list[tuple[Case, Plan | None]] = []
+    cases: list[Job] = []
     for number, ((own, trace), episode) in enumerate(zip(parts, outcome.episodes[1:], strict=True)):
         part = attrs.evolve(outcome, trace=trace, episodes=[episode], data=None)
         if number < len(parts) - 1:

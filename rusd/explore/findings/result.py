@@ -26,6 +26,7 @@ class Tally:
     failed: int = 0
     undecided: int = 0
     suspicion: str = ""
+    fleeting: int = 0
     slowest: float | None = None
     has_restarts: bool = False
     marks: dict[tuple[str, str], tuple[bool, str]] = attrs.Factory(dict)
@@ -136,10 +137,16 @@ class Result:
             kind for kind, each in self._tallies.items() if each.undecided and not each.passed + each.failed
         )
 
-    def note_suspicion(self, plan: Plan, text: str) -> None:
-        """Keep the first fault of ``plan`` from being shown as passed, because a suspicion is still open."""
+    def note_suspicion(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
+        """Keep the first fault of ``plan`` from being shown as passed, because a suspicion is still open.
+
+        A fleeting one has come only after a short wait, and not in a second run.  The row only counts it.
+        """
         for kind in _kinds(plan)[:1]:
-            self._tallies[kind].suspicion = printable(text)
+            if is_fleeting:
+                self._tallies[kind].fleeting += 1
+            else:
+                self._tallies[kind].suspicion = printable(text)
 
     def lacks_mark(self, failure: Failure, plan: Plan) -> bool:
         """Return whether ``plan`` has one fault, and the table does not show ``failure`` for it yet."""
@@ -186,6 +193,8 @@ class Result:
                 parts.append(f"recovers within {max(slowest) + 0.05:.1f} s")
             if any(tally.has_restarts for tally in tallies):
                 parts.append("is started again")
+            if fleeting := sum(tally.fleeting for tally in tallies):
+                parts.append(f"{count(fleeting, 'run')} without a verdict")
             return Row("✓", title, ", ".join(parts))
         if any(tally.failed for tally in tallies):
             return Row("?", title, "tried only in runs that have failed")

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import attrs
+
 from rusd.base.printable import printable
 from rusd.explore.findings.result import Result
 from rusd.explore.schedules.coverage import Coverage, count
@@ -12,7 +14,7 @@ from rusd.explore.schedules.coverage import Coverage, count
 def describe_result(result: Result) -> str:
     """Return the table for services, the stories, the runs without a verdict, and the coverage."""
     blocks = [*_table(result), *map(str, result.findings), "\n".join(undecided_lines(result.coverage))]
-    return "\n\n".join([*filter(None, blocks), last_line(result)]) + "\n"
+    return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
 
 
 def routine_lines(result: Result) -> list[str]:
@@ -38,14 +40,15 @@ def score(result: Result) -> str:
     )
 
 
-def last_line(result: Result) -> str:
-    """Return the verdict with the coverage."""
+def last_line(result: Result, *, has_reasons: bool = True) -> str:
+    """Return the verdict with the coverage.  With ``has_reasons``, it says why runs have no verdict."""
+    coverage = result.coverage if has_reasons else attrs.evolve(result.coverage, doubt="", deviation="")
     if result.findings:
-        return f"{score(result)}: {result.coverage}"
+        return f"{score(result)}: {coverage}"
     if result.has_judged_no_fault:
-        return f"No fault could be judged: {result.coverage}"
+        return f"No fault could be judged: {coverage}"
     is_cut = result.coverage.stopped_by in ("an interruption", "an error")
-    return f"Nothing was found{' so far' * is_cut}: {result.coverage}"
+    return f"Nothing was found{' so far' * is_cut}: {coverage}"
 
 
 def _table(result: Result) -> Iterator[str]:

@@ -42,7 +42,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run the command, and return the exit status."""
     flags = parse_flags(arguments)
     subject = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
-    progress = Progress(sys.stderr, writes_lines=True, jobs=flags.jobs)
+    progress = Progress(sys.stderr, writes_lines=True, jobs=1 if flags.jobs is None else flags.jobs)
     exploration = Exploration(
         Memory(None if flags.no_remember else Path(FOLDER), subject),
         partial(_replay_command, arguments),

@@ -64,10 +64,11 @@ def _complete(flags: argparse.Namespace) -> None:
     for name in ("allow", "strict"):
         setattr(flags, name, [rule for names in getattr(flags, name) for rule in choose_rules(name, names)])
     flags.replay = None if flags.replay is None else Plan.from_token(flags.replay)
-    if flags.jobs != "auto" and not (flags.jobs.isdecimal() and int(flags.jobs) >= 1):
+    if flags.jobs not in ("auto", None) and not (flags.jobs.isdecimal() and int(flags.jobs) >= 1):
         raise ValueError(f"--jobs must be a number of at least 1, or auto, not {flags.jobs}")
-    flags.jobs = int(bool(flags.port)) if flags.jobs == "auto" else int(flags.jobs)
-    if flags.port and flags.jobs > 1:
+    if flags.jobs is not None or flags.port:
+        flags.jobs = int(bool(flags.port)) if flags.jobs in ("auto", None) else int(flags.jobs)
+    if flags.port and flags.jobs != 1:
         raise ValueError("--port needs --jobs 1, because only one run at a time can have the port")
     if flags.etcd_binary and not shutil.which(flags.etcd_binary):
         raise ValueError(f"--etcd-binary must be a program, and {flags.etcd_binary} is none")
@@ -154,8 +155,8 @@ def make_parser() -> Parser:
     add(
         "--jobs",
         metavar="N",
-        default="1",
-        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: 1)",
+        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: one, and "
+        "beside it those that confirm a suspicion, if the services have no port and write no file)",
     )
     add("--prefix", default="", help="explore only the calls for keys that begin with PREFIX")
     add(

@@ -15,7 +15,7 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from typing import Self, cast
 
-from rusd.explore.findings.exploration import Play
+from rusd.explore.findings.confirmation import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
@@ -26,6 +26,32 @@ _LOAD = 0.75
 _MOST_PER_CORE = 4
 _MOST_JOBS = 32
 _MEMORY = 0.9
+_LOST_WORKER = "a worker of --jobs has ended in the middle of a run"
+
+
+class _Background:
+    """The run that the worker at ``pipe`` makes.  The pipe is added to ``spare`` afterwards."""
+
+    def __init__(self, pipe: Connection, spare: list[Connection]) -> None:
+        self._pipe = pipe
+        self._spare = spare
+        self._answer: Outcome | ExploreError | None = None
+
+    def wait(self, seconds: float | None) -> bool:
+        if self._answer is None and self._pipe.poll(seconds):
+            try:
+                self._answer = self._pipe.recv()
+            except (EOFError, OSError):
+                raise ExploreError(_LOST_WORKER) from None
+            self._spare.append(self._pipe)
+        return self._answer is not None
+
+    def outcome(self) -> Outcome:
+        self.wait(None)
+        if isinstance(self._answer, ExploreError):
+            raise self._answer
+        assert self._answer is not None
+        return self._answer
 
 
 class Jobs:
@@ -40,6 +66,7 @@ class Jobs:
         self._seconds = self._cpu_seconds = 0.0  # of the latest runs
         self._pipes: list[Connection] = []
         self._workers: list[BaseProcess] = []
+        self._spare: list[Connection] = []  # the pipes of the workers that make no run now
 
     @property
     def count(self) -> int:
@@ -70,9 +97,8 @@ class Jobs:
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> list[Outcome]:
         """Make one run for each plan.  A worker that is done takes the next one."""
-        while len(self._workers) < min(len(plans), self.count):
-            self._add_worker()
-        waiting, free = list(enumerate(plans))[::-1], self._pipes[: self.count]
+        free = [self._take_worker() for _ in range(min(len(plans), self.count))]
+        waiting = list(enumerate(plans))[::-1]
         running: dict[Connection, int] = {}
         answers: dict[int, Outcome | ExploreError] = {}
         try:
@@ -85,7 +111,8 @@ class Jobs:
                     answers[running.pop(done)] = done.recv()
                     free.append(done)
         except (EOFError, OSError):
-            raise ExploreError("a worker of --jobs has ended in the middle of a run") from None
+            raise ExploreError(_LOST_WORKER) from None
+        self._spare += free
         outcomes = []
         for _, answer in sorted(answers.items()):
             if isinstance(answer, ExploreError):
@@ -95,7 +122,18 @@ class Jobs:
                 self.measure(answer)
         return outcomes
 
-    def _add_worker(self) -> None:
+    def start(self, plan: Plan, mode: Mode) -> Running:
+        """Begin a run in a worker that does not count, because such a run mostly waits."""
+        pipe = self._take_worker()
+        try:
+            pipe.send((plan, mode))
+        except OSError:
+            raise ExploreError(_LOST_WORKER) from None
+        return _Background(pipe, self._spare)
+
+    def _take_worker(self) -> Connection:
+        if self._spare:
+            return self._spare.pop()
         context = multiprocessing.get_context("fork")  # no server runs now, so this is the only thread
         ours, theirs = context.Pipe()
         self._pipes.append(ours)
@@ -103,6 +141,7 @@ class Jobs:
         with theirs:
             worker.start()
         self._workers.append(worker)
+        return ours
 
     def _work(self, pipe: Connection) -> None:
         for inherited in self._pipes:

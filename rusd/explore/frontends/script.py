@@ -95,13 +95,17 @@ def player(
 
 
 def conduct(
-    exploration: Exploration, play: Play, report: str | os.PathLike[str] | None, jobs: int = 1
+    exploration: Exploration, play: Play, report: str | os.PathLike[str] | None, jobs: int | None = 1
 ) -> Result:
-    """Make all runs, ``jobs`` at a time or with 0 as many as fit, and write the ``report``."""
+    """Make all runs, ``jobs`` at a time or with 0 as many as fit, and write the ``report``.
+
+    With None, the search makes one run at a time.  It confirms suspicions meanwhile if the programs allow it.
+    """
     first = play(*exploration.beginning)
-    with Jobs(play, jobs) as workers:
+    with Jobs(play, 1 if jobs is None else jobs) as workers:
         workers.measure(first)
-        result = exploration.finish(first, play, None if jobs == 1 else workers)
+        is_alone = not first.is_self_contained if jobs is None else jobs == 1
+        result = exploration.finish(first, play, None if is_alone else workers)
     if report:
         write_report(report, result)
     return result

@@ -21,7 +21,7 @@ from typing import IO, Any, NoReturn, Protocol
 
 import attrs
 
-from rusd.explore.programs import sleep
+from rusd.explore.programs import sharing, sleep
 from rusd.explore.programs.functions import Ending, Function
 from rusd.explore.programs.leftovers import interrupt
 from rusd.explore.rules.endings import programming_error
@@ -129,6 +129,10 @@ class Actor:
 
     def has_daemons(self) -> bool:
         """Return whether processes that the program has started still run."""
+        return False
+
+    def is_self_contained(self, ports: Collection[int]) -> bool:
+        """Return whether the program runs, and uses nothing but the server at ``ports`` and its own files."""
         return False
 
     def stop(self) -> None:
@@ -261,6 +265,10 @@ class CommandActor(_ProcessActor):
         super().__init__(name, command if isinstance(command, str) else shlex.join(self._arguments))
         self._variables = variables
         self._keeps_children = keeps_children
+
+    def is_self_contained(self, ports: Collection[int]) -> bool:
+        folder = self._variables.get("RUSD_RUN_DIR")
+        return folder is not None and sharing.is_self_contained(self._family.send(0), ports, folder)
 
     def _live(self, address: Address) -> Ending:
         started = []

@@ -16,6 +16,7 @@ RULES = {
     "endless-retry": "After this error, start over: read the keys again, grant a new lease, or log in again.",
     "no-recovery": "When a watch or a lease ends, set it up again in a loop, or exit and be restarted.",
     "missed-events": "Start the watch at the revision of the last read or event plus one.",
+    "two-leaders": "Lead only while no older candidate is left, and stop the work when the lease has ended.",
     "applied-twice": "A write that has timed out may have been applied, so check before repeating it.",
     "lost-update": "Write in a transaction that compares the mod revision which was read.",
     "unfenced-write": "Write in a transaction that compares the key which the lease holds.",

@@ -50,23 +50,7 @@ class Mistake:
 
 def find_mistakes(history: History) -> list[Mistake]:
     """Return the mistakes of a run, in order."""
-    reader = _Reader()
-    for index, record in enumerate(history.records):
-        match record:
-            case Call():
-                reader.read_call(index, record)
-            case Event():
-                for event in record.entry.response.events:
-                    reader.actors[record.actor].known.add(KeyRange(event.kv.key), event.kv.mod_revision)
-            case Incident():
-                reader.read_incident(record)
-            case Rewind():
-                reader.rewind(record.revision)
-            case Start():
-                reader.actors[record.actor] = _Actor()
-            case End(how="failed" | "killed" | "asserted"):
-                reader.actors[record.actor].has_given_up = True
-    return reader.finish()
+    return MistakeReader(history).find()
 
 
 def missed_events(mistakes: Iterable[Mistake]) -> Iterator[Suspicion]:
@@ -147,19 +131,43 @@ class _Gap:
     changes: list[Change]
 
 
-class _Reader:
-    """Follows a history."""
+class MistakeReader:
+    """Follows ``history`` while it grows, and reads each record once."""
 
-    def __init__(self) -> None:
-        self.actors: defaultdict[str, _Actor] = defaultdict(_Actor)
+    def __init__(self, history: History) -> None:
+        self._history = history
+        self._read = 0  # so many records
+        self._actors: defaultdict[str, _Actor] = defaultdict(_Actor)
         self._mistakes: list[Mistake] = []
         self._changes: list[Change] = []
         self._last: SortedDict[bytes, Change] = SortedDict()
         self._gaps: list[_Gap] = []
         self._ahead: list[_Gap] = []  # watches from a revision that has not come yet, after a restore
 
-    def read_call(self, index: int, record: Call) -> None:
-        life, call = self.actors[record.actor], record.call
+    def find(self, since: int = 0) -> list[Mistake]:
+        """Return the mistakes in the records from the index ``since`` on, in order."""
+        for index, record in enumerate(self._history.records[self._read :], self._read):
+            match record:
+                case Call():
+                    self._read_call(index, record)
+                case Event():
+                    for event in record.entry.response.events:
+                        self._actors[record.actor].known.add(KeyRange(event.kv.key), event.kv.mod_revision)
+                case Incident():
+                    self._read_incident(record)
+                case Rewind():
+                    self._rewind(record.revision)
+                case Start():
+                    self._actors[record.actor] = _Actor()
+                case End(how="failed" | "killed" | "asserted"):
+                    self._actors[record.actor].has_given_up = True
+        self._read = len(self._history.records)
+        gaps = self._gaps[bisect_left(self._gaps, since, key=_index) :]
+        writes = self._mistakes[bisect_left(self._mistakes, since, key=_index) :]
+        return sorted([*writes, *(self._missed(gap) for gap in gaps if gap.changes)], key=_index)
+
+    def _read_call(self, index: int, record: Call) -> None:
+        life, call = self._actors[record.actor], record.call
         if record.fault == "late":
             life.failed_at[id(call)] = index
         if not record.entry.applied:
@@ -177,42 +185,36 @@ class _Reader:
             for keys in call.access.reads:
                 life.known.add(keys, (call == "KV/Range" and call.request.revision) or record.revision)
 
-    def read_incident(self, record: Incident) -> None:
+    def _read_incident(self, record: Incident) -> None:
         self._note(record.changes)
         if record.fault == "expire":
-            self.actors[record.actor].lost_keys |= {change.key for change in record.changes}
+            self._actors[record.actor].lost_keys |= {change.key for change in record.changes}
 
-    def rewind(self, revision: int) -> None:
+    def _rewind(self, revision: int) -> None:
         self._last.clear()
         self._changes.clear()
-        for life in self.actors.values():
+        for life in self._actors.values():
             life.known.rewind(revision)
             life.followed.rewind(revision)
             life.starts.clear()
 
-    def finish(self) -> list[Mistake]:
-        for gap in self._gaps:
-            if not gap.changes:
-                continue
-            name, first = gap.record.actor, gap.changes[0]
-            verb = "deletion" if first.is_deletion else "put"
-            more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
-            text = (
-                f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
-                "between what it has read and this watch"
-            )
-            is_over = gap.life.has_given_up or gap.life is not self.actors[name]
-            unseen = tuple(
-                change
-                for change in gap.changes
-                if not is_over and gap.life.known.of(change.key) < change.revision
-                if self._last.get(change.key, change).actor != name
-            )
-            watched = (gap.record.call.access.reads[0].key,)
-            self._mistakes.append(
-                Mistake("missed-events", name, text, watched, gap.index, gap.record.at, unseen)
-            )
-        return sorted(self._mistakes, key=lambda mistake: mistake.index)
+    def _missed(self, gap: _Gap) -> Mistake:
+        name, first = gap.record.actor, gap.changes[0]
+        verb = "deletion" if first.is_deletion else "put"
+        more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
+        text = (
+            f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
+            "between what it has read and this watch"
+        )
+        is_over = gap.life.has_given_up or gap.life is not self._actors[name]
+        unseen = tuple(
+            change
+            for change in gap.changes
+            if not is_over and gap.life.known.of(change.key) < change.revision
+            if self._last.get(change.key, change).actor != name
+        )
+        watched = (gap.record.call.access.reads[0].key,)
+        return Mistake("missed-events", name, text, watched, gap.index, gap.record.at, unseen)
 
     def _note(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -282,6 +284,10 @@ class _Reader:
                 text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"
                 note("lost-update", text, (key,), victim=other.actor)
                 return
+
+
+def _index(found: Mistake | _Gap) -> int:
+    return found.index
 
 
 def _revision(change: Change) -> int:

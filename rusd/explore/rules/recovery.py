@@ -17,8 +17,12 @@ LONGEST_NOTICE_SECONDS = 60.0
 """A client learns of a lost lease at its next renewal.  The explorer waits no longer than this for it."""
 
 NEVER_RENEWS = ", and never renews its lease"
+EXITS = " exits"
 
-_EXITS = 3
+_FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member.partitioned")
+"""These have nothing to hit before the first renewal, so a run waits for it."""
+
+_SUSPICIOUS_EXITS = 3
 _POLLS = 3
 _LATE_READ_SECONDS = 5.0
 """A read so long after a fault is taken for polling, and not for a reaction to the error."""
@@ -29,21 +33,24 @@ class Routine:
     """What a service has at the end of an undisturbed run: the ranges that it awaits, and its leased keys.
 
     ``start_seconds`` is how long it has taken until its first call.  With ``renews``, it renews a lease.
+    ``writes`` are the keys that it has put without a lease.
     """
 
     awaits: tuple[KeyRange, ...] = ()
     keys: tuple[bytes, ...] = ()
     start_seconds: float = 0.0
     renews: bool = False
+    writes: frozenset[bytes] = frozenset()
 
     def shared_with(self, other: Routine) -> Routine:
-        """Return the part of this routine that ``other`` has too."""
+        """Return the part of this routine that ``other`` has too, with the writes of both."""
         patterns, watches = set(map(pattern, other.keys)), set(other.awaits)
         return Routine(
             tuple(keys for keys in self.awaits if keys in watches or _covers(other.awaits, keys)),
             tuple(key for key in self.keys if pattern(key) in patterns),
             self.start_seconds,
             self.renews,
+            self.writes | other.writes,
         )
 
     def __str__(self) -> str:
@@ -61,11 +68,13 @@ def routines_of(history: History) -> dict[str, Routine]:
         own = [record for record in history.records if record.actor == name]
         lives = [record for record in own if isinstance(record, Start | End)]
         if lives and isinstance(lives[-1], Start):
-            holding = _last_holding(history, name)
+            holding = last_holding(history, name)
             called_at = next((record.at for record in own if isinstance(record, Call)), lives[-1].at)
             renews = any(isinstance(record, Call) and record.call == RENEWAL for record in own)
+            changes = [change for record in own if isinstance(record, Call) for change in record.changes]
+            writes = frozenset(each.key for each in changes if not each.lease and not each.is_deletion)
             routines[name] = Routine(
-                holding.awaits, tuple(holding.keys), max(0.0, called_at - lives[-1].at), renews
+                holding.awaits, tuple(holding.keys), max(0.0, called_at - lives[-1].at), renews, writes
             )
     return routines
 
@@ -73,7 +82,7 @@ def routines_of(history: History) -> dict[str, Routine]:
 def have_own_routines(history: History, routines: Mapping[str, Routine]) -> bool:
     """Return whether each service has its own routine, and has not changed places with another one."""
     for name, routine in routines.items():
-        holding = _last_holding(history, name)
+        holding = last_holding(history, name)
         if routine.shared_with(Routine(holding.awaits, tuple(holding.keys))) != routine:
             return False
     return True
@@ -83,22 +92,22 @@ def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
     """Yield a suspicion for each service that ends again and again, although the last fault is over."""
     if not history.strikes:
         return
-    since = _disturbed_at(history)
+    since = disturbed_at(history)
     for name in history.services:
         ends = [end for end in history.of(End, history.episode) if end.actor == name and end.at > since]
-        if len(ends) >= _EXITS:
+        if len(ends) >= _SUSPICIOUS_EXITS:
             longest = max(later.at - earlier.at for earlier, later in pairwise(ends))
             if now - ends[-1].at <= 2 * longest + 2:
                 last = ends[-1]
                 brief = f"keeps exiting: {last.summary or 'exit status 0'}"
                 details = (f"It was started again {len(ends)} times.", *last.details)
-                failure = Failure("no-recovery", f"{name} {brief}", details, f"{name} exits", name, brief)
+                failure = Failure("no-recovery", f"{name} {brief}", details, name + EXITS, name, brief)
                 yield Suspicion(failure, ends[0].at, last=last.at)
 
 
 def missing_routines(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
     """Yield a suspicion for each part of a routine that a service lacks after a fault."""
-    holdings = {name: _last_holding(history, name) for name in routines}
+    holdings = {name: last_holding(history, name) for name in routines}
     episode = list(history.of(Strike, history.episode))
     for name, routine in routines.items():
         if strikes := [strike for strike in episode if name in strike.victims]:
@@ -128,7 +137,7 @@ class _Service:
         changes = [c for each in history.records if isinstance(each, Call | Incident) for c in each.changes]
         self._last_changes = {change.key: change for change in changes}
         self._deleted = {pattern(change.key) for change in changes if change.is_deletion}
-        self._since = _disturbed_at(history)
+        self._since = disturbed_at(history)
         for start in history.of(Start, history.episode):
             if start.actor == name and start.at > strikes[0].at:
                 self._since = max(self._since, start.at + 1.5 * routines[name].start_seconds)
@@ -179,7 +188,10 @@ class _Service:
                 yield Suspicion(failure, self._since)
             return
         # A key that is meant to expire, such as an entry of a cache, has a lease that is never renewed.
-        is_kept = bool(self._renewals)
+        renewed = {call.call.request.ID for call in self._renewals}
+        patterns = set(map(pattern, missing))
+        leases = {change.lease for key, change in self._last_changes.items() if pattern(key) in patterns}
+        is_kept = bool(renewed) and (bool(renewed & leases) or not renewed & set(ended))
         brief = f"never writes {what} again" + ("" if is_kept else NEVER_RENEWS)
         failure = self._failure(brief, f"keeps {what}", is_kept)
         if told := [call.at for call in self._renewals if call.call.request.ID in ended and _is_gone(call)]:
@@ -195,6 +207,8 @@ class _Service:
         last = self._strikes[-1]
         if not last.kind.ends_leases or last.kind.name == "expire":
             return
+        if last.kind.name == "token" and any(call.at >= last.at and call.is_answered for call in self._calls):
+            return  # it has logged in again
         own = set(map(pattern, routine.keys))
         for lease in {lease for key, lease in self._holding.keys.items() if pattern(key) in own}:
             renewals = [call for call in self._renewals if lease == call.call.request.ID]
@@ -211,7 +225,7 @@ class _Service:
                 yield Suspicion(None, self._since, doubt=doubt)
             elif 0 < ttl <= 2 * LONGEST_NOTICE_SECONDS and renewals:
                 yield Suspicion(None, self._since + ttl, leases=(lease,))
-            elif ttl and last.kind.name == "break-renewals":  # the first renewal may still come
+            elif 0 < ttl <= 2 * LONGEST_NOTICE_SECONDS and last.fault in _FAULTS_OF_RENEWALS:
                 yield Suspicion(None, self._since + ttl / 2)
 
     def _is_gone(self, key: bytes) -> bool:
@@ -242,7 +256,7 @@ class _Service:
         return Failure("no-recovery", f"{name} {brief}", (), f"{name} {place}", name, brief, not is_proven)
 
 
-def _disturbed_at(history: History) -> float:
+def disturbed_at(history: History) -> float:
     """Return when the last fault was over.
 
     Leases that run out afterwards count once, because a service that keeps exiting leaves new ones each time.
@@ -260,7 +274,8 @@ def _is_gone(renewal: Call) -> bool:
     return renewal.entry.applied and renewal.entry.response.TTL <= 0
 
 
-def _last_holding(history: History, name: str) -> Holding:
+def last_holding(history: History, name: str) -> Holding:
+    """Return what a service watches and keeps now."""
     holdings = (
         each for each in reversed(history.records) if isinstance(each, Holding) and each.actor == name
     )

@@ -113,7 +113,9 @@ def _hopeless(record: Call | Event) -> _Hopeless | None:
     if record.met == "bad-member":
         return _Hopeless("member", "member", f"sends {describe(call)} to the member that fails")
     if any(text in error for text in _OLD_LOGIN):
-        return _Hopeless("login", "login", f"sends {describe(call)} with a login that has expired")
+        # Libraries log in again in one place for all requests, but for each kind of stream in another.
+        place = f"login for {call}" if call in (WATCH, RENEWAL) else "login"
+        return _Hopeless("login", place, f"sends {describe(call)} with a login that has expired")
     if error == errors.COMPACTED.text and call == "KV/Range":
         return _compacted(call.request.revision)
     if error == errors.LEASE_NOT_FOUND.text:

@@ -84,12 +84,14 @@ class Director:
         timers, is_real_etcd = dict(script.plan.timers), steps.server.is_real_etcd
         self._waiting = Waiting(parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd)
         self._began = trio.current_time()
+        self._idle_since = 0.0  # when the services first seemed to be idle
         self._expected = script.plan.expected
         self._first: tuple[Move, ...] = ()
         self._made: list[Step] = []
         self._doing: Doing | None = None
         self._lasting: list[Doing] = []  # the faults of this episode
         self._passed_over: set[str] = set()  # asleep while others have moved
+        self._last_words: dict[str, str] = {}  # of the services that have ended before their first call
         self._rested: set[str] = set()  # the services whose idle move was made in this episode
 
     @property
@@ -179,6 +181,7 @@ class Director:
             waiting.forgive_steps()
         if self._is_over:
             return ()
+        waiting.hurries = limits.may_hurry and all(each.is_at_rest for each in self._scheduler.left[:1])
         state = waiting.decide(self._quiet, moves, now, is_missing=self._misses(moves))
         who = names(party.name for party in waiting.actors or self._parties.values())
         if state in (State.IDLE, State.STUCK, State.STALLED) and (self._waits_for_start() or is_suspended):
@@ -212,7 +215,7 @@ class Director:
                 continue
             may_come = party.is_live or supervisor.is_pending or party.actor.has_daemons()
             if may_come and trio.current_time() - self._began < script.limits.connect:
-                script.note(f"waiting for the first call of {name}")
+                script.note(f"waiting for the first call of {name}{self._last_words.get(name, '')}")
                 return True
             self._steps.flush()
             self._judge.review(trio.current_time(), is_at_rest=False)
@@ -236,7 +239,8 @@ class Director:
         if must_wait:
             assert judge.waits_for is not None
             if (failure := judge.waits_for.failure) is not None:
-                self._script.note(f"it looks as if {failure.headline}")
+                self._script.note(f"waiting for {failure.actor} to recover")
+        if must_wait or self._is_still_starting():
             self._waiting.forgive_steps()
             self._quiet.extend()
             return moves or None
@@ -245,6 +249,14 @@ class Director:
         if not idle or judge.has_new_roles or self._script.turns:
             return ()
         return (idle[0].idle(self._faults_for(idle[0], None, Kind.IDLE)),)
+
+    def _is_still_starting(self) -> bool:
+        """Return whether a fault for idle services would come too early, as it can on a busy machine."""
+        left, now = self._scheduler.left, trio.current_time()
+        if not left or not left[0].is_at_rest or self._steps.history.strikes or self._judge.has_routines:
+            return False
+        self._idle_since = self._idle_since or now
+        return self._quiet.stall < LINGER_SECONDS and now - self._idle_since < self._script.limits.fault
 
     async def _unblock(self, moves: tuple[Move, ...]) -> tuple[Move, ...]:
         """Let the leases run out that a real etcd would end next, or else judge the hang."""
@@ -405,6 +417,10 @@ class Director:
                 now, has_failed=has_failed, has_connected=party.has_connected, faults=strikes
             )
         )
+        if not party.has_connected:
+            self._last_words[party.name] = ": ".join(
+                [f", which has ended with {ending.summary or 'exit status 0'}", *ending.last_lines[-1:]]
+            )
         party.gave_up |= bool(strikes) and (has_failed or is_restarted)
         self._steps.later(party)
         self._steps.later(
@@ -440,6 +456,7 @@ class Director:
             has_watches=kind is Kind.IDLE and bool(self._steps.server.faults.watches(party.name)),
             has_logged_in=party.has_logged_in,
             has_endpoints=party.has_endpoints,
+            requires_leader=party.requires_leader,
         )
         return faults.faults_for(target, self._script.faults)
 

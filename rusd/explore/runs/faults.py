@@ -34,7 +34,8 @@ class Target:
     """A move that a fault might strike: a ``call``, an event, or an idle service.
 
     ``is_first`` says that the actor makes such a call for the first time, and for an idle service that it is
-    the first of the services.  With ``is_opening``, the actor has made no move yet.
+    the first of the services.  With ``is_opening``, the actor has made no move yet.  With
+    ``requires_leader``, its watches have asked to be ended if their member has no leader.
     """
 
     kind: Kind
@@ -47,6 +48,7 @@ class Target:
     has_watches: bool = False
     has_logged_in: bool = False
     has_endpoints: bool = False
+    requires_leader: bool = False
 
     @property
     def is_idle(self) -> bool:
@@ -195,7 +197,7 @@ class Crash(Fault):
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
         steps.tell(doing, f"is killed before {before}")
         party.was_crashed = True
-        party.actor.kill()
+        await trio.to_thread.run_sync(party.actor.kill)  # it waits until the processes are gone
         for each in list(party.offers):
             party.drop(each)
 
@@ -319,20 +321,24 @@ class BreakRenewals(Fault):
 
 
 class Token(Fault):
-    """The login of an actor has expired when its call arrives."""
+    """The login of an actor has expired when its call arrives, or when an idle service renews its lease."""
 
     def applies(self, target: Target) -> bool:
-        return target.has_logged_in and target.call is not None and target.call != RENEWAL
+        is_call = target.call is not None and target.call != RENEWAL
+        return target.has_logged_in and (is_call or (target.is_idle and target.has_leases))
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
         await steps.server.control.expire_logins(doing.party.name)
         steps.tell(doing, "its login expires")
-        doing.party.expects_retry = True
+        doing.party.expects_retry = doing.offer is not None
         await steps.make(doing)
 
 
 class BadMember(Fault):
     """The member that an actor uses has no leader from now on.  Its other addresses work."""
+
+    streams: tuple[str, ...] = _STREAMS
+    """The streams that end."""
 
     def applies(self, target: Target) -> bool:
         is_new = target.is_idle or (target.is_first and target.call is not None and target.call != RENEWAL)
@@ -342,13 +348,26 @@ class BadMember(Fault):
         party, offer = doing.party, doing.offer
         party.bad_endpoint = party.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(doing, f"the member at its address {party.bad_endpoint + 1} has no leader from now on")
-        _break_streams(party, steps, party.bad_endpoint)
+        _break_streams(party, steps, party.bad_endpoint, self.streams)
         if offer is not None:
             party.offers.remove(offer)
             party.refuse(offer.held, errors.NO_LEADER(), "bad-member")
 
     def end(self, party: Party) -> None:
         party.bad_endpoint = None
+
+
+class PartitionedMember(BadMember):
+    """The same, but the watches stay open, because they have not asked for a leader.
+
+    So the service learns of the fault only from the renewals of its leases.
+    """
+
+    streams = (RENEWAL,)
+
+    def applies(self, target: Target) -> bool:
+        has_both = target.has_watches and target.has_leases
+        return target.is_idle and has_both and not target.requires_leader and super().applies(target)
 
 
 class Bystander(Fault):
@@ -419,6 +438,7 @@ CLASSES: dict[str, Fault] = {
     "break-renewals": BreakRenewals(),
     "token": Token(),
     "bad-member": BadMember(),
+    "bad-member.partitioned": PartitionedMember(),
     "bystander": Bystander(),
     "bystander.rewrite": Rewrite(),
     "restore": Restore(),
@@ -438,8 +458,10 @@ def _stream_error(party: Party) -> StatusError:
     return errors.NO_LEADER() if party.requires_leader else errors.STOPPED()
 
 
-def _break_streams(party: Party, steps: Steps, endpoint: int | None = None) -> None:
-    for method in _STREAMS:
+def _break_streams(
+    party: Party, steps: Steps, endpoint: int | None = None, methods: Collection[str] = _STREAMS
+) -> None:
+    for method in methods:
         error = _stream_error(party) if method == WATCH else errors.NO_LEADER()
         is_broken = steps.server.faults.break_streams(method, error, client=party.name, endpoint=endpoint)
         if is_broken and method == OBSERVE:

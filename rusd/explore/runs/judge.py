@@ -11,7 +11,8 @@ from rusd.explore.history import Call, End, Event, History, Holding, Incident, S
 from rusd.explore.rules.endings import judge_end
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.hangs import judge_hang
-from rusd.explore.rules.mistakes import Mistake, find_mistakes, missed_events, unfenced_writes
+from rusd.explore.rules.leaders import two_leaders
+from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, unfenced_writes
 from rusd.explore.rules.recovery import Routine, have_own_routines, keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff
 
@@ -76,6 +77,7 @@ class Judge:
         self.mistakes: list[Mistake] = []
         """The mistakes of the last episode that was closed."""
         self._history = history
+        self._reader = MistakeReader(history)
         self._reference = reference
         self._waits = waits
         self._allowed = allowed
@@ -101,13 +103,19 @@ class Judge:
         suspicions = [*endless_retries(history, now), *keeps_exiting(history, now)] if self._has_loops else []
         if is_at_rest and history.services:
             suspicions += missing_routines(history, self._reference.routines)
+            suspicions += two_leaders(history, self._reference.routines, now)
             suspicions += [each for each in missed_events(self._find_mistakes()) if self._is_of_service(each)]
         return self._weigh(suspicions, now)
 
     @property
+    def has_routines(self) -> bool:
+        """Whether each service has the routine that it has in an undisturbed run."""
+        return have_own_routines(self._history, self._reference.routines)
+
+    @property
     def has_new_roles(self) -> bool:
         """Whether a fault has changed what a service does, so that a further one could not be judged."""
-        return bool(self._history.strikes) and not have_own_routines(self._history, self._reference.routines)
+        return bool(self._history.strikes) and not self.has_routines
 
     def note_hang(self, patience: float) -> None:
         """Judge a history that ends with the actors that wait."""
@@ -139,7 +147,7 @@ class Judge:
         history.episode = len(history.records)
 
     def _find_mistakes(self) -> list[Mistake]:
-        return [each for each in find_mistakes(self._history) if each.index >= self._history.episode]
+        return self._reader.find(self._history.episode)
 
     def _is_of_service(self, suspicion: Suspicion) -> bool:
         return suspicion.failure is not None and suspicion.failure.actor in self._history.services

@@ -50,7 +50,7 @@ class Mode:
     turns: tuple[str, ...] = ()
     deadline: float = math.inf
 
-    def limits(self, patience: float, *, has_check: bool, retries_check: bool) -> Limits:
+    def limits(self, patience: float, *, has_check: bool, retries_check: bool, has_actors: bool) -> Limits:
         """Return how long the run waits for its actors."""
         idles = self.is_long or (self.waits_for_services and not (retries_check and self.confirms))
         # The first run shows the routines, of which a service may set up a part a moment later.
@@ -65,6 +65,8 @@ class Mode:
             head_start=patience,
             fault=patience,
             chatter=math.inf if has_check and not self.is_long else patience,
+            # If the routines are known, the rules say when services have recovered.
+            may_hurry=self.reference is not None and not (has_check or has_actors or self.is_long),
         )
 
     def waits(self, patience: float, *, has_check: bool) -> Waits:
@@ -120,6 +122,8 @@ class Outcome:
     """What the run has shown, if it had no fault."""
     is_waiting: bool = False
     """Whether the run has ended while a suspicion was open."""
+    is_self_contained: bool = False
+    """Whether the services had no port and no file that another copy would use.  Only first runs look."""
     seconds: float = 0.0
     cpu_seconds: float = 0.0
 

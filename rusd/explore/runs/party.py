@@ -82,6 +82,8 @@ class Party:
         self.last_move = ""
         self.expects_retry = False
         """Whether the last move has failed, so that the actor may sleep before it tries again."""
+        self.has_repeated = False
+        """Whether the last move was a call of its routine, without a fault."""
         self.requires_leader = False
         self.offers: list[Offer] = []
         self.late: list[Offer] = []
@@ -116,6 +118,7 @@ class Party:
         self._counts: Counter[str] = Counter()  # for the names of moves
         self._repeats: Counter[Hashable] = Counter()  # since the actor last changed a key or learned of one
         self._made: Counter[Hashable] = Counter()
+        self._usual: set[Hashable] = set()  # the calls that were routine in an earlier episode
 
     # -- what the actor does
 
@@ -139,7 +142,7 @@ class Party:
     def is_routine(self) -> bool:
         """Whether the actor only makes calls that it has made several times, as for a heartbeat."""
         has_news = self.late or (self.is_live and self.events.pending)
-        return not has_news and all(self._made[each.signature] >= _ROUTINE_FROM for each in self.offers)
+        return not has_news and all(map(self._is_usual, self.offers))
 
     @property
     def has_new_call(self) -> bool:
@@ -267,6 +270,7 @@ class Party:
     def begin_episode(self, number: int) -> None:
         """Count the moves from 1 again, so that their names don't depend on what came before."""
         self._stem = f"{self.name}.after{number}"
+        self._usual |= {signature for signature, times in self._made.items() if times >= _ROUTINE_FROM}
         for table in (self._counts, self._repeats, self._made, self.polled):
             table.clear()
         for offer in self.offers:
@@ -280,6 +284,7 @@ class Party:
         """Note that ``move`` is made, and return its call."""
         offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
         self._moved = True
+        self.has_repeated = offer is not None and not fault and self._is_usual(offer)
         if fault or move.kind is Kind.EVENT:
             self.note_progress()
         if fault == "expire" or (move.kind is Kind.IDLE and not fault):  # the actor notices nothing
@@ -324,6 +329,9 @@ class Party:
         """Hold nothing any more."""
         self._hold.release()
         self.events.release()
+
+    def _is_usual(self, offer: Offer) -> bool:
+        return self._made[offer.signature] >= _ROUTINE_FROM or offer.signature in self._usual
 
     def _is_explored(self, call: SeenCall) -> bool:
         ranges = (*call.access.reads, *call.access.writes)

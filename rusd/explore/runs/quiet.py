@@ -14,6 +14,8 @@ from rusd.explore.programs.actors import Actor
 _SHORTEST_PAUSE_SECONDS = 0.001
 _LONGEST_PAUSE_SECONDS = 0.02
 _INEXACT_PAUSE_SECONDS = 0.02
+_LAZY_PAUSE_SECONDS = 0.1
+"""Each look reads two files for each thread, so a long wait has fewer looks.  A call ends a pause at once."""
 
 _AWAKE_WEIGHT = 2
 """A program that is awake for a third of the time is taken to be working, not waiting."""
@@ -73,15 +75,16 @@ class Quiet:
 
     async def look(self) -> None:
         """Look once more, after a pause unless the last look has only to be confirmed."""
+        longest = min(max(self.elapsed / 25, _LONGEST_PAUSE_SECONDS), _LAZY_PAUSE_SECONDS)
         if not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
-            pause = min(max(self.elapsed / 8, _SHORTEST_PAUSE_SECONDS), _LONGEST_PAUSE_SECONDS)
+            pause = min(max(self.elapsed / 8, _SHORTEST_PAUSE_SECONDS), longest)
             with trio.move_on_after(pause if sleep.HAS_EXACT_EVIDENCE else _INEXACT_PAUSE_SECONDS):
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()  # the server has read all bytes, and has answered
         is_busy = self._absorb()
         before, self._look = self._look, None if is_busy else self._look_at_all()
         now = trio.current_time()
-        seconds, self._looked_at = min(now - self._looked_at, 2 * _LONGEST_PAUSE_SECONDS), now
+        seconds, self._looked_at = min(now - self._looked_at, 2 * longest), now
         self.is_still = self._look is not None and self._look == before
         self._hurries = self._look is not None and not self.is_still and not self._hurries
         if self._look is None:

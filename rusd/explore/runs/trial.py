@@ -247,6 +247,8 @@ class Trial:
         scope = trio.CancelScope()
         self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
         outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
+        if self._mode.reference is None and all(actor.is_self_contained(ports) for actor in self._actors):
+            outcome = attrs.evolve(outcome, is_self_contained=True)
         self.outcome = outcome
         if outcome.overrun or (outcome.failure is not None and outcome.failure.kind not in _CHECKED_RULES):
             raise _Stopped
@@ -287,7 +289,12 @@ class Trial:
         judge = Judge(
             history, reference, mode.waits(options.patience, has_check=cast.has_check), options.allow
         )
-        limits = mode.limits(options.patience, has_check=cast.has_check, retries_check=bool(self.has_check))
+        limits = mode.limits(
+            options.patience,
+            has_check=cast.has_check,
+            retries_check=bool(self.has_check),
+            has_actors=bool(cast.actors),
+        )
         script = Script(
             self._plan,
             options.faults,
@@ -311,9 +318,13 @@ class Trial:
             party.let_go()
         seen = director.seen
         if budget.cancelled_caught:
+            silent = [each for each in parties if each.is_service and not each.has_connected]
+            if silent and mode.reference is None and silent[0].actor.output.text:
+                text = f"the time was up before the first call of the service {silent[0].name}. {_ADDRESS}"
+                raise ExploreError(_with_output(text, silent[0]))
             awaited = judge.waits_for and judge.waits_for.failure
             seen.overrun = TIME_IS_UP + (
-                f" before it was clear whether {awaited.headline}" if awaited else ""
+                f" before it was clear whether {awaited.headline}; give it more time" if awaited else ""
             )
         elif not history.strikes and not mode.turns:
             _check_calls(parties, options, judge.failure, seen.unconnected)

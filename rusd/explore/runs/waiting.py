@@ -30,6 +30,8 @@ ETCD_LAG_SECONDS = 0.15
 _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 """If a thread has stayed awake so many times in a row, the wait for it is cut to this share."""
 
+_HURRIED_STEPS = 2
+
 _SPINS_PER_SECOND = 250
 """With so many polls for each second of patience, an actor that never sleeps counts as waiting too."""
 
@@ -84,6 +86,7 @@ class Subject(Protocol):
     was_crashed: bool
     gave_up: bool
     expects_retry: bool
+    has_repeated: bool
     last_move: str
 
     @property
@@ -131,6 +134,8 @@ class Limits:
     steps: int = 2000
     routine_steps: int = 8
     """After the last actor has ended, services that only repeat their calls are idle after so many."""
+    may_hurry: bool = False
+    """Whether the run may stop waiting for such calls as soon as its plan has no use for them."""
     quiet: float = 0.0
     """Services that make no calls must sleep so long before they are idle, whatever they wait for."""
     connect: float = 60.0
@@ -158,6 +163,8 @@ class Waiting:
         self.state = State.SETTLING
         self.is_routine = False
         """Whether the services were found to do nothing but repeat their calls."""
+        self.hurries = False
+        """Whether the run may hurry, and its plan has no use for further calls of the services."""
         self._parties = parties
         self._limits = limits
         self._habits = habits
@@ -166,6 +173,7 @@ class Waiting:
         self._all_called_at = 0.0
         self._spins = 0  # since the last progress
         self._pollers: set[str] = set()
+        self._has_struck = False
         self._steps = 0
         self._routine_steps = 0  # in a row
         self._routine_since: float | None = None
@@ -188,6 +196,7 @@ class Waiting:
     def note_move(self, move: Move, fault: str, now: float) -> bool:
         """Note that ``move`` is made, and return whether it is progress."""
         is_alone = not self.actors
+        self._has_struck |= bool(fault)
         if is_alone and move.kind is not Kind.LEASES_END and all(each.is_routine for each in self._parties):
             self._routine_steps += 1
         elif move.kind is not Kind.IDLE:
@@ -269,17 +278,23 @@ class Waiting:
     def _linger(self, party: Subject) -> float:
         """Return how long an actor must have slept to count as waiting for another one."""
         is_known = (party.name, party.last_move) in self._habits.waits_elsewhere
+        if self.hurries and (party.has_repeated or self._delays_recovery(party)):
+            return 0.0  # its next heartbeat would come first, so that the others would never get a turn
         if is_known or (party.awaited and not party.expects_retry):
             return self._timers.get(party.name, 0.0)
         will_come = not party.last_move or (not party.is_service and party.is_in_sleep())
         return BUSY_SECONDS if will_come and not party.awaited else LINGER_SECONDS
+
+    def _delays_recovery(self, party: Subject) -> bool:
+        others = [each for each in self._live if each is not party]
+        return self._has_struck and any(each.offers or not each.is_routine for each in others)
 
     def _follow_routine(self, now: float) -> bool:
         limits = self._limits
         if self._alone_since is not None and now - self._alone_since >= limits.chatter:
             return True
         is_long = self._routine_since is None or now - self._routine_since >= limits.idle
-        return self._routine_steps >= limits.routine_steps and is_long
+        return is_long and self._routine_steps >= (_HURRIED_STEPS if self.hurries else limits.routine_steps)
 
     def _are_idle(self, evidence: Evidence) -> bool:
         """Return whether the services have slept for long enough that the check may run."""

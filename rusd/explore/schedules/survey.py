@@ -19,11 +19,14 @@ from rusd.explore.schedules.coverage import Coverage, Recorder
 from rusd.explore.schedules.equivalence import Step, Trace
 from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, shifted
 
+_SHORT_TOUR = 6
+
 
 class _Queued(NamedTuple):
     rank: int
     needs_start: bool
     size: int
+    lasts: bool  # its first fault takes seconds
     is_of_lease: bool  # calls for keys show more bugs
     number: int
     plan: Plan
@@ -45,6 +48,8 @@ class Survey:
         self._queue: list[_Queued] = []
         self._numbers = itertools.count()
         self._tried: set[Hashable] = set()
+        self._failing: set[Hashable] = set()  # the faults at kinds of calls that fail a run by themselves
+        self._unrecorded = 0  # the schedules that have been run
         self._open: Counter[int] = Counter()  # the schedules without a run, by their number of departures
         self._tours: dict[Plan, list[_Queued]] = {}
 
@@ -58,14 +63,16 @@ class Survey:
         )
 
     def next_plans(self, most: int = 1) -> list[Plan]:
-        """Return up to ``most`` plans, or none at the end.  All earlier plans must have been recorded."""
+        """Return up to ``most`` plans, or none at the end.  All earlier plans must have been split."""
         if not self.coverage.runs:
             return [Plan()]
-        left = self._budget - self.coverage.runs
+        left = self._budget - self.coverage.runs - self._unrecorded
+        # A verdict that has come in the background is reported only between two runs.
+        longest_tour = min(self._longest_tour, _SHORT_TOUR) if self._unrecorded else self._longest_tour
         plans: list[Plan] = []
         episodes: list[_Queued] = []
         while len(plans) + len(episodes) < left and (first := self._peek()) is not None:
-            is_full = len(episodes) >= (most - len(plans)) * self._longest_tour
+            is_full = len(episodes) >= (most - len(plans)) * longest_tour
             if len(plans) + bool(episodes) >= most if first.needs_start else is_full:
                 break
             heapq.heappop(self._queue)
@@ -84,6 +91,7 @@ class Survey:
         """
         episodes = self._tours.pop(plan, None)
         if episodes is None:
+            self._unrecorded += bool(plan.departures)
             return [(plan, trace)]
         starts = [i for i, step in enumerate(trace.steps) if step.move.kind is Kind.IDLE and step.fault]
         parts = []
@@ -93,6 +101,7 @@ class Survey:
         parts = parts or [(episodes[0].plan, Trace(trace.actors, (), ()))]
         for queued in episodes[len(parts) :]:
             heapq.heappush(self._queue, queued._replace(rank=-1))
+        self._unrecorded += len(parts)
         return parts
 
     @staticmethod
@@ -108,6 +117,9 @@ class Survey:
         scheduler, before = trace.follow(plan.departures), plan.departures
         self._recorder.record(plan, trace, scheduler, doubt=doubt, has_failed=has_failed)
         self._open[len(before)] -= bool(before)
+        self._unrecorded = max(0, self._unrecorded - 1)
+        if has_failed and len(before) == 1:
+            self._failing.add(_strike(before[0]))
         if not scheduler.left and not (has_failed and before) and len(before) < self.coverage.depth:
             for step, departure in scheduler.openings:
                 if departure.may_follow(before):
@@ -124,6 +136,7 @@ class Survey:
                 self._rank(plan),
                 needs_start,
                 len(departures),
+                bool(departures[0].fault) and FORMS[departures[0].fault].is_slow,
                 ".lease" in departures[-1].at,
                 next(self._numbers),
                 plan,
@@ -146,6 +159,7 @@ class Survey:
         novelties = _novelties(plan)
         rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
         is_rare = not last.fault or last.is_slow or bool(before and not before[0].is_at_rest)
+        is_rare |= _strike(last) in self._failing  # it would only show the same bug again
         return 1 + rank + is_rare * len(novelties)
 
     def _join(self, episodes: list[_Queued]) -> Plan:
@@ -157,8 +171,7 @@ class Survey:
 def _novelties(plan: Plan) -> list[Hashable]:
     """Return what a schedule tries, from the roughest description to the finest."""
     first, last = plan.departures[0], plan.departures[-1]
-    actor, *parts = last.at.split(".")
-    method, key, *_ = [*(part for part in parts if not part.startswith("after")), ""]
+    actor, method, key = _place(last)
     fault = last.fault
     recovery = FORMS[first.fault].name if first.is_at_rest and first is not last else ""
     return [
@@ -167,6 +180,19 @@ def _novelties(plan: Plan) -> list[Hashable]:
         (actor, fault, method, recovery),
         (actor, fault, method, recovery, key),
     ]
+
+
+def _place(departure: Departure) -> tuple[str, str, str]:
+    """Return the actor, the method and the key of the move at which a departure happens."""
+    actor, *parts = departure.at.split(".")
+    method, key, *_ = [*(part for part in parts if not part.startswith("after")), ""]
+    return actor, method, key
+
+
+def _strike(departure: Departure) -> Hashable:
+    """Return which fault strikes which kind of call.  Waiting for an event is the same as being idle."""
+    actor, method, _ = _place(departure)
+    return actor, departure.fault, "idle" if method == "event" else method
 
 
 def _shifted_step(step: Step, episodes: int) -> Step:

@@ -1,0 +1,46 @@
+"""Evidence that two copies of a program can run at once, because it has nothing open but etcd."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+_PRIVATE_FILES = ("/dev/null", "/dev/urandom", "/memfd:")
+
+
+def is_self_contained(processes: Collection[int], ports: Collection[int], folder: str) -> bool:
+    """Return whether ``processes`` have no socket and no file open that another copy would use too.
+
+    They may be connected to ``ports``, and write to files in ``folder``.  Without Linux's ``/proc``, or
+    without the right to read it, the answer is no.
+    """
+    private = (*_PRIVATE_FILES, os.path.realpath(folder) + "/")
+    try:
+        sockets = set(_shared_sockets(ports))
+        for process in processes:
+            for link in Path(f"/proc/{process}/fd").iterdir():
+                target = os.readlink(link)
+                # Java keeps its statistics in a file that is named after the process.
+                is_shared = target.startswith("/") and not target.startswith(private)
+                is_shared &= os.path.basename(target) != str(process)
+                if target in sockets or (is_shared and link.lstat().st_mode & 0o200):  # open for writing
+                    return False
+    except OSError:
+        return False
+    return bool(processes)
+
+
+def _shared_sockets(ports: Collection[int]) -> Iterator[str]:
+    """Yield the sockets of this machine that have an address, except for the connections to ``ports``."""
+    for name in ("tcp", "tcp6", "udp", "udp6"):
+        for row in _rows(name):
+            if int(row[2].rpartition(":")[2], 16) not in ports:
+                yield f"socket:[{row[9]}]"
+    yield from (f"socket:[{row[6]}]" for row in _rows("unix") if row[7:])
+
+
+def _rows(name: str) -> list[list[str]]:
+    table = Path("/proc/net", name)
+    lines = table.read_text(errors="replace").split("\n")[1:] if table.exists() else []
+    return [row for row in map(str.split, lines) if row]

@@ -1,0 +1,76 @@
+"""The rule ``two-leaders``: work that one service does alone must not be done by two at once.
+
+The explorer doesn't know what an election is.  It sees a service with a leased key that writes a key, while
+another one waits and never writes that key.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+
+from rusd.control.calls import show
+from rusd.explore.history import Call, History, Incident
+from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.hangs import names
+from rusd.explore.rules.recovery import Routine, disturbed_at, have_own_routines, last_holding
+from rusd.explore.schedules.keys import without_ids
+
+_TURNS = 4
+"""When a leader hands over, one of its writes may come after the first write of its successor."""
+
+_WORK_SECONDS, _MOST_WORK_SECONDS = 4.0, 15.0
+"""After the roles have changed, a run waits so long for the services to begin their new work."""
+
+
+def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -> Iterator[Suspicion]:
+    """Yield a suspicion for each key of a leader that two services keep writing in turns."""
+    keys = _keys_of_leaders(routines)
+    if not keys or not history.strikes:
+        return
+    since = disturbed_at(history)
+    if not have_own_routines(history, routines):
+        changed_at = max(since, *(last_holding(history, name).at for name in routines))
+        yield Suspicion(None, min(changed_at + _WORK_SECONDS, since + _MOST_WORK_SECONDS))
+    for key, turns in _turns(history, keys, since).items():
+        writers = {call.actor for call in turns}
+        # A former leader without a lease may not know of that yet, and `no-recovery` judges it.
+        if len(turns) < _TURNS or not all(last_holding(history, name).keys for name in writers):
+            continue
+        if now - turns[-1].at <= 2 * max(later.at - earlier.at for earlier, later in pairwise(turns)) + 1:
+            name = without_ids(show(key))
+            brief = f"{names(writers)} keep writing {name} in turns, which only the leader writes"
+            detail = f"The writer has changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
+            failure = Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief)
+            yield Suspicion(failure, max(turns[1].at, since + _notice_seconds(history)), last=turns[-1].at)
+
+
+def _keys_of_leaders(routines: Mapping[str, Routine]) -> set[bytes]:
+    """Return the keys that only one service writes, if it has a leased key, and another one only waits."""
+    if not any(each.awaits and not each.writes for each in routines.values()):
+        return set()
+    writers = Counter(key for each in routines.values() for key in each.writes)
+    return {key for each in routines.values() if each.keys for key in each.writes if writers[key] == 1}
+
+
+def _turns(history: History, keys: set[bytes], since: float) -> Mapping[bytes, Sequence[Call]]:
+    """Return for each key the writes with which its writer has changed, since the last handover."""
+    turns: defaultdict[bytes, list[Call]] = defaultdict(list)
+    for call in history.of(Call, history.episode):
+        if call.at <= since or call.actor not in history.services:
+            continue
+        is_guarded = bool(getattr(call.call.request, "compare", ()))
+        for change in call.changes:
+            if change.is_deletion or is_guarded:  # a lock may have changed hands
+                turns.clear()
+            elif change.key in keys and [each.actor for each in turns[change.key][-1:]] != [call.actor]:
+                turns[change.key].append(call)
+    return turns
+
+
+def _notice_seconds(history: History) -> float:
+    """Return how long a service may take to learn that a lease has ended, which is at its next renewal."""
+    ended = {lease for incident in history.of(Incident, history.episode) for lease in incident.leases}
+    grants = [each.entry.response for each in history.of(Call) if each.call == "Lease/LeaseGrant"]
+    return max((grant.TTL / 2 for grant in grants if grant is not None and grant.ID in ended), default=0.0)
