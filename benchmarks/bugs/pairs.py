@@ -32,7 +32,7 @@ class Pair:
     bug: str
     program: Path
     arguments: Sequence[str]
-    # The rules that rightly fail the fixed version, each with the other bug that it has.
+    # The other bugs of the fixed version, each under its rule or the beginning of `rule: headline`.
     remaining: Mapping[str, str] = field(default_factory=dict)
 
 

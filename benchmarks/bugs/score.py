@@ -9,12 +9,12 @@ from dataclasses import dataclass
 
 from .pairs import Pair
 
-ANNOUNCEMENT = re.compile(r"^found after ([\d.]+) s: (Warning, )?([\w-]+):", re.MULTILINE)
+ANNOUNCEMENT = re.compile(r"^found after ([\d.]+) s: (Warning, )?([\w-]+: .*)", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class Search:
-    """The result of one search. Each rule comes with the seconds until it was first announced."""
+    """The result of one search. Each finding, as `rule: headline`, comes with the seconds until then."""
 
     failures: Mapping[str, float]
     warnings: Mapping[str, float]
@@ -25,16 +25,16 @@ class Search:
         """Make sense of the exit status and the output of `rusd explore`."""
         failures: dict[str, float] = {}
         warnings: dict[str, float] = {}
-        for seconds, warning, rule in ANNOUNCEMENT.findall(output):
-            (warnings if warning else failures).setdefault(rule, float(seconds))
+        for seconds, warning, finding in ANNOUNCEMENT.findall(output):
+            (warnings if warning else failures).setdefault(finding, float(seconds))
         # Python also exits with 1 when it crashes, so the status must agree with the announcements.
         return cls(failures, warnings, has_verdict=status == (1 if failures else 0))
 
     def __str__(self) -> str:
-        words = [f"{rule} ({seconds:.0f} s)" for rule, seconds in self.failures.items()]
+        words = [f"{_rule(finding)} ({seconds:.0f} s)" for finding, seconds in self.failures.items()]
         if not self.has_verdict:
             words.append("no verdict")
-        return ", ".join([*(words or ["passes"]), *(f"warning {rule}" for rule in self.warnings)])
+        return ", ".join([*(words or ["passes"]), *(f"warning {_rule(each)}" for each in self.warnings)])
 
 
 @dataclass(frozen=True)
@@ -50,19 +50,23 @@ class Score:
         """When a rule first told the bad version from the fixed one, or None if no rule did."""
         if not (self.bad.has_verdict and self.fixed.has_verdict):
             return None
-        times = [seconds for rule, seconds in self.bad.failures.items() if rule not in self.fixed.failures]
-        return min(times, default=None)
+        findings = [each for each in self._unexplained(self.bad) if _rule(each) not in self.false_failures]
+        return min((self.bad.failures[each] for each in findings), default=None)
 
     @property
     def only_warned(self) -> bool:
         """Whether nothing but a warning told the versions apart."""
-        differ = bool(self.bad.warnings.keys() - self.fixed.warnings.keys())
+        differ = bool({*map(_rule, self.bad.warnings)} - {*map(_rule, self.fixed.warnings)})
         return differ and self.fixed.has_verdict and self.seconds is None
 
     @property
     def false_failures(self) -> list[str]:
         """The rules that failed the fixed version, although the table knows no such bug in it."""
-        return [rule for rule in self.fixed.failures if rule not in self.pair.remaining]
+        return list(dict.fromkeys(map(_rule, self._unexplained(self.fixed))))
+
+    def _unexplained(self, search: Search) -> list[str]:
+        """Return the failures that are not due to another bug which both versions have."""
+        return [finding for finding in search.failures if not finding.startswith(tuple(self.pair.remaining))]
 
     def __str__(self) -> str:
         if self.seconds is not None:
@@ -72,6 +76,10 @@ class Score:
         return (
             f"{self.pair.name:22} {verdict:18} {self.pair.bad}: {self.bad}; {self.pair.fixed}: {self.fixed}"
         )
+
+
+def _rule(finding: str) -> str:
+    return finding.partition(":")[0]
 
 
 def totals(scores: Sequence[Score]) -> str:

@@ -36,6 +36,15 @@ def test_a_bug_is_found_only_if_a_rule_tells_the_versions_apart():
     ]
 
 
+def test_another_bug_of_both_versions_never_counts_as_found():
+    pair = replace(load()[0], remaining={"endless-retry: revision": "Another bug."})
+    assert Score(pair, RETRIES, PASSES).seconds is None
+    bad = Search.read(
+        1, "found after 9 s: endless-retry: revision 4\nfound after 30 s: endless-retry: login\n"
+    )
+    assert (Score(pair, bad, RETRIES).seconds, Score(pair, bad, RETRIES).false_failures) == (30, [])
+
+
 def test_each_pair_has_a_program_and_gives_the_explorer_no_hint():
     pairs = load()
     assert len(pairs) >= 20
