@@ -212,7 +212,7 @@ def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_pa
 # -- the survey
 
 
-def run_service(plan, fails_at=""):
+def run_service(plan, fails_at="", recovers=True):
     """Return the trace of a service that puts two keys at its start, and again after each fault."""
     scheduler, steps, episode = Scheduler(plan.departures, ["a"]), [], 0
     calls = [Move(f"a.put.{key}.1", "a", faults=("lost", "applied")) for key in "xy"]
@@ -224,6 +224,7 @@ def run_service(plan, fails_at=""):
         if fault and move.kind is Kind.IDLE:
             episode += 1
             left = [Move(shifted(each.name, episode), "a", each.kind, each.faults) for each in routine]
+            left = left if recovers else left[-1:]
         left = [] if fault and fault == fails_at else left
         steps.append(Step(move, fault, frozenset(), frozenset(), tuple(left[:1])))
     return Trace(("a",), (routine[0],), tuple(steps))
@@ -260,6 +261,20 @@ def test_schedules_that_wait_for_their_verdict_count_against_the_budget():
     (tour,) = survey.next_plans()
     assert len(survey.split(tour, run_service(tour))) == 2
     assert survey.next_plans() == []
+
+
+def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
+    survey, tokens = Survey(300, 2, longest_tour=1), []
+    while plans := survey.next_plans():
+        # After the first runs, the service no longer makes the calls of its recovery.
+        recovers = all(each.is_at_rest for each in plans[0].departures)
+        for own, trace in survey.split(plans[0], run_service(plans[0], recovers=recovers)):
+            survey.record(own, trace)
+            tokens.append(own.token)
+    assert [token for token in tokens if token.endswith("=lost")][:2] == [
+        "a.idle.1=expire,a.after1.put.x.1=lost",
+        "a.put.x.1=lost",
+    ]
 
 
 def test_the_faults_that_a_failed_tour_has_not_reached_get_another_start():

@@ -252,6 +252,15 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
     assert lacks(play, a=LEADER) == [("never writes leader again, and never renews its lease", True)]
 
 
+def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
+    play = Play("a")
+    play.grant("a", 7)
+    play.grant("a", 8, ttl=3600)
+    play.strike("a", "expire")
+    play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
+    assert [each.doubt for each in missing_routines(play.history, {"a": LEADER})] == [""]
+
+
 @pytest.mark.parametrize(
     ("writers", "change", "fails"),
     [

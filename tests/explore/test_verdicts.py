@@ -111,6 +111,17 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
         )
 
 
+def test_a_gap_before_the_first_watch_needs_no_other_fault():
+    def serve(address):
+        while True:
+            read(address, "k")
+            with suppress(*ERRORS):
+                list(watch(address, "k"))
+
+    result = result_of(services=[serve], values=["k"], faults="break-watch,bystander", depth=2, first=True)
+    assert [(each.kind, each.faults) for each in result.failures] == [("missed-events", ["bystander"])]
+
+
 def test_the_search_goes_on_while_a_suspicion_is_confirmed():
     runs = []
 
@@ -317,6 +328,19 @@ def test_a_service_that_fails_before_its_first_call_is_started_again():
 def test_a_service_that_never_connects_is_no_finding():
     with pytest.raises(ExploreError, match=r"the service b has never connected(?s:.*)wrong address"):
         result_of(lambda address: put(address, "k", 1), services=[lambda _: print("wrong address")])
+
+
+def test_a_service_that_dies_at_its_start_shows_its_error_when_the_time_is_up():
+    def test(etcd):
+        etcd.explore(services=[die])
+
+    def die(_):
+        print("no such module")
+        raise OSError
+
+    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None), seconds=1)
+    with pytest.raises(ExploreError, match=r"before the first call of the service a(?s:.*)no such module"):
+        conduct(exploration, player(exploration, test, {}, None), None)
 
 
 def test_a_program_can_have_a_fixed_port():

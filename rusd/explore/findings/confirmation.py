@@ -76,6 +76,7 @@ class Confirmation:
         self._play = play
         self._note = note
         self._begun: dict[Plan, Running] = {}
+        self._simplified: dict[Plan, Case] = {}
         self._base: Outcome | None = None
         self._undisturbed: list[Data] = []
         self._serial: list[Data | None] | None = None
@@ -104,8 +105,22 @@ class Confirmation:
 
     # -- failures
 
+    def simplified(self, case: Case) -> Case:
+        """Return the case without its first fault, if that has only made a service read and watch again."""
+        plan, failure = case.plan, case.outcome.failure
+        shape = [each.is_at_rest for each in plan.departures]
+        if failure is None or failure.kind != "missed-events" or shape != [True, False]:
+            return case
+        if plan not in self._simplified:
+            alone = Plan((plan.departures[1].shifted(-1),), timers=plan.timers)
+            outcome = self._play(alone, self.mode)
+            is_enough = fails_alike(outcome, failure) and outcome.has_departed
+            self._simplified[plan] = Case(alone, outcome) if is_enough else case
+        return self._simplified[plan]
+
     def begin(self, case: Case, start: Callable[[Plan, Mode], Running]) -> Running:
         """Start the run that :meth:`rerun` will need for the failure of ``case``, and return at once."""
+        case = self.simplified(case)
         failure = case.outcome.failure
         assert failure is not None
         if failure.kind == "two-leaders":

@@ -168,7 +168,8 @@ class Examiner:
         if known := self._result.find(suspected, plan, outcome.hints - self._usual_hints):
             return self._examine_duplicate(case, known)
         self._listener.show(f"{origin.removesuffix(' of the search')} has failed; making sure")
-        again = confirmation.rerun(case, suspected)
+        simpler = confirmation.simplified(case)
+        plan, again = simpler.plan, confirmation.rerun(simpler, suspected)
         if again.failure is not None and again.failure.kind == "missed-events" != suspected.kind:
             again = confirmation.rerun(Case(plan, again), again.failure)  # it was not waited for
         if again.failure is None and tour is not None and not again.doubt:

@@ -138,11 +138,11 @@ class Result:
         )
 
     def note_suspicion(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
-        """Keep the first fault of ``plan`` from being shown as passed, because a suspicion is still open.
+        """Keep the last fault of ``plan`` from being shown as passed, because a suspicion is still open.
 
         A fleeting one has come only after a short wait, and not in a second run.  The row only counts it.
         """
-        for kind in _kinds(plan)[:1]:
+        for kind in _kinds(plan)[-1:]:
             if is_fleeting:
                 self._tallies[kind].fleeting += 1
             else:

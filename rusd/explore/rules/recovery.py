@@ -194,6 +194,7 @@ class _Service:
         is_kept = bool(renewed) and (bool(renewed & leases) or not renewed & set(ended))
         brief = f"never writes {what} again" + ("" if is_kept else NEVER_RENEWS)
         failure = self._failure(brief, f"keeps {what}", is_kept)
+        ended = [lease for lease in ended if lease in leases] or ended
         if told := [call.at for call in self._renewals if call.call.request.ID in ended and _is_gone(call)]:
             yield Suspicion(failure, max(self._since, told[0]))
         elif (notice := max(self._ttls[lease] for lease in ended) / 2) <= LONGEST_NOTICE_SECONDS:

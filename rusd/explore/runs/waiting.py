@@ -178,6 +178,7 @@ class Waiting:
         self._routine_steps = 0  # in a row
         self._routine_since: float | None = None
         self._alone_since: float | None = None  # of the services
+        self._alone_steps = 0
 
     @property
     def actors(self) -> list[Subject]:
@@ -202,7 +203,8 @@ class Waiting:
         elif move.kind is not Kind.IDLE:
             self._routine_steps, self._routine_since = 0, now
         if fault or not is_alone or move.kind is Kind.LEASES_END or self._alone_since is None:
-            self._alone_since = now
+            self._alone_since, self._alone_steps = now, 0
+        self._alone_steps += 1
         if move.kind is Kind.IDLE and fault:
             self._steps, self._routine_steps, self._routine_since = 0, 0, now
         if move.kind is Kind.SPIN:
@@ -260,7 +262,7 @@ class Waiting:
             return State.EXPECTING
         if self._steps >= limits.steps:
             return State.TOO_LONG
-        self.is_routine = not actors and self._follow_routine(now)
+        self.is_routine = not actors and self._follow_routine(moves, now)
         has_news = any(party.has_new_call for party in self._parties)
         if not self.is_routine and (has_news or any(move.kind < Kind.SPIN for move in moves)):
             return State.READY
@@ -289,9 +291,11 @@ class Waiting:
         others = [each for each in self._live if each is not party]
         return self._has_struck and any(each.offers or not each.is_routine for each in others)
 
-    def _follow_routine(self, now: float) -> bool:
+    def _follow_routine(self, moves: Sequence[Move], now: float) -> bool:
         limits = self._limits
-        if self._alone_since is not None and now - self._alone_since >= limits.chatter:
+        is_chatter = self._alone_since is not None and now - self._alone_since >= limits.chatter
+        # On a busy machine, the few steps of a recovery can take as long.
+        if is_chatter and (not moves or self._alone_steps > limits.routine_steps):
             return True
         is_long = self._routine_since is None or now - self._routine_since >= limits.idle
         return is_long and self._routine_steps >= (_HURRIED_STEPS if self.hurries else limits.routine_steps)

@@ -49,6 +49,9 @@ class Survey:
         self._numbers = itertools.count()
         self._tried: set[Hashable] = set()
         self._failing: set[Hashable] = set()  # the faults at kinds of calls that fail a run by themselves
+        self._decided: set[Hashable] = set()  # the kinds of faults that have struck, by actor
+        self._missed: set[Hashable] = set()  # the others, if a run has missed their call
+        self._unreached: set[Hashable] = set()  # the calls that have not come again
         self._unrecorded = 0  # the schedules that have been run
         self._open: Counter[int] = Counter()  # the schedules without a run, by their number of departures
         self._tours: dict[Plan, list[_Queued]] = {}
@@ -118,14 +121,29 @@ class Survey:
         self._recorder.record(plan, trace, scheduler, doubt=doubt, has_failed=has_failed)
         self._open[len(before)] -= bool(before)
         self._unrecorded = max(0, self._unrecorded - 1)
-        if has_failed and len(before) == 1:
-            self._failing.add(_strike(before[0]))
+        if before:
+            self._learn(plan, has_departed=not scheduler.left, has_failed=has_failed)
         if not scheduler.left and not (has_failed and before) and len(before) < self.coverage.depth:
             for step, departure in scheduler.openings:
                 if departure.may_follow(before):
                     self._add((*before, departure), scheduler.offered[: step + 1])
         self.coverage.full_depth = min((+self._open), default=self.coverage.depth + 1) - 1
         return not scheduler.left
+
+    def _learn(self, plan: Plan, *, has_departed: bool, has_failed: bool) -> None:
+        """Take note of what makes other schedules less urgent, or more."""
+        *before, last = plan.departures
+        kind = _novelties(plan)[0]
+        if has_departed or has_failed:
+            self._decided.add(kind)
+            self._failing |= {_strike(last)} if has_failed and not before else set()
+            return
+        self._unreached.add((*before, last.at))
+        if kind not in self._decided and kind not in self._missed:  # it gets another chance at once
+            self._missed.add(kind)
+            self._tried.discard(kind)
+            self._queue = [each._replace(rank=min(each.rank, self._rank(each.plan))) for each in self._queue]
+            heapq.heapify(self._queue)
 
     def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[str]]) -> None:
         self._open[len(departures)] += 1
@@ -158,8 +176,11 @@ class Survey:
             return 0
         novelties = _novelties(plan)
         rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
+        if before and novelties[0] in self._missed:  # the calls of a start are more likely to come again
+            rank = max(rank, 1)
         is_rare = not last.fault or last.is_slow or bool(before and not before[0].is_at_rest)
         is_rare |= _strike(last) in self._failing  # it would only show the same bug again
+        is_rare |= (*before, last.at) in self._unreached
         return 1 + rank + is_rare * len(novelties)
 
     def _join(self, episodes: list[_Queued]) -> Plan:
