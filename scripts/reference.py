@@ -47,8 +47,9 @@ links to its source, where the docstring has the details and the errors.
 ETCDPB = """\
 ## `etcdpb`
 
-etcd's messages, generated from its `.proto` files. A module `*_grpc` has purerpc's `*Stub` and
-`*Servicer` classes for the services of its module `*_pb2`.
+etcd's messages, generated from its `.proto` files. A module with services, such as `rpc_pb2`, has a
+second module, such as `rpc_grpc`. This contains the classes for the gRPC library purerpc: for example
+`KVStub` for clients, and `KVServicer` for servers.
 """
 
 
@@ -71,6 +72,7 @@ def page() -> str:
     lines = [INTRODUCTION]
     listed = [name for path, names in PUBLIC.items() for name in public_names(modules[path], names)]
     shown: dict[str, str] = {}
+    described: dict[str, str] = {}
     for path, names in PUBLIC.items():
         module = modules[path]
         lines += [f"## `{path}`\n", f"{summary(module)}\n"]
@@ -79,7 +81,7 @@ def page() -> str:
             member = module[name].final_target if module[name].is_alias else module[name]
             if member.path in shown:
                 lines.append(f"- `{name}`: the same as `{shown[member.path]}`.")
-            elif member.is_class and (members := list(member_lines(member, listed))):
+            elif member.is_class and (members := list(member_lines(member, listed, described))):
                 classes += ["", f"### `{path}.{name}`\n", f"{item(name, member)[2:]}\n", *members]
             else:
                 lines.append(item(name, member))
@@ -91,21 +93,32 @@ def page() -> str:
     return re.sub(r"\n{3,}", "\n\n", "\n".join([*lines, ETCDPB, *table, ""]))
 
 
-def member_lines(owner: Any, listed: list[str]) -> Iterator[str]:
+def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> Iterator[str]:
     """Yield a line for each documented method, property and attribute of a class.
 
-    Inherited ones are left out if their class is ``listed`` on the page.
+    Inherited ones are left out if their class is ``listed`` on the page.  If two classes inherit one from
+    a class that is not listed, only the first describes it.  ``described`` maps its path to that first class.
     """
     if owner.name == "Config":
         yield "It has a field for each [flag](command-line.md): `--data-dir` is `data_dir`."
         return
     base = next((base for base in owner.mro() if base.name in listed), None)
     if base:
-        yield f"It also has all members of `{base.name}`.\n"
-    for name, found in (owner.members if base else owner.all_members).items():
+        yield f"It also has all methods and attributes of `{base.name}`.\n"
+    inherited = base.all_members.keys() - owner.members.keys() if base else set()
+    shared: dict[str, list[str]] = {}
+    for name, found in owner.all_members.items():
         member = found.final_target if found.is_alias else found
-        if not name.startswith("_") and member.docstring:
+        if name.startswith("_") or not member.docstring or name in inherited:
+            continue
+        first = described.setdefault(member.path, owner.name)
+        if first == owner.name:
             yield f"- `{name}{signature(member)}`: {summary(member)}"
+        else:
+            shared.setdefault(first, []).append(f"`{name}`")
+    for first, names in shared.items():
+        yield f"\nIt also has these methods and attributes, which are described under `{first}`:"
+        yield f"{', '.join(names)}."
 
 
 def item(name: str, member: Any) -> str:

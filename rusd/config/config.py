@@ -49,7 +49,9 @@ _CLIENT_URLS = (Url("http", "localhost", 2379),)
 
 
 class Retention(NamedTuple):
-    """How much history automatic compaction keeps.  Both fields are 0 when it is off."""
+    """How much history automatic compaction keeps.  ``seconds`` and ``revisions`` are both 0 if automatic
+    compaction is off.
+    """
 
     seconds: float = 0.0
     revisions: int = 0

@@ -36,8 +36,8 @@ def with_name(config: Config) -> Config:
 
 
 def with_default_host(config: Config, host: str) -> Config:
-    """Return ``config`` with this machine's address ``host`` in place of localhost in the advertised URLs, if
-    other machines are meant to connect.
+    """Return ``config`` with localhost in the default advertised URLs replaced by ``host``, the address of
+    this machine.  This happens only if the server listens on 0.0.0.0.
 
     As in etcd, this is done for advertised URLs that have their default value while the server listens
     on 0.0.0.0, because that means that other machines should reach it.
@@ -106,8 +106,8 @@ def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
 
 
 def mismatch(config: Config, own: Sequence[Url], difference: str) -> UsageError:
-    """Return the error for a member of a new cluster whose advertised URLs differ from its URLs in
-    ``--initial-cluster``.
+    """Return the error which says that this member advertises other peer URLs than ``--initial-cluster``
+    lists for it.
 
     ``own`` are the listed URLs.  ``difference`` shows in what they differ, after names were resolved.
     """

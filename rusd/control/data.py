@@ -109,8 +109,8 @@ class Checkpoint:
     """The granted TTL of each lease, in seconds."""
     exclusion: Exclusion
     spared: frozenset[int] = frozenset()
-    """The leases of the keys that were excluded.  A restore does not change them, even if their keys are
-    gone.
+    """The leases of the keys that were excluded.  A restore does not change these leases, even if their keys
+    were deleted in the meantime.
     """
 
     def __repr__(self) -> str:

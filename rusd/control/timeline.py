@@ -201,7 +201,7 @@ class Timeline:
         return bool(condition())
 
     def notify(self) -> None:
-        """Wake the tasks in :meth:`changed`."""
+        """Wake the tasks that wait in :meth:`changed`."""
         if self._change is not None:
             self._change.set()
             self._change = None
@@ -214,7 +214,7 @@ class Timeline:
         self._bytes = 0
 
     def action(self, text: str, member: str = "") -> None:
-        """Record what the test does."""
+        """Record an action of the test, which ``text`` describes."""
         self.add(Entry("action", member=member, text=text, size=len(text)))
 
     def add(self, entry: Entry) -> None:
@@ -256,7 +256,9 @@ class Timeline:
         self.notify()
 
     def event(self, watch: Entry, response: rpc_pb2.WatchResponse, payload: bytes, faults: list[str]) -> None:
-        """Record a response with events, or the end of a watch.  ``watch`` is the call that created it."""
+        """Record that a watch has received events or has ended.  ``watch`` is the call that created the
+        watch.
+        """
         revision = cut_bytes = 0
         if len(payload) > KEPT_BYTES and response.events:
             revision, cut_bytes = response.events[-1].kv.mod_revision, len(payload)

@@ -82,7 +82,9 @@ class Hooks:
         """Called before the committed entries ``first_index`` to ``last_index`` are applied."""
 
     def before_sync(self, batch_number: int) -> None:
-        """Called before WAL batch ``batch_number`` is synced.  An :class:`OSError` makes the sync fail."""
+        """Called before batch number ``batch_number`` of the write-ahead log is synced.  Raise an
+        :class:`OSError` to make the sync fail.
+        """
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
         """Return the function that answers the calls of ``method``.  By default, this is its own handler.
@@ -94,7 +96,8 @@ class Hooks:
         return handler
 
     async def extend_listener(self, listener: Listener, url: Any, transport: Transport) -> Listener:
-        """Return the listener for the first client URL.  By default, this is ``listener`` itself.
+        """Return the listener that accepts connections at the first client URL. Override this to wrap the
+        server's own ``listener``, which is the default.
 
         ``url`` is a :class:`rusd.config.Url`.  The server closes the result when it ends.
         """
@@ -104,7 +107,9 @@ class Hooks:
         """Called before clients are served.  Tasks in ``nursery`` end with the server."""
 
     def observe_leases(self) -> Callable[[int, int], None] | None:
-        """Return a function to call with the id and the revision when a lease has ended, or None."""
+        """Return a function that the server calls whenever a lease has ended, or None.  The function gets the
+        id of the lease and the revision.
+        """
         return None
 
     def choose_node(self, node_class: type[Any]) -> type[Any]:
@@ -112,7 +117,9 @@ class Hooks:
         return node_class
 
     def choose_sizes(self, sizes: Any) -> Any:
-        """Return the sizes of the steps into which the server divides its work.  The default is ``sizes``."""
+        """Return how much work the server does in one step, for example how many records it compacts.  The
+        default is ``sizes``.
+        """
         return sizes
 
     def wrap_peers(self, replica: Any, peers: Any) -> Any:
@@ -192,7 +199,7 @@ class Environment:
 
     def reach(self, point: str) -> float | None:
         """Report that the server has reached the crash point ``point``, by calling ``crash_point`` if it is
-        set.  Code that runs for each request does this without the method.
+        set.  Code that runs for each request calls ``crash_point`` directly instead.
         """
         return None if self.crash_point is None else self.crash_point(point)
 

@@ -37,7 +37,9 @@ class Disk(Protocol):
 
     @property
     def wants_space_prepared(self) -> bool:
-        """Whether a sync takes longer if it makes a file longer."""
+        """Whether the server should fill its log file with zeros in advance.  This helps on disks where a
+        sync is slower after the file has grown.
+        """
 
     def make_directory(self, path: str) -> None:
         """Create ``path`` and missing parents with mode 0700, unless it exists."""
@@ -177,7 +179,9 @@ class RealDisk:
             os.close(fd)
 
     def shared_free_bytes(self, path: str, other: str) -> float:
-        """Return the free bytes of the disk that has both directories, or infinity if no disk has both."""
+        """Return the free bytes of the disk on which the directories ``path`` and ``other`` are.  Return
+        infinity if they are on different disks, or if the disk reports no size.
+        """
         space = os.statvfs(path)
         if not space.f_blocks or os.stat(path).st_dev != os.stat(other).st_dev:  # ramfs reports no size
             return math.inf

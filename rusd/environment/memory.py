@@ -284,7 +284,9 @@ class MemoryDisk:
         return after
 
     def copy(self) -> MemoryDisk:
-        """Return a new disk with the same files, as a killed process leaves them.  All of it is durable."""
+        """Return a new disk with the same files, as a killed process leaves them.  On the new disk,
+        everything counts as synced.
+        """
         return self.crash(self.unsynced())
 
     # -- helpers

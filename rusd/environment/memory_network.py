@@ -268,8 +268,8 @@ class MemoryTransport:
         self._cut_changed = trio.lowlevel.ParkingLot()
 
     def machine(self, name: str) -> Machine:
-        """Return a view of the network for the machine ``name``.  If you use the network without such a view,
-        you are the machine ``""``.
+        """Return an object through which the machine ``name`` uses the network.  Code that uses the network
+        directly counts as a machine with the name ``""``.
         """
         return Machine(self, name)
 

@@ -25,7 +25,7 @@ _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL, errn
 
 
 class Channel(Protocol):
-    """A connected byte stream with one owner.
+    """One end of a connection, which sends and receives a stream of bytes.  It has one owner.
 
     The two ``try_`` methods never wait, and the two ``wait_`` methods never transfer a byte.  All of them
     raise :class:`OSError` once the connection is broken.
@@ -33,7 +33,9 @@ class Channel(Protocol):
 
     @property
     def peer(self) -> str:
-        """The other end as ``host:port``, for log lines and access control.  ``@`` for a unix socket."""
+        """The address of the other end as ``host:port``, for log lines and access control.  For a unix
+        socket, it is ``@``.
+        """
 
     def fileno(self) -> int:
         """Return a descriptor to poll for readability, or a negative number if there is none."""
@@ -185,7 +187,7 @@ class SocketChannel:
 
 class SocketListener:
     """A listening socket.  If ``host`` is given, :attr:`address` shows it instead of the socket's own host.
-    Log lines still show the socket's own.
+    Log lines always show the socket's own host.
     """
 
     def __init__(self, sock: socket.socket, host: str = "") -> None:

@@ -25,7 +25,9 @@ class Threads(Protocol):
 
 
 class WorkerThreads:
-    """Trio's threads, with a limit of their own that other users of Trio's threads can't exhaust."""
+    """Runs calls in Trio's worker threads.  It has its own limit on the number of threads, so other code that
+    uses many threads can't make these calls wait.
+    """
 
     def __init__(self) -> None:
         self._limiter = trio.CapacityLimiter(_MOST_THREADS)

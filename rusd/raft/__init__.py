@@ -1,4 +1,5 @@
-"""The Raft consensus algorithm: one log, replicated on several servers.
+"""The Raft consensus algorithm: one log, replicated on several servers.  This package calls each server a
+*replica*, and the other servers its *peers*.
 
 The cluster keeps working while a majority of its servers is up.  Once an entry is
 committed, it is never lost.  This package implements the algorithm as two texts describe

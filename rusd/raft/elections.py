@@ -254,7 +254,7 @@ class Elections(Reads):
             )
 
     def become_leader(self) -> None:
-        """Become leader, and append an empty entry (§5.2, §8)."""
+        """Become leader, and append a blank entry (§5.2, §8)."""
         self.restart_clock()
         self._enter(Role.LEADER, self.id)
         self.start_replicating()
@@ -263,10 +263,10 @@ class Elections(Reads):
         self.append_blank_entry()
 
     def append_blank_entry(self) -> None:
-        """Append the empty entry with which a leader begins its term (§8).
+        """Append the blank entry with which a leader begins its term (§8).
 
         Entries of earlier terms can be committed only together with an entry of the current
-        term (§5.4.2).  With the empty entry, the leader can commit them without waiting for a
+        term (§5.4.2).  With the blank entry, the leader can commit them without waiting for a
         proposal.
         """
         self.append_entries([Entry(self.term, self.log.last_index + 1)])

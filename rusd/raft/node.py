@@ -249,7 +249,8 @@ class Node(Elections):
         return self._make_ready(self._outstanding, self.log.take_unpersisted(), waiting, committed, mark)
 
     def persisted(self, term: int, index: int) -> None:
-        """Record that the data of the last ``Ready`` with ``must_sync`` is durable.
+        """Record that the caller has written and synced the data of a ``Ready``.  Call this once for each
+        ``Ready`` whose ``must_sync`` is true.
 
         The arguments are the ``mark`` of this ``Ready``.  Entries that a new leader has replaced
         in the meantime do not count as durable.

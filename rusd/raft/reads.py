@@ -47,7 +47,8 @@ class Reads(Replication):
         self._round_acks = set()
 
     def read_index(self, context: bytes) -> None:
-        """Ask for a read index.  The answer appears in ``Ready.reads`` with the same ``context``.
+        """Ask up to which index the log must be applied before a read may be answered.  The answer appears in
+        ``Ready.reads`` with the same ``context``.
 
         ``context`` can be any bytes.  The caller uses it to recognise its read.
 
@@ -76,7 +77,7 @@ class Reads(Replication):
         return self.has_committed_in_own_term()
 
     def is_confirmed_leader(self) -> bool:
-        """Return whether a majority has answered the current round (thesis 6.4, step 3)."""
+        """Return whether a majority has answered the current round of heartbeats (thesis 6.4, step 3)."""
         return quorum.has_majority(self.configuration.voters, self._round_acks)
 
     def wants_read_round(self) -> bool:
@@ -84,7 +85,7 @@ class Reads(Replication):
         return bool(self._gathering) and not self._confirming and self.may_serve_reads()
 
     def begin_read_round(self) -> None:
-        """Start a round for all waiting reads (thesis 6.4, step 2)."""
+        """Start a round of heartbeats for all waiting reads (thesis 6.4, step 2)."""
         self._confirming, self._gathering = self._gathering, []
         self._read_index = self.commit_index
         self._read_round += 1
@@ -112,7 +113,7 @@ class Reads(Replication):
         self._gathering.append((message.from_, message.context))
 
     def on_read_index_response(self, message: Message) -> None:
-        """Return the read, which the leader has confirmed, with the next ``Ready``."""
+        """Handle the leader's confirmation of a read.  The read appears in the next ``Ready``."""
         self._reads.append(ReadState(message.index, message.context))
 
     def _confirm_reads(self) -> None:

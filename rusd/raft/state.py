@@ -187,7 +187,8 @@ class State:
         self._reads: list[ReadState] = []
         self._snapshot: Snapshot | None = None
         self.expects_entries = False
-        """While the caller sets this, a leader sends a new commit index only with entries or heartbeats.
+        """Set by the caller if more entries will come soon.  A leader then sends no extra message to announce
+        a new commit index, but sends this index with the next entries or heartbeat.
 
         This saves messages if the next entries come soon.  It is safe, because followers only apply later.
         """

@@ -24,8 +24,8 @@ class Address:
         self.name = name
         """The name of the client.  Pass it as ``client`` to select this client's calls."""
         self.urls = list(urls)
-        """The client's URLs.  A cluster has one for each member, and a single server has one for each
-        endpoint.
+        """The client's URLs.  In a cluster, there is one for each member.  On a single server, the argument
+        ``endpoints`` of ``address_for`` sets their number.
         """
         self.endpoints = [urlsplit(url).netloc for url in urls]
         """The same addresses as :attr:`urls`, without ``http://`` or ``https://``."""

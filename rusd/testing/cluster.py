@@ -117,7 +117,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
 
     @property
     def leader(self) -> int:
-        """The number of the member that leads, once a majority of the members follows it.
+        """The number of the member that leads.  Reading it waits until a majority of the members follows one
+        leader.
 
         Raises :class:`RuntimeError` if there is none after 30 s.
         """
@@ -137,7 +138,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
     # -- data
 
     def advance(self, seconds: float) -> None:
-        """Let leases get older by ``seconds``.  When this returns, those that have expired are gone.
+        """Make all leases ``seconds`` older.  When this returns, the expired leases are gone.
 
         If there is no leader, this waits for one first, as :attr:`leader` does.
         """

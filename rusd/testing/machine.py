@@ -21,10 +21,12 @@ class Machine:
         self.name = name
         self.standstill = standstill or Pause()
         self.server: rusd.Server | None = None
-        """The latest server that got as far as serving clients."""
+        """The most recent ``Server`` that has begun to serve clients, or None.  Each restart creates a new
+        one.
+        """
         self.is_serving = False
         self.failure: Exception | None = None
-        """The error with which the latest server has ended by itself, if it has."""
+        """The exception that has ended the most recent server, or None."""
         self.ended = trio.Event()
         self.ended.set()
         self._settled = trio.Event()
@@ -49,7 +51,7 @@ class Machine:
         nursery.start_soon(self._serve, config, environment, memory, name=f"server {self.name}")
 
     async def wait_serving(self) -> None:
-        """Wait until the server serves clients or has ended.  Raises :attr:`failure`."""
+        """Wait until the server serves clients or has ended.  If it has failed, raise :attr:`failure`."""
         await self._settled.wait()
         if self.failure is not None:
             raise self.failure

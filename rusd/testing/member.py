@@ -89,7 +89,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         self._is_in_cluster = shared_faults is not None
         self._clock = RealClock() if pause is None else PausableClock(pause)
         self.lease_clock = LeaseClock(self._clock, frozen=frozen_time)
-        """The time of leases on this member.  Change it only in the event loop."""
+        """The clock by which leases expire on this member.  Change it only in the event loop."""
         self._hooks = ControlHooks(self._faults)
         self._disk: MemoryDisk | None = None
         self._log = RecentLines()
@@ -116,7 +116,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         return str(self._log)
 
     def advance(self, seconds: float) -> None:
-        """Let leases get older by ``seconds``.  When this returns, those that have expired are gone.
+        """Make all leases ``seconds`` older.  When this returns, the expired leases are gone.
 
         Raises :class:`ValueError` on a member of a cluster that is not its leader.
         """
@@ -171,7 +171,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def crashes(self) -> Crashes:
-        """The crash points of this member."""
+        """The object that makes this member crash or sleep at named points in its code."""
         return self._crashes
 
     @property
@@ -207,7 +207,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def is_paused(self) -> bool:
-        """Whether the server stands still."""
+        """Whether the server is paused."""
         return self.standstill.active
 
     @property

@@ -30,7 +30,9 @@ class WithData(Faulty):
         raise NotImplementedError
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
-        """Write a key, and return the revision.  ``lease`` is the id of a client's lease."""
+        """Write a key, and return the revision.  To attach the key to a lease that a client has created, pass
+        its id as ``lease``.
+        """
         return self._loop.run(self.data.put, key, value, lease)
 
     def get(self, key: Text) -> bytes | None:

@@ -65,7 +65,9 @@ class Run:
     """The result of :meth:`rusd.testing.Etcd.explore`, which says how the actors of one run have ended."""
 
     gave_up: list[str]
-    """The names of the actors that the explorer has crashed, or that have failed after a fault."""
+    """The names of the actors that did not finish, because the explorer crashed them or because they failed
+    after a fault.
+    """
     results: dict[str, Any]
     """What each function has returned, by the name of its actor."""
     errors: dict[str, BaseException]

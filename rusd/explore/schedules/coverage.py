@@ -42,23 +42,25 @@ class Coverage:
     silent: tuple[str, ...] = ()
     """The actors that have made no call."""
     sleepers: tuple[str, ...] = ()
-    """The actors that slept for so long that the explorer let the others go on.  Because of this, some orders
-    were not tried.
+    """The actors that slept for a long time.  The explorer did not wait for them, so it has not tried some
+    orders of calls.
     """
     doubt: str = ""
-    """The headline of the first failure that the explorer could not confirm."""
+    """The headline of the first failure that the explorer saw but could not confirm, or ""."""
     failed: int = 0
     """How many runs have failed."""
     undecided: list[Undecided] = attrs.Factory(list)
-    """The runs that count as :attr:`unrepeated` or :attr:`inconclusive`, each with the token that repeats it
-    and the reason.
+    """The runs that count as :attr:`unrepeated` or :attr:`inconclusive`.  Each has a ``reason``, and a
+    ``token`` that you can pass as ``replay`` to run its schedule again.
     """
     untested: tuple[str, ...] = ()
     """The faults that the search was meant to try, but for which no run has clearly passed or failed."""
     deviation: str = ""
     """The first call at which the program behaved differently than in an earlier run."""
     stopped_by: str = ""
-    """The reason why the search ended early, unless it had simply used up its number of runs."""
+    """What ended the search early, for example "the first failure".  It is "" if the search has finished, or
+    has reached its limit of runs.
+    """
     warnings: list[AssertionError] = attrs.Factory(list)
     """The findings that are only warnings."""
 

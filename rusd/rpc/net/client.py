@@ -90,7 +90,7 @@ class ClientStream:
         self._call.end()
 
     async def receive(self) -> bytes | None:
-        """Return the next message, or ``None`` after the last one of a call that ended well.
+        """Return the next message, or ``None`` if the call has succeeded and has no more messages.
 
         Raises :class:`StatusError` if the call has failed.
         """
@@ -110,7 +110,7 @@ class ClientStream:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the status is known.  Messages may still wait to be received."""
+        """Whether the call has ended, with or without an error.  Messages may still wait to be received."""
         return self._call.ended
 
     @property
@@ -220,7 +220,7 @@ class Client:
 
     @property
     def held_bytes(self) -> int:
-        """Bytes that calls have sent and the socket has not taken yet."""
+        """The number of bytes that are queued for sending, but not yet written to the socket."""
         left = self.link.left_bytes if self.link is not None else 0
         return self.engine.http2.sender.queued_bytes + left
 
@@ -231,7 +231,9 @@ class Client:
             self.link.close()
 
     def dispose(self) -> None:
-        """Cut the reference cycles, so that the memory is freed without the garbage collector."""
+        """Break this client's reference cycles, so that its memory is freed without waiting for the garbage
+        collector.
+        """
         if self.watchdog is not None:
             self.watchdog.stop()
         self.watchdog = self.link = None
