@@ -322,7 +322,7 @@ def test_the_manuals_count_the_mistakes_and_the_lines() -> None:
     manual, tour = ((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("course.md", "raft.md"))
     count = len(mistakes.MISTAKES)
     assert f"one of {count} bugs" in manual and f"| {count} of {count} |" in manual
-    assert f"which has {len(mistakes.source().splitlines())}." in tour
+    assert f"which has {len(mistakes.source().splitlines())} lines." in tour
 
 
 def test_the_story_in_the_manual_is_what_the_grader_prints(course: Course) -> None:
