@@ -41,7 +41,7 @@ IN_MEMORY = ":memory:"
 """The value of ``data_dir`` with which a server keeps its data only in memory."""
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
-NO_BBOLT = "rusd doesn't store its data in bbolt"
+NO_BBOLT = "rusd doesn't use bbolt, which is etcd's database"
 NO_TRACING = "rusd sends no traces"
 
 _PEER_URLS = (Url("http", "localhost", 2380),)
@@ -219,7 +219,7 @@ class Config:
         "all members of a new cluster, as name=url,other=url; repeat a name if its member has several URLs",
     )
     initial_cluster_state: str = flag(
-        one_of("new", "existing"), "new", "new to create a cluster, or existing to join one that is running"
+        one_of("new", "existing"), "new", '"new" creates a cluster, and "existing" joins one that is running'
     )
     initial_cluster_token: str = flag(
         STRING,
@@ -233,13 +233,13 @@ class Config:
         BOOL, True, "refuse to add or remove a member if too few working members would be left for a majority"
     )
     pre_vote: bool = flag(
-        BOOL, True, "before starting an election, ask the other members whether it could be won"
+        BOOL, True, "before starting an election, ask the other members whether they would vote for this one"
     )
     max_learners: int = flag(INT, 1, "how many learners (members without a vote) the cluster may have")
     auto_compaction_mode: str = flag(
         STRING,
         "periodic",
-        "what --auto-compaction-retention counts: periodic for time, or revision for revisions",
+        'with "periodic", --auto-compaction-retention is a time; with "revision", it counts revisions',
     )
     auto_compaction_retention: str = flag(
         STRING,
@@ -290,7 +290,8 @@ class Config:
     discovery_insecure_transport: bool = flag(
         BOOL,
         True,
-        "use no TLS for a discovery address like host:port, unless another flag for TLS is given",
+        "connect without TLS if an address in --discovery-endpoints is a plain host:port or a unix: socket; "
+        "any TLS flag for discovery, such as --discovery-cacert, overrides this",
     )
     discovery_insecure_skip_tls_verify: bool = flag(
         BOOL, False, "accept any certificate from the discovery service (unsafe)"
@@ -303,7 +304,7 @@ class Config:
     discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
     discovery_password: str = flag(STRING, "", "the password of --discovery-user")
     discovery_fallback: str = flag(
-        one_of("exit", "proxy"), "exit", "what to do if discovery fails; exit is the only choice"
+        one_of("exit", "proxy"), "exit", "what to do if discovery fails; the only choice is to exit"
     )
 
     cert_file: str = flag(STRING, "", "the certificate that this member shows to clients", heading="Security")
@@ -315,7 +316,8 @@ class Config:
     client_cert_file: str = flag(
         STRING,
         "",
-        "the certificate for calls to this member's own client port (default: that of --cert-file)",
+        "the certificate that etcd shows when it calls its own client port (default: that of --cert-file); "
+        "rusd makes no such calls",
     )
     client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
     client_crl_file: str = flag(STRING, "", "a list of revoked client certificates (CRL), which are refused")
@@ -376,13 +378,15 @@ class Config:
     host_whitelist: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
-        metadata=describe(HOSTS, "the host names that HTTP requests without TLS may use"),
+        metadata=describe(
+            HOSTS, "answer an HTTP request without TLS only if its URL has one of these host names"
+        ),
     )
 
     auth_token: str = flag(
         STRING,
         "simple",
-        "the kind of token that a client gets when it logs in: simple, or jwt followed by its options",
+        'the kind of token that a client gets when it logs in: "simple", or "jwt" followed by its options',
         heading="Access control",
     )
     bcrypt_cost: int = flag(
@@ -398,7 +402,9 @@ class Config:
         "show the server's running tasks at /debug/tasks; unlike etcd, rusd serves no profiles",
         heading="Monitoring and logging",
     )
-    metrics: str = flag(STRING, "basic", "basic, or extensive to add histograms of how long calls take")
+    metrics: str = flag(
+        STRING, "basic", '"basic" or "extensive", which adds histograms of how long calls take'
+    )
     listen_metrics_urls: tuple[Url, ...] = attrs.field(
         default=(),
         converter=as_urls,
@@ -410,13 +416,15 @@ class Config:
         converter=as_strings,
         metadata=describe(
             UNIQUE_STRINGS,
-            "where to write the log: stderr, stdout or the paths of files; default means stderr",
+            'where to write the log: "stderr", "stdout" or the paths of files; "default" means "stderr"',
         ),
     )
     log_level: str = flag(
         STRING, "info", "the least important level to log: debug, info, warn, error, panic or fatal"
     )
-    log_format: str = flag(STRING, "json", "json, or console for lines that are easier to read")
+    log_format: str = flag(
+        STRING, "json", 'the format of the log: "json" or "console", which is easier to read'
+    )
     enable_log_rotation: bool = flag(
         BOOL,
         False,
@@ -425,8 +433,8 @@ class Config:
     log_rotation_config_json: str = flag(
         STRING,
         ROTATION_DEFAULT,
-        "maxsize is the size of a full log file in MB; maxage is the days and maxbackups the number of old "
-        "files to keep, where 0 means no limit",
+        '"maxsize" is the size of a full log file in MB; "maxage" is how many days to keep old files; '
+        '"maxbackups" is how many old files to keep; for these two, 0 means no limit',
     )
     warning_apply_duration: float = flag(
         DURATION, 0.1, "log a warning if applying a request takes longer than this", was_experimental=True
@@ -510,7 +518,10 @@ class Config:
         was_experimental=True,
     )
     downgrade_check_time: float = flag(
-        DURATION, 5.0, "how often to check whether a downgrade has finished", was_experimental=True
+        DURATION,
+        5.0,
+        "while a cluster moves to an older version, how often to check whether all members have moved",
+        was_experimental=True,
     )
     unsafe_no_fsync: bool = flag(
         BOOL,
@@ -522,7 +533,8 @@ class Config:
     ready_file: str = flag(
         STRING,
         "",
-        "once clients are served, write the ids and addresses to this file as JSON; - is the standard output",
+        "once clients can connect, write the ids and addresses to this file as JSON; "
+        '"-" means the standard output',
         heading="Only in rusd",
     )
     control: str = flag(
@@ -544,8 +556,9 @@ class Config:
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "the memory that all watchers together may use, where each counts as 768 bytes plus its keys; above "
-        "this limit, the client that uses the most is refused; 0 means no limit",
+        "the memory that all watchers together may use; a watcher counts as 768 bytes plus the size of its "
+        "keys; at the limit, the client that uses the most is refused new watchers, and can lose its "
+        "largest watch stream; 0 means no limit",
     )
     # etcd has the following only in its configuration file.
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(

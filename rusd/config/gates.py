@@ -23,13 +23,15 @@ GATES: Mapping[str, Gate] = MappingProxyType(
         "FastLeaseKeepAlive": Gate(True, "BETA", "renewals never wait for other requests"),
         "InitialCorruptCheck": Gate(False, "ALPHA"),
         "LeaseCheckpoint": Gate(False, "ALPHA"),
-        "LeaseCheckpointPersist": Gate(False, "ALPHA", "checkpoints are always kept"),
+        "LeaseCheckpointPersist": Gate(False, "ALPHA", "the checkpoints of leases are always stored"),
         "PriorityRequest": Gate(False, "ALPHA", "requests are applied in the order of the log"),
         "SetMemberLocalAddr": Gate(
             False, "ALPHA", "the system chooses the address for calls to other members"
         ),
         "StopGRPCServiceOnDefrag": Gate(False, "ALPHA", "defragmentation never interrupts the service"),
-        "TxnModeWriteWithSharedBuffer": Gate(True, "BETA", "it is about the buffers of etcd's storage"),
+        "TxnModeWriteWithSharedBuffer": Gate(
+            True, "BETA", "it tunes etcd's database, which rusd doesn't use"
+        ),
     }
 )
 
