@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import stat
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
@@ -19,16 +21,22 @@ def is_self_contained(processes: Collection[int], ports: Collection[int], folder
     try:
         sockets = set(_shared_sockets(ports))
         for process in processes:
-            for link in Path(f"/proc/{process}/fd").iterdir():
-                target = os.readlink(link)
+            for target, is_written in _open_files(process):
                 # Java keeps its statistics in a file that is named after the process.
                 is_shared = target.startswith("/") and not target.startswith(private)
                 is_shared &= os.path.basename(target) != str(process)
-                if target in sockets or (is_shared and link.lstat().st_mode & 0o200):  # open for writing
+                if target in sockets or (is_shared and is_written):
                     return False
     except OSError:
         return False
     return bool(processes)
+
+
+def _open_files(process: int) -> Iterator[tuple[str, bool]]:
+    """Yield the name of each open file or socket, and whether it is open for writing."""
+    for link in Path(f"/proc/{process}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # it has just been closed
+            yield os.readlink(link), bool(link.lstat().st_mode & stat.S_IWUSR)
 
 
 def _shared_sockets(ports: Collection[int]) -> Iterator[str]:
