@@ -167,7 +167,7 @@ class Applier:
         if entry.type == EntryType.CONFIGURATION:
             self._apply_configuration(entry)
             return
-        if not entry.data:  # every leader begins its term with an empty entry
+        if not entry.data:  # every leader begins its term with a blank entry
             self.applied_index, self.applied_term = entry.index, entry.term
             return
         _, member, boot, number, decided_in = proposal.read_head(entry.data)

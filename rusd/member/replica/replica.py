@@ -447,7 +447,7 @@ class Replica:
     async def wait_for_leader(self) -> None:
         """Wait until there is a leader and this member has applied the leader's first entry.
 
-        Every leader begins its term with an empty entry.  After this member has applied the empty entry, its
+        Every leader begins its term with a blank entry.  After this member has applied the blank entry, its
         state contains all writes that were acknowledged before the election.
 
         If this member is the only voter, the election begins at once, without waiting for the election

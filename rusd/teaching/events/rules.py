@@ -96,7 +96,7 @@ RULES = {
     "blank-entry": Rule(
         "A leader begins with a blank entry",
         "§8, 6.4",
-        "A new leader appends an empty entry. Without one of its own term, it could not commit older ones.",
+        "A new leader appends a blank entry. Without one of its own term, it could not commit older ones.",
         "Elections.append_blank_entry",
         "AppendsNoEmptyEntry",
         "blank-entry",

@@ -111,7 +111,7 @@ class IgnoresOldTerms(Node):
 
 
 class AppendsNoEmptyEntry(Node):
-    """Breaks §8: a new leader appends an empty entry."""
+    """Breaks §8: a new leader appends a blank entry."""
 
     def append_blank_entry(self) -> None:
         pass
