@@ -8,11 +8,13 @@ all pass.  Each request is one that a real server could send, because a correct 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from enum import Enum, auto
 from functools import partial
 from operator import methodcaller
 from typing import Any, NamedTuple
 
 from rusd.teaching.course.interface import (
+    LEADERS_MESSAGES,
     AppendEntries,
     AppendEntriesReply,
     Entry,
@@ -32,6 +34,14 @@ Disk = Mapping[str, Any]
 """A disk at one moment.  A save makes a new one, so the same object has the same content."""
 
 _FAR = 1_000_000  # a term or an index that no run reaches
+
+
+class Audit(Enum):
+    """When copies are started."""
+
+    NEVER = auto()
+    EACH_PROMISE = auto()
+    EACH_SAVE = auto()  # also after each later save, which must not undo a promise
 
 
 class _Request(NamedTuple):
@@ -93,10 +103,11 @@ class Auditor:
         self._work = 0
         self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
         self._votes: dict[tuple[int, int], int] = {}  # the candidate, by voter and term
+        self._last_votes: dict[int, tuple[int, int]] = {}  # term and candidate, by voter
+        self._confirmed: dict[int, _Request] = {}  # the longest log of the latest term, by its follower
         self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
-        self._kept: dict[
-            int, tuple[Disk, tuple[int, int]]
-        ] = {}  # by server: a disk, and an entry that it has
+        # By server: a disk, and an entry that it has.
+        self._kept: dict[int, tuple[Disk, tuple[int, int]]] = {}
 
     def arrived(self, sender: int, receiver: int, message: object) -> None:
         """Note a message that the referee has accepted when it left."""
@@ -115,12 +126,15 @@ class Auditor:
 
     def sent(self, server: int, receiver: int, message: object, disk: Disk) -> None:
         """Note what a message promises."""
-        if isinstance(message, AppendEntries | InstallSnapshot):
+        if isinstance(message, LEADERS_MESSAGES):
             self._voted(server, disk, message.term, server)
         elif isinstance(message, RequestVoteReply):
             if message.voteGranted:
                 self._voted(server, disk, message.term, receiver)
         elif (request := self._requests.get(server)) and _confirms(message, receiver, request):
+            before = self._confirmed.get(server, request)
+            if (request.term, request.last) >= (before.term, before.last):
+                self._confirmed[server] = request
             if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat confirms it again
                 self._note(self._keeps_entry, server, disk, request)
             if (key := (server, request.term, request.reply)) not in self._followed:
@@ -129,6 +143,13 @@ class Auditor:
                     self._note(self._keeps_vote, server, disk, request.term, candidate)
                 elif request.term > 1:
                     self._note(self._keeps_term, server, disk, request)
+
+    def saved(self, server: int, disk: Disk) -> None:
+        """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
+        if vote := self._last_votes.get(server):
+            self._note(self._keeps_vote, server, disk, *vote)
+        if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
+            self._note(self._keeps_entry, server, disk, request, "has confirmed")
 
     def committed(self, server: int, entry: Entry, disks: Mapping[int, Disk], *, is_figure_8: bool) -> None:
         """Note that a server is the first to apply an entry."""
@@ -148,6 +169,7 @@ class Auditor:
     def _voted(self, server: int, disk: Disk, term: int, candidate: int) -> None:
         if (server, term) not in self._votes:
             self._votes[server, term] = candidate
+            self._last_votes[server] = term, candidate
             self._note(self._keeps_vote, server, disk, term, candidate)
 
     def _note(self, check: Callable[..., None], *arguments: Any) -> None:
@@ -172,10 +194,10 @@ class Auditor:
                 SAVE_FIRST, f"{text} that starts from its disk follows one of term {request.term - 1}"
             )
 
-    def _keeps_entry(self, server: int, disk: Disk, request: _Request) -> None:
+    def _keeps_entry(self, server: int, disk: Disk, request: _Request, act: str = "confirms") -> None:
         if self._lacks(server, disk, request.last):
             what = "the snapshot" if request.reply is InstallSnapshotReply else "the entries"
-            text = f"{name(server)} confirms {what} up to {position(*request.last)} to {name(request.leader)}"
+            text = f"{name(server)} {act} {what} up to {position(*request.last)} to {name(request.leader)}"
             vote = "votes for a candidate whose log ends before that"
             cause = "So the disk lacks something, or the copy compares the logs wrongly"
             raise Broken(SAVE_FIRST, f"{text}, but a copy that starts from its disk {vote}. {cause}")

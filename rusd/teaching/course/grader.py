@@ -11,6 +11,7 @@ import attrs
 
 from rusd.base.shrinking import shrink
 from rusd.teaching.course.console import Listener, captured
+from rusd.teaching.course.copies import Audit
 from rusd.teaching.course.foreign.adapter import Foreign, Record
 from rusd.teaching.course.loading import Code
 from rusd.teaching.course.progress import Bounds, Run, Topic
@@ -84,13 +85,17 @@ def replay(program: Code, case: Case, witness: Witness, output: Listener | None)
 
 def _run(program: Code, case: Case, witness: Witness, bounds: Bounds = _BOUNDS) -> Run:
     topics = case.stage.topics
-    checks_disks = Topic.CRASHES in topics
+    audit = Audit.EACH_SAVE
     if Topic.WRITES in topics and isinstance(case.seed, int):
         # A Raft that fails these two checks fails them in many runs, and they would take half of all calls.
-        checks_disks &= case.seed % 2 == 1
+        if case.seed % 2 == 0:
+            audit = Audit.NEVER
+        elif case.seed % 8 != 1:
+            audit = Audit.EACH_PROMISE
         if case.seed % 5:
             bounds = attrs.evolve(bounds, quiet_ticks=_BRIEF_QUIET_TICKS)
-    return Run(World(program, case.size, witness, checks_disks=checks_disks), topics, bounds)
+    world = World(program, case.size, witness, audit if Topic.CRASHES in topics else Audit.NEVER)
+    return Run(world, topics, bounds)
 
 
 def _discard(_: str) -> None:
@@ -106,7 +111,7 @@ def _play(program: Code, case: Case) -> tuple[Case, Run]:
             case.stage.situations[case.seed][1](director)
         else:
             Weather(director, case.chance).blow()
-        director.settle()
+        director.settle(is_idle=isinstance(case.seed, str) or case.seed % 7 < 4)
 
     return _outcome(run, case, direct, _discard), run
 

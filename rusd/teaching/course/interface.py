@@ -104,6 +104,10 @@ class InstallSnapshotReply(Message):
     matchIndex: int = 0
 
 
+LEADERS_MESSAGES = (AppendEntries, InstallSnapshot)
+"""Only a leader sends these."""
+
+
 class Host(Protocol):
     """The network, the disk and the state machine of one server.  No method calls back into the Raft."""
 
@@ -134,6 +138,7 @@ class Encoded:
 
 
 _SHARED = frozenset({int, bool, float, str, bytes, type(None), Entry, Snapshot, Encoded})
+_FLAT = frozenset({RequestVote, RequestVoteReply, AppendEntriesReply, InstallSnapshot, InstallSnapshotReply})
 
 
 def copied(value: Any) -> Any:
@@ -145,13 +150,20 @@ def copied(value: Any) -> Any:
     if kind in _SHARED:
         return value
     if kind is list:
-        return [each if type(each) is Entry else copied(each) for each in value]
+        return [each if type(each) is Entry else copied(each) for each in value] if value else []
     if kind is dict:
-        return {key: copied(each) for key, each in value.items()}
-    if kind.__module__ == __name__ and isinstance(value, Message) and value.extra is None:
-        if not isinstance(value, AppendEntries):
-            return value
-        previous = value.prevLogIndex, value.prevLogTerm
-        entries = copied(value.entries)
-        return AppendEntries(value.term, value.leaderId, *previous, entries, value.leaderCommit, value.round)
+        return {key: each if type(each) in _SHARED else copied(each) for key, each in value.items()}
+    if kind in _FLAT and type(value.extra) in _SHARED:
+        return value
+    if kind is AppendEntries:
+        return AppendEntries(
+            value.term,
+            value.leaderId,
+            value.prevLogIndex,
+            value.prevLogTerm,
+            copied(value.entries),
+            value.leaderCommit,
+            value.round,
+            extra=None if value.extra is None else copied(value.extra),
+        )
     return copy.deepcopy(value)

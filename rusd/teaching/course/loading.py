@@ -59,6 +59,8 @@ class Code(ABC):
     path: str
     turns: int
     """How long the latest call has taken, in turns of loops."""
+    takes_many_ticks = False
+    """Whether a server has ``on_ticks(most)``, which may let several ticks pass, and returns their number."""
     is_slow = False
     """Whether a call has run into a limit of real time or of output, so that no run should be repeated."""
 

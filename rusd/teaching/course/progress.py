@@ -8,20 +8,23 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from enum import Flag, auto
+from itertools import count
 
 import attrs
 
 from rusd.teaching.course.interface import (
+    LEADERS_MESSAGES,
     AppendEntries,
     AppendEntriesReply,
     Entry,
-    InstallSnapshot,
     RequestVote,
     RequestVoteReply,
 )
 from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
-from rusd.teaching.course.wording import name, names
-from rusd.teaching.course.world import Kind, Step, World
+from rusd.teaching.course.wording import label, name, names
+from rusd.teaching.course.world import Kind, Machine, Step, World
+
+_CALMS = frozenset({Kind.SETTLE, Kind.REPAIR, Kind.COMPACT})
 
 
 class Topic(Flag):
@@ -46,6 +49,7 @@ class Bounds:
     ticks: int = 1000
     ticks_per_command: int = 10  # for a leader that goes back, and then forward, by one entry per heartbeat
     quiet_ticks: int = 45
+    retry_ticks: int = 50
     repair_ticks: int = 50
     repair_steps: int = 100  # each heartbeat can start another search, so ticks alone let a slow one pass
     kept_entries: int = 50
@@ -82,15 +86,14 @@ class Run:
         self.steps.append(step)
         self.last_begins = len(self.small_steps)
         try:
-            match step.kind:
-                case Kind.SETTLE:
-                    self._settle(step)
-                case Kind.REPAIR:
-                    self._repair(step)
-                case Kind.COMPACT:
-                    self._compact(step)
-                case _:
-                    self._small(step)
+            if step.kind not in _CALMS:
+                self._small(step)
+            elif step.kind is Kind.SETTLE:
+                self._settle(step)
+            elif step.kind is Kind.REPAIR:
+                self._repair(step)
+            else:
+                self._compact(step)
         finally:
             self.world.witness.stepped(self.world, step)
 
@@ -99,33 +102,59 @@ class Run:
         self.world.do(step)
 
     def _settle(self, step: Step) -> None:
-        """Demand a stable leader among all servers but ``step.group``, a write, and then a read."""
-        world, commands = self.world, self.world.referee.commands
-        present = [machine for machine in world.machines.values() if machine.number not in step.group]
-        served = read = asked = ticks = 0
-        command = problem = ""
-        for ticks in self._calm(step):
+        """Demand a stable leader among all servers but ``step.group``, which serves its clients."""
+        served = ticks = 0
+        problems: Iterator[str] = iter(())
+        problem = ""
+        for ticks in self._calm(step):  # noqa: B007 - the message needs it
             if not self._leader:
                 problem = "there is no leader: no server has sent an AppendEntries"
                 continue
-            leader, problem = world.machines[self._leader], ""
-            if Topic.WRITES in self.topics and served != self._term:
-                served, command, read = self._term, self._write(), 0
-            if command:
-                behind = [each.number for each in present if not 0 < commands[command] <= each.applied]
-                if behind:
-                    problem = f"the command {command} is not applied on {names(behind)}"
-                elif Topic.READS in self.topics:
-                    if not read:
-                        self.small_steps.append(Step(Kind.READ, leader.number))
-                        read, asked = world.read(leader), ticks
-                    if read not in leader.answered:
-                        problem = f"{name(leader.number)} has not answered read {read}, of tick {asked}"
+            if served != self._term:
+                served, problems = self._term, self._clients(step)
+            problem = next(problems, "")
             if self._quiet < self._bounds.quiet_ticks:
                 problem = f"no leader stays in office for {self._bounds.quiet_ticks} ticks{self._rival}"
             if not problem:
                 return
         raise Broken(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
+
+    def _clients(self, step: Step) -> Iterator[str]:
+        """Play the clients of one leader.  Return for each tick what they still wait for."""
+        if Topic.WRITES not in self.topics:
+            return
+        referee, leader = self.world.referee, self.world.machines[self._leader]
+        present = [each for each in self.world.machines.values() if each.number not in step.group]
+        reads: list[int] = []
+        if step.other:  # a new command would hide that the leader needs one to go on
+            if last := referee.last_entries.get(self._term):
+                while behind := [each.number for each in present if each.applied < last.index]:
+                    yield f"the leader's entry {label(last)} is not applied on {names(behind)}"
+            if Topic.READS in self.topics:
+                yield from self._patient_reader(leader)
+                reads.append(self._read())  # the command's commit overtakes it
+        command = self._write()
+        while behind := [
+            each.number for each in present if not 0 < referee.commands[command] <= each.applied
+        ]:
+            yield f"the command {command} is not applied on {names(behind)}"
+        if Topic.READS in self.topics:
+            reads += [self._read(), self._read()]
+            yield f"{name(leader.number)} has not answered read {reads[-1]}"
+            reads.append(self._read())
+            for read in reads:
+                while read not in leader.answered:
+                    yield f"{name(leader.number)} has not answered read {read}"
+
+    def _patient_reader(self, leader: Machine) -> Iterator[str]:
+        """Ask again and again, because a new leader may ignore reads until it knows what is committed."""
+        reads: list[int] = []
+        for tick in count():
+            if tick % self._bounds.retry_ticks == 0:
+                reads.append(self._read())
+            if leader.answered.intersection(reads):
+                return
+            yield f"{name(leader.number)} has got no command, and has answered no read since read {reads[0]}"
 
     def _repair(self, step: Step) -> None:
         """Demand that ``step.server`` soon applies one of the entries that it has missed."""
@@ -173,6 +202,10 @@ class Run:
         self.small_steps.append(Step(Kind.WRITE, self._leader, 1))
         return self.world.write(self.world.machines[self._leader])
 
+    def _read(self) -> int:
+        self.small_steps.append(Step(Kind.READ, self._leader))
+        return self.world.read(self.world.machines[self._leader])
+
     def _calm(self, step: Step) -> Iterator[int]:
         """End the faults of all servers but ``step.group``, and let ticks pass until the time is up.
 
@@ -185,12 +218,13 @@ class Run:
         for number, machine in world.machines.items():
             if number not in step.group and (machine.saves_left or not machine.is_up):
                 self._small(Step(Kind.FAIL_SAVE if machine.is_up else Kind.RESTART, number))
+        timeouts = {number: Step(Kind.TIMEOUT, number) for number in world.machines}
         for tick in range(self._bounds.ticks + self._bounds.ticks_per_command * len(world.referee.commands)):
             world.witness.stepped(world, step, tick)
             if world.network.in_flight:
                 self._small(Step(Kind.DELIVER))
             for number, machine in world.machines.items():
-                self.small_steps.append(Step(Kind.TIMEOUT, number))
+                self.small_steps.append(timeouts[number])
                 if not world.tick(machine):
                     self.small_steps.pop()
             self._listen(step.group)
@@ -199,10 +233,10 @@ class Run:
     def _listen(self, away: tuple[int, ...]) -> None:
         """Tell from the messages of this tick which server leads."""
         self._quiet += 1
-        for sender, _, message, *_ in self.world.network.in_flight:
+        for sender, _, message, _, _ in self.world.network.in_flight:
             if sender in away:
                 continue
-            if isinstance(message, AppendEntries | InstallSnapshot):
+            if isinstance(message, LEADERS_MESSAGES):
                 if message.term > self._term:
                     self._leader, self._term, self._quiet, self._is_deposed = sender, message.term, 0, False
                 elif message.term < self._term:
@@ -210,7 +244,7 @@ class Run:
                         0,
                         f": {name(sender)} still acts as leader of term {message.term}",
                     )
-            elif isinstance(message, RequestVote | RequestVoteReply | AppendEntriesReply):
+            elif isinstance(message, (RequestVote, RequestVoteReply, AppendEntriesReply)):
                 self._is_deposed |= message.term > self._term
                 if isinstance(message, RequestVote):
                     self._quiet, self._rival = 0, f": the elections have reached term {message.term}"

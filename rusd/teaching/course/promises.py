@@ -122,13 +122,16 @@ class Referee:
         # By server and origin: how many reads there were when the origin sent the latest news that has come.
         self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # of clients: the index at which each was applied, or 0
+        self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
+        self.largest_batch = 0  # of entries in one message
         self.led: dict[int, int] = {}  # the latest term in which each server has acted as a leader
         self.term = 0  # the highest of them
 
     def sent(self, sender: int, receiver: int, message: object) -> None:
         """Check a message that leaves."""
         if isinstance(message, AppendEntries):
-            _check_numbers(message, "term", "prevLogIndex", "prevLogTerm")
+            if not type(message.term) is type(message.prevLogIndex) is type(message.prevLogTerm) is int:
+                _check_numbers(message, "term", "prevLogIndex", "prevLogTerm")
             self._leads(sender, message.term)
             self._shows_log(sender, message)
         elif isinstance(message, InstallSnapshot):
@@ -138,15 +141,18 @@ class Referee:
             _check_numbers(message.snapshot, "lastIncludedIndex", "lastIncludedTerm")
             self._leads(sender, message.term)
         elif isinstance(message, Message):
-            _check_numbers(message, "term")
+            if type(message.term) is not int:
+                _check_numbers(message, "term")
             if isinstance(message, RequestVoteReply) and message.voteGranted:
                 first = self._votes.setdefault((sender, message.term), receiver)
                 if first != receiver:
                     text = f"{name(sender)} votes for {name(receiver)} in term {message.term}"
                     raise Broken(ONE_VOTE, f"{text}, in which it has already voted for {name(first)}")
 
-    def arrived(self, sender: int, receiver: int, message: object) -> None:
-        """Note what a server may know from now on."""
+    def arrived(self, sender: int, receiver: int, message: object, news: tuple[int, ...]) -> None:
+        """Note what a server may know from now on.  ``news`` is what :meth:`news` has returned for it."""
+        if news and news != self._news[receiver]:
+            self._news[receiver] = tuple(map(max, self._news[receiver], news))
         if isinstance(message, AppendEntries):
             for entry in message.entries:
                 self._holders[entry.index, entry.term].update((sender, receiver))
@@ -159,11 +165,6 @@ class Referee:
             return ()
         known = self._news[sender]
         return (*known[: sender - 1], len(self._reads), *known[sender:])
-
-    def hears(self, receiver: int, news: tuple[int, ...]) -> None:
-        """Note the :meth:`news` of a message that arrives."""
-        if news:
-            self._news[receiver] = tuple(map(max, self._news[receiver], news))
 
     def _leads(self, server: int, term: int) -> None:
         if self.led.get(server) == term:
@@ -181,7 +182,7 @@ class Referee:
     def _shows_log(self, leader: int, message: AppendEntries) -> None:
         """Check the part of its log that a leader shows in a message."""
         entries: object = message.entries
-        if not isinstance(entries, list | tuple):
+        if not isinstance(entries, (list, tuple)):
             raise Broken(INTERFACE, f"entries must be a list, not {text_of(entries)}")
         index, term = message.prevLogIndex, message.prevLogTerm
         self._is_complete(leader, message.term, index, term)
@@ -194,6 +195,12 @@ class Referee:
             if problem := self._facts.holds(leader, entry, term if index else None):
                 raise Broken(LOG_MATCHING, problem)
             index, term = entry.index, entry.term
+        if not entries:
+            return
+        self.largest_batch = max(self.largest_batch, len(entries))
+        last: Entry = entries[-1]
+        if term == message.term and index >= self.last_entries.get(term, last).index:
+            self.last_entries[term] = last
 
     def _is_complete(self, leader: int, led: int, index: int, term: int) -> None:
         known = self._facts.committed.get(index)

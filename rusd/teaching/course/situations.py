@@ -9,26 +9,66 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 
-from rusd.teaching.course.interface import AppendEntries, RequestVote
+from rusd.teaching.course.interface import (
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshotReply,
+    RequestVote,
+    RequestVoteReply,
+)
 from rusd.teaching.course.progress import Run, Topic
-from rusd.teaching.course.world import Kind, Step
+from rusd.teaching.course.world import Kind, Machine, Step
 
 _MOST_ROUNDS = 12
 _LONG_LOG = 300
+_FEW_BATCHES = 30
+MORE_THAN_A_BATCH = 110
+"""More entries than most leaders put into one message, if they have a limit."""
+
+_ARRIVALS = frozenset({Kind.DELIVER, Kind.LATE})
+_REPLIES = (RequestVoteReply, AppendEntriesReply, InstallSnapshotReply)
 
 
 class Director:
-    """The words in which situations are written."""
+    """The words in which situations are written.
+
+    Some Rafts reply, save and apply only at their next tick.  They get that tick, or else most situations
+    would never come about.  ``nudges`` can withhold it.
+    """
 
     def __init__(self, run: Run) -> None:
         self.topics = run.topics
         self.world = run.world
         self.servers = list(run.world.machines)
+        self.nudges: Callable[[], bool] = lambda: True
         self._run = run
+        self._waits_for_ticks = False  # whether such a tick has brought a reply
 
     def do(self, kind: Kind, server: int = 0, other: int = 0) -> None:
-        """Take a single step."""
+        """Take a step, and give a tick to each server that may be waiting for one."""
+        if kind is Kind.SNAPSHOT:
+            machine = self.world.machines[server]
+            if machine.is_up and machine.applied < self.world.referee.commit_index:
+                self._run.do(Step(Kind.TICK, server))
         self._run.do(Step(kind, server, other))
+        if kind in _ARRIVALS:
+            for machine in self.world.machines.values():
+                if machine.unanswered is not None:
+                    self._nudge(machine)
+
+    def _nudge(self, machine: Machine) -> None:
+        if (
+            machine.is_up
+            and (self._waits_for_ticks or not isinstance(machine.unanswered, _REPLIES))
+            and self.nudges()
+        ):
+            network = self.world.network
+            before = len(network.in_flight)
+            self._run.do(Step(Kind.TICK, machine.number))
+            self._waits_for_ticks |= any(
+                isinstance(each.message, _REPLIES) for each in network.in_flight[before:]
+            )
+        machine.unanswered = None
 
     @property
     def leader(self) -> int:
@@ -98,8 +138,16 @@ class Director:
 
     def write(self, server: int, count: int = 1) -> None:
         """Give a server commands, and let it send them if it waits for a tick to do so."""
-        self.do(Kind.WRITE, server, count)
-        if not any(letter.sender == server for letter in self.world.network.in_flight):
+        self._ask(Kind.WRITE, server, count)
+
+    def read(self, server: int) -> None:
+        """Ask a server for a read, and let it send its messages if it waits for a tick to do so."""
+        self._ask(Kind.READ, server, 0)
+
+    def _ask(self, kind: Kind, server: int, count: int) -> None:
+        before = len(self.world.network.in_flight)
+        self.do(kind, server, count)
+        if len(self.world.network.in_flight) == before:
             self.do(Kind.TIMEOUT, server)
 
     def commit(self, leader: int, count: int = 1) -> None:
@@ -113,9 +161,14 @@ class Director:
             for server in servers:
                 self.do(kind, server)
 
-    def settle(self, *away: int, kind: Kind = Kind.SETTLE, server: int = 0) -> int:
-        """End the faults of all servers but ``away``, demand progress, and return the leader."""
-        self._run.do(Step(kind, server, group=tuple(sorted(away))))
+    def settle(self, *away: int, kind: Kind = Kind.SETTLE, server: int = 0, is_idle: bool = False) -> int:
+        """End the faults of all servers but ``away``, demand progress, and return the leader.
+
+        With ``is_idle``, the cluster must first finish its work, and answer a read, without a new command.
+        """
+        self._run.do(Step(kind, server, is_idle, tuple(sorted(away))))
+        for machine in self.world.machines.values():
+            machine.unanswered = None
         return self.leader
 
 
@@ -254,6 +307,21 @@ def conflict(play: Director) -> None:
     play.spread(3)
     play.cut_off()
     play.spread(3)
+
+
+def long_agreement(play: Director) -> None:
+    """Two logs differ only after many entries of one term, so a message can end before the conflict."""
+    play.write(play.settle(), _FEW_BATCHES)
+    play.do(Kind.LOSE)
+    old = play.settle()
+    if play.world.referee.largest_batch > _FEW_BATCHES // 2:  # small batches would fill the links
+        play.write(old, MORE_THAN_A_BATCH - _FEW_BATCHES)
+        old = play.settle()
+    play.cut_off(old)
+    play.write(old, 2)
+    play.do(Kind.LOSE)
+    play.elect(play.others(old, play.settle(old))[0])  # it begins with nextIndex after the conflict
+    play.settle(old)
 
 
 def extra_entry(play: Director) -> None:
@@ -421,15 +489,18 @@ def power_failure(play: Director) -> None:
 # -- figure 8 ----------------------------------------------------------------------------------
 
 
-def figure_8(*, newer_entry: bool = False) -> Situation:
-    """Return figure 8.  With ``newer_entry``, the leader in (c) gets a command that reaches no follower."""
+def figure_8(entries: int = 1, *, newer_entry: bool = False) -> Situation:
+    """Return figure 8, with so many ``entries`` in (a).
+
+    With ``newer_entry``, the leader in (c) gets a command that reaches no follower.
+    """
 
     def situation(play: Director) -> None:
         rival = play.servers[-1]
         first = play.servers[: len(play.servers) // 2]  # one less than a majority
         play.elect(1)
         play.cut_off(*first)
-        play.commit(1)  # (a)
+        play.commit(1, entries)  # (a)
         play.elect(rival)
         play.cut_off(rival)
         play.write(rival)  # (b)
@@ -503,6 +574,67 @@ def needs_snapshot(play: Director) -> None:
     play.spread(1)
     play.reboot(3)
     play.settle(1)
+
+
+def only_snapshots(play: Director) -> None:
+    """No server has the entries that a follower needs, so another leader is no way out."""
+    _leave_behind(play)
+    play.do(Kind.SNAPSHOT, 2)
+
+
+def slow_snapshot(fate: Kind) -> Situation:
+    """Return the situation in which the reply to a snapshot is lost, or comes after the next snapshot."""
+
+    def situation(play: Director) -> None:
+        _leave_behind(play)
+        play.cut_off()
+        play.lead_until(1, lambda: play.world.machines[3].snapshot_index > 0)
+        play.do(fate, 3)
+        if fate is Kind.DELAY:
+            play.cut_off(3)
+            play.commit(1, 2)
+            play.do(Kind.SNAPSHOT, 1)
+            play.cut_off()
+            play.do(Kind.LATE)
+
+    return situation
+
+
+def leftovers_after_snapshot(*servers: int) -> Situation:
+    """Return the situation in which a commit depends on S1, whose log goes wrong after the snapshots."""
+
+    def situation(play: Director) -> None:
+        play.elect(1)
+        play.commit(1, 2)
+        for server in servers:
+            play.do(Kind.SNAPSHOT, server)
+        play.commit(1)
+        play.cut_off(1)
+        play.write(1, 4)
+        play.do(Kind.LOSE)
+        play.elect(2)
+        play.commit(2)
+        play.elect(3)
+        play.do(Kind.LOSE)
+        play.cut_off(2)
+        play.commit(3)
+        play.spread(3)
+
+    return situation
+
+
+def unheard_follower(play: Director) -> None:
+    """A follower's replies are lost, so the leader's next entries begin before this follower's snapshot."""
+    play.elect(1)
+    play.commit(1)
+    for _ in range(3):
+        play.write(1)
+        play.do(Kind.DELIVER)
+        play.do(Kind.LOSE, 3)
+        play.do(Kind.DELIVER)
+    play.do(Kind.SNAPSHOT, 3)
+    play.cut_off(2)
+    play.commit(1)
 
 
 def late_snapshot(play: Director) -> None:
@@ -610,7 +742,7 @@ def late_refusal(play: Director) -> None:
     """A follower refuses a heartbeat from before its leader's restart.  That reply arrives during a read."""
     play.elect(1)
     play.commit(1)
-    play.do(Kind.READ, 1)
+    play.read(1)
     play.do(Kind.DELAY, 1, 2)
     play.do(Kind.LOSE)
     play.reboot(1)
@@ -621,10 +753,45 @@ def late_refusal(play: Director) -> None:
     play.cut_off(1)
     play.elect(2)
     play.commit(2)
-    play.do(Kind.READ, 1)
+    play.read(1)
     play.do(Kind.LOSE)
     play.cut_off()
     play.do(Kind.LATE)
+
+
+def second_life(play: Director) -> None:
+    """A leader answers reads, restarts, and leads again.  During a read, only old replies reach it."""
+    play.elect(1)
+    play.commit(1)
+    for _ in range(4):
+        _read_with_old_replies(play, 1, Kind.DUPLICATE)
+    play.reboot(1)
+    play.elect(1)
+    play.commit(1)
+    _read_with_old_replies(play, 1, Kind.LATE)
+
+
+def second_term(play: Director) -> None:
+    """The same, but the leader only loses its office in between, and keeps its memory."""
+    play.elect(1)
+    play.commit(1)
+    for _ in range(4):
+        _read_with_old_replies(play, 1, Kind.DUPLICATE)
+    play.elect(2)
+    play.commit(2)
+    play.elect(1)
+    play.commit(1)
+    _read_with_old_replies(play, 1, Kind.LATE)
+
+
+def _read_with_old_replies(play: Director, leader: int, kind: Kind) -> None:
+    """Ask for a read while replies are on their way.  ``kind`` keeps copies of these, or brings old ones."""
+    play.do(Kind.TIMEOUT, leader)
+    play.do(Kind.DELIVER, leader)
+    play.read(leader)
+    play.do(kind, 0, leader)
+    play.do(Kind.DELIVER, 0, leader)
+    play.spread(leader)
 
 
 # -- random runs -------------------------------------------------------------------------------
@@ -641,6 +808,8 @@ class Weather:
         self._play = play
         self._random = random.Random(seed)
         self._hoards = self._random.random() < 0.3
+        if self._random.random() < 0.4:
+            play.nudges = lambda: self._random.random() < 0.8
 
     def blow(self, moves: int = 40) -> None:
         """Make random moves, and perhaps demand progress of a bare majority."""
@@ -654,6 +823,7 @@ class Weather:
             (Topic.ELECTIONS, 1, lambda: self._on_a_link(Kind.DUPLICATE)),
             (Topic.ELECTIONS, 0 if self._hoards else 2, lambda: self._on_a_link(Kind.LATE)),
             (Topic.ELECTIONS, 1, lambda: play.do(Kind.TIMEOUT, self._any())),
+            (Topic.ELECTIONS, 1, lambda: play.do(Kind.TICK, self._any())),
             (Topic.ELECTIONS, 4, lambda: play.do(Kind.TIMEOUT, self._leader())),
             (Topic.ELECTIONS, 3, lambda: play.elect(self._any(), tries=2)),
             (Topic.ELECTIONS, 2, lambda: play.cut_off(*self._minority())),
@@ -663,6 +833,7 @@ class Weather:
             (Topic.WRITES, 2, self._overtake),
             (Topic.WRITES, 2, self._comeback),
             (Topic.WRITES, 2, self._straggler),
+            (Topic.WRITES, 2, self._unheard),
             (Topic.WRITES, 5, lambda: play.do(Kind.WRITE, self._leader(), choose.choice((1, 1, 2)))),
             (Topic.WRITES, 2, lambda: play.commit(self._leader())),
             (Topic.CRASHES, 2, lambda: play.reboot(self._any())),
@@ -674,6 +845,7 @@ class Weather:
             (Topic.SNAPSHOTS, 4, lambda: play.do(Kind.SNAPSHOT, self._any())),
             (Topic.READS, 4, lambda: play.do(Kind.READ, self._leader())),
             (Topic.READS, 2, self._early_read),
+            (Topic.READS, 2, self._overlapping_reads),
         ]
         possible = [(weight, move) for topic, weight, move in table if topic in play.topics]
         factors = choose.choice(((1, 1, 4), (0, 1, 4), (0, 0, 1)))
@@ -688,7 +860,7 @@ class Weather:
                 if not machine.is_up and choose.random() < 0.3:
                     play.do(Kind.RESTART, number)
         if choose.random() < 0.5:
-            play.settle(*self._minority())
+            play.settle(*self._minority(), is_idle=choose.random() < 0.5)
 
     def _any(self) -> int:
         return self._random.choice(self._play.servers)
@@ -716,7 +888,7 @@ class Weather:
         play.campaign(other)
         play.do(Kind.DELAY, other)
         for _ in range(self._random.randint(1, 3)):
-            if Topic.CRASHES in play.topics and self._random.random() < 0.5:
+            if self._happens(Topic.CRASHES, 0.5):
                 self._forget()
             play.do(Kind.DELIVER)
         if Topic.CRASHES in play.topics:
@@ -755,16 +927,23 @@ class Weather:
         play.cut_off(*side)
         play.write(old, choose.randint(1, 3))
         if Topic.READS in play.topics:
-            play.do(Kind.READ, old)
+            play.read(old)
         for _ in range(2):
             play.do(Kind.DUPLICATE)
             play.do(Kind.DELIVER)
+        if self._happens(Topic.CRASHES, 0.3):
+            play.reboot(old)
         self._replace(old, side)
         play.cut_off(*side[1:])
         play.commit(play.leader)
         play.elect(old, tries=2)
+        asks = self._happens(Topic.READS, 0.5)
+        if asks:
+            play.commit(old)
         play.flush()
         play.cut_off(*self._side(old))
+        if asks:
+            play.do(Kind.READ, old)
         play.commit(old, choose.randint(1, 2))
         play.cut_off()
         play.do(Kind.LATE)
@@ -777,20 +956,49 @@ class Weather:
         if late == play.leader:
             self._replace(late, [late])
         play.commit(play.leader, choose.randint(1, 2))
-        if Topic.SNAPSHOTS in play.topics:
+        if self._happens(Topic.SNAPSHOTS, 0.7):
             play.do(Kind.SNAPSHOT, play.leader)
-        play.cut_off()
-        play.do(Kind.TIMEOUT, play.leader)
-        for _ in range(choose.randint(1, 4)):
-            if choose.random() < 0.3:
-                play.do(Kind.DUPLICATE)
+        if self._happens(Topic.WRITES, 0.3):  # the next leader has to search where the logs agree
+            play.elect(choose.choice(play.others(late, play.leader)), tries=2)
+        away = play.others(late, play.leader)[: len(play.servers) // 2]
+        if self._happens(Topic.WRITES, 0.4):  # the next commit depends on what the straggler says
+            play.cut_off(*away)
+            play.write(play.leader)
+        else:
+            play.cut_off()
+            play.do(Kind.TIMEOUT, play.leader)
+        for _ in range(choose.randint(1, 5)):
+            if self._happens(Topic.WRITES, 0.4):
+                play.do(choose.choice((Kind.DUPLICATE, Kind.DUPLICATE, Kind.LOSE)))
             play.do(Kind.DELIVER)
-            if choose.random() < 0.25:
+            if self._happens(Topic.READS, 0.3):
+                play.do(Kind.READ, play.leader)
+            if self._happens(Topic.WRITES, 0.15):
                 self._meanwhile(late)
-        if Topic.CRASHES in play.topics and choose.random() < 0.3:
+        if self._happens(Topic.CRASHES, 0.3):
             play.reboot(late)
-        if choose.random() < 0.5:
+        if self._happens(Topic.WRITES, 0.4):
             play.elect(late, tries=2)
+        elif self._happens(Topic.WRITES, 0.25):  # the next election would hide that it is stuck
+            play.settle(is_idle=True)
+
+    def _happens(self, topic: Topic, chance: float) -> bool:
+        return topic in self._play.topics and self._random.random() < chance
+
+    def _unheard(self) -> None:
+        """Lose or hold up the replies of one follower for a while, so that the leader underrates its log."""
+        play, choose, leader = self._play, self._random, self._play.leader
+        follower = choose.choice(play.others(leader))
+        for _ in range(choose.randint(1, 3)):
+            play.write(leader)
+            play.do(Kind.DELIVER, leader)
+            play.do(choose.choice((Kind.LOSE, Kind.DELAY)), follower)
+            if choose.random() < 0.6:
+                play.do(Kind.DELIVER, 0, leader)
+        if Topic.SNAPSHOTS in play.topics:
+            play.do(Kind.SNAPSHOT, choose.choice((leader, follower)))
+        play.write(leader)
+        play.do(Kind.DELIVER, leader, follower)
 
     def _meanwhile(self, late: int) -> None:
         """Hold up the messages from and to a server, while the others go on."""
@@ -842,6 +1050,18 @@ class Weather:
         play.do(Kind.LOSE)
         play.elect(self._random.choice(play.others(old)), tries=2)
         play.do(Kind.READ, play.leader)
+
+    def _overlapping_reads(self) -> None:
+        """Ask for a second read while the replies for the first are on their way, some of them twice."""
+        play, leader = self._play, self._play.leader
+        if self._random.random() < 0.5:
+            play.cut_off(*self._side(leader))
+        for _ in range(2):
+            play.read(leader)
+            play.do(Kind.DUPLICATE, 0, leader)
+            play.do(Kind.DELIVER)
+        play.do(Kind.LATE, 0, leader)
+        play.flush()
 
     def _brief_reign(self) -> None:
         """Let a new leader get a command, and lose contact at once."""

@@ -11,6 +11,7 @@ import attrs
 from rusd.teaching.course import situations as scripts
 from rusd.teaching.course.progress import Topic
 from rusd.teaching.course.situations import Situation
+from rusd.teaching.course.world import Kind
 
 _HINTS = "\n## Hints\n"
 
@@ -59,7 +60,7 @@ STAGES = (
         "elections",
         "Elections",
         Topic.ELECTIONS,
-        100,
+        60,
         {
             "first-election": (3, scripts.first_election),
             "split-vote": (3, scripts.split_vote),
@@ -76,7 +77,7 @@ STAGES = (
         "replication",
         "Replication",
         Topic.WRITES,
-        100,
+        80,
         {
             "first-commands": (3, scripts.first_commands),
             "missed-entry": (3, scripts.missed_entry),
@@ -88,6 +89,7 @@ STAGES = (
             "late-reply": (3, scripts.late_reply),
             "second-reign": (5, scripts.second_reign),
             "figure-7": (5, scripts.figure_7),
+            "long-agreement": (3, scripts.long_agreement),
         },
     ),
     Stage(
@@ -95,7 +97,7 @@ STAGES = (
         "crashes",
         "Crashes and the disk",
         Topic.WRITES | Topic.CRASHES,
-        80,
+        60,
         {
             "forgotten-vote": (3, scripts.forgotten_vote),
             "vote-and-sync": (3, scripts.vote_and_sync(1)),
@@ -113,11 +115,12 @@ STAGES = (
         "figure-8",
         "The commit rule of figure 8",
         _FIGURE_2,
-        80,
+        50,
         {
             "figure-8-small": (3, scripts.figure_8()),
             "figure-8": (5, scripts.figure_8()),
             "figure-8-newer-entry": (3, scripts.figure_8(newer_entry=True)),
+            "figure-8-many-entries": (3, scripts.figure_8(scripts.MORE_THAN_A_BATCH)),
         },
     ),
     Stage(
@@ -125,7 +128,7 @@ STAGES = (
         "repair",
         "Fast repair of logs",
         _FIGURE_2,
-        20,
+        10,
         {
             "short-log": (3, scripts.far_behind(has_conflicts=False)),
             "long-conflict": (3, scripts.far_behind(has_conflicts=True)),
@@ -136,9 +139,15 @@ STAGES = (
         "snapshots",
         "Snapshots",
         _FIGURE_2 | Topic.SNAPSHOTS,
-        150,
+        110,
         {
             "needs-snapshot": (3, scripts.needs_snapshot),
+            "only-snapshots": (3, scripts.only_snapshots),
+            "lost-snapshot-reply": (3, scripts.slow_snapshot(Kind.LOSE)),
+            "late-snapshot-reply": (3, scripts.slow_snapshot(Kind.DELAY)),
+            "leftovers-after-leaders-snapshot": (3, scripts.leftovers_after_snapshot(3)),
+            "leftovers-after-own-snapshot": (3, scripts.leftovers_after_snapshot(1)),
+            "unheard-follower": (3, scripts.unheard_follower),
             "late-snapshot": (3, scripts.late_snapshot),
             "entries-after-snapshot": (3, scripts.entries_after_snapshot),
             "empty-log": (3, scripts.empty_log),
@@ -152,11 +161,13 @@ STAGES = (
         "reads",
         "Linearizable reads",
         _FIGURE_2 | Topic.SNAPSHOTS | Topic.READS,
-        200,
+        170,
         {
             "deposed-reader": (3, scripts.deposed_reader),
             "first-read": (3, scripts.first_read),
             "late-refusal": (3, scripts.late_refusal),
+            "second-life": (3, scripts.second_life),
+            "second-term": (3, scripts.second_term),
         },
     ),
 )

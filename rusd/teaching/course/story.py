@@ -440,7 +440,7 @@ def _title(scene: Scene) -> str:
     sent = [letter.message for letter in scene.letters("sent")]
     route = (f" from {who}" if server else "") + (f" to {name(other)}" if other else "")
     match kind:
-        case Kind.TIMEOUT if any(isinstance(message, RequestVote) for message in sent):
+        case Kind.TIMEOUT | Kind.TICK if any(isinstance(message, RequestVote) for message in sent):
             return f"{who} times out, and starts an election."
         case Kind.TIMEOUT if any(isinstance(message, AppendEntries | InstallSnapshot) for message in sent):
             return f"It is time for the heartbeat of {who}."
@@ -452,7 +452,8 @@ def _title(scene: Scene) -> str:
         case Kind.SNAPSHOT if values:
             return f"{who} gets a snapshot up to entry {values[0].lastIncludedIndex} in on_snapshot()."
         case Kind.DISCONNECT if group:
-            return f"The network cuts off {names(group)}, and connects all the others."
+            alone = f"The network cuts off {names(group)}, and connects all the others."
+            return f"The network splits: {names(group)} reach only each other." if group[1:] else alone
         case Kind.FAIL_SAVE if other:
             return (
                 f"{who} is going to crash, in its {'next' if other == 1 else 'second'} call of host.save()."
@@ -463,6 +464,7 @@ def _title(scene: Scene) -> str:
             return _arrivals(scene, "old " if kind is Kind.LATE else "")
     return {
         Kind.TIMEOUT: f"Time passes on {who}.",
+        Kind.TICK: f"A tick passes on {who}.",
         Kind.LOSE: f"The messages{route} are lost.",
         Kind.DELAY: f"The messages{route} are held up.",
         Kind.DUPLICATE: f"The network keeps copies of the messages{route}.",

@@ -6,12 +6,12 @@ only without an effect, so any part of a run can be left out when a failure is s
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Any, NamedTuple
 
-from rusd.teaching.course.copies import Auditor
+from rusd.teaching.course.copies import Audit, Auditor
 from rusd.teaching.course.interface import ELECTION_TICKS, Entry, Snapshot, copied
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.promises import INTERFACE, PROTOCOL, RETURNS, Broken, Referee
@@ -21,6 +21,9 @@ from rusd.teaching.learn.network import Network
 LINK_CAPACITY = 100
 """More messages from one server to another are lost, so a flood of them cannot make a run endless."""
 
+MOST_OVERFLOW = 1_000_000
+"""A run fails when so many messages are lost in this way, because it could otherwise take hours."""
+
 _HOST_TURNS = 20  # a call of the host takes as long as this many turns of a loop
 _FIRST_COMMANDS = "xyzuvwpqrs"
 
@@ -29,6 +32,7 @@ class Kind(Enum):
     """What a step does."""
 
     TIMEOUT = auto()  # time passes on `server` alone, until it sends something
+    TICK = auto()  # one tick passes on `server` alone
     DELIVER = auto()  # the messages from `server` to `other` arrive; 0 stands for all servers
     LOSE = auto()
     DELAY = auto()  # they are put aside
@@ -42,9 +46,14 @@ class Kind(Enum):
     READ = auto()
     SNAPSHOT = auto()
     # These let time pass on all servers, and demand progress: see `progress.py`.
-    SETTLE = auto()
+    SETTLE = auto()  # with `other`, the cluster must first do without a new command
     REPAIR = auto()
     COMPACT = auto()
+
+    __hash__ = object.__hash__  # that of Enum is written in Python, and took 3 % of a check
+
+
+_MOVES = frozenset({Kind.DELIVER, Kind.LOSE, Kind.DELAY, Kind.DUPLICATE, Kind.LATE})
 
 
 class Step(NamedTuple):
@@ -102,12 +111,16 @@ class Machine:
         self.applied = 0
         self.snapshot_index = 0
         self.answered: set[int] = set()
+        self.unanswered: Any = None  # the latest message that it has got, unless it has sent one since
         self._world = world
 
     def send(self, to: int, message: Any) -> None:
         """See :class:`~.interface.Host`."""
         if self._is_heard():
-            self._world.check(self._world.post, self.number, to, message)
+            try:  # as World.check does, which is too slow for the most frequent call
+                self._world.post(self.number, to, message)
+            except Broken as broken:
+                self._world.note(broken)
 
     def save(self, **state: Any) -> None:
         """See :class:`~.interface.Host`."""
@@ -119,7 +132,7 @@ class Machine:
             return
         self.saves_left = max(self.saves_left - 1, 0)
         self.disk = self.disk | copied(state)
-        self._world.witness.happened(self.number, "saves", self)
+        self._world.saved(self)
 
     def load(self) -> dict[str, Any]:
         """See :class:`~.interface.Host`."""
@@ -160,10 +173,10 @@ class Machine:
 class World:
     """``size`` servers that run ``program``.  Each method raises :class:`Broken` if a promise is broken.
 
-    With ``checks_disks``, that includes the promises of :mod:`~.copies`.
+    ``audit`` says when that includes the promises of :mod:`~.copies`.
     """
 
-    def __init__(self, program: Code, size: int, witness: Witness, *, checks_disks: bool = False) -> None:
+    def __init__(self, program: Code, size: int, witness: Witness, audit: Audit = Audit.NEVER) -> None:
         self.program = program
         self.witness = witness
         self.referee = Referee(size)
@@ -173,10 +186,11 @@ class World:
         self.broken: Broken | None = None
         self.work = 0  # a measure of CPU time that is the same on every machine, in calls
         self._class: Callable[..., Any] = object
-        self._checks_disks = checks_disks
+        self._audit = audit
         self._auditor: Auditor | None = None
-        self._letters = 0
-        self._load: Counter[tuple[int, int]] = Counter()  # the messages on each link
+        self._letters = self._overflow = 0
+        self._load: dict[tuple[int, int], int] = defaultdict(int)  # the messages on each link
+        self._is_watched = type(witness) is not Witness  # the calls of an idle one took a tenth of a check
 
     def start(self, seed: str) -> None:
         """Run the learner's file, and start all servers."""
@@ -184,7 +198,7 @@ class World:
             self._class = self.program.load(seed)
         except CodeError as error:
             raise Broken(RETURNS, str(error), error.trace) from error
-        if self._checks_disks:
+        if self._audit is not Audit.NEVER:
             self._auditor = Auditor(self.program, self._class, len(self.machines), self.witness.lines)
         for machine in self.machines.values():
             self._restart(machine)
@@ -192,7 +206,7 @@ class World:
     def do(self, step: Step) -> None:
         """Take a step of those in which time passes on one server at most."""
         kind, server, other, group = step
-        if kind in {Kind.DELIVER, Kind.LOSE, Kind.DELAY, Kind.DUPLICATE, Kind.LATE}:
+        if kind in _MOVES:
             self._move(kind, server, other)
         elif kind is Kind.DISCONNECT:
             self.network.disconnected = frozenset(group)
@@ -204,9 +218,9 @@ class World:
     def _act(self, kind: Kind, machine: Machine, count: int) -> None:
         match kind:
             case Kind.TIMEOUT:
-                for _ in range(4 * ELECTION_TICKS):
-                    if self.tick(machine) or not machine.is_up:
-                        break
+                self._time_out(machine)
+            case Kind.TICK:
+                self.tick(machine)
             case Kind.CRASH:
                 machine.is_up = False
             case Kind.FAIL_SAVE:
@@ -221,6 +235,17 @@ class World:
                 snapshot = self.referee.snapshot(machine.applied)
                 self.witness.happened(machine.number, "takes", snapshot)
                 self._handle(machine, "on_snapshot", snapshot)
+
+    def _time_out(self, machine: Machine) -> None:
+        left, before = 4 * ELECTION_TICKS, self._letters
+        at_once = self.program.takes_many_ticks
+        function = self._method(machine, "on_ticks" if at_once else "on_tick")
+        while left > 0 and machine.is_up and self._letters == before:
+            if at_once:
+                left -= self._call(machine, function, (left,)) or 1
+            else:
+                self._call(machine, function, ())
+                left -= 1
 
     def tick(self, machine: Machine) -> bool:
         """Let one tick pass on a server, and return whether it has sent something."""
@@ -252,49 +277,72 @@ class World:
             text = f"{name(sender)} calls host.send(to, message) with to={text_of(receiver)}"
             raise Broken(INTERFACE, f"{text}, which is not one of its peers")
         self._letters += 1
+        self.machines[sender].unanswered = None
         if self._load[sender, receiver] < LINK_CAPACITY:
             self._load[sender, receiver] += 1
             letter = Letter(sender, receiver, copied(message), self._letters, self.referee.news(sender))
             self.network.in_flight.append(letter)
-            self.witness.moved("sent", letter)
+            if self._is_watched:
+                self.witness.moved("sent", letter)
             self.referee.sent(sender, receiver, message)
             if self._auditor is not None:
                 self._auditor.sent(sender, receiver, message, self.machines[sender].disk)
+        elif self._overflow < MOST_OVERFLOW:
+            self._overflow += 1
+        else:
+            text = f"{name(sender)} floods the network: {MOST_OVERFLOW:,} messages of this run were lost"
+            raise Broken(INTERFACE, f"{text}, because {LINK_CAPACITY} others were on their way already")
 
     def _move(self, kind: Kind, sender: int, receiver: int) -> None:
         def is_meant(letter: Letter) -> bool:
             return sender in (0, letter.sender) and receiver in (0, letter.receiver)
 
+        wanted = is_meant if sender or receiver else None
         if kind is Kind.DUPLICATE:
-            for letter in filter(is_meant, self.network.in_flight):
+            for letter in filter(wanted, self.network.in_flight):
                 self._letters += 1
-                self.delayed.in_flight.append(
-                    letter._replace(message=copied(letter.message), number=self._letters)
-                )
-                self.witness.duplicated(letter, self.delayed.in_flight[-1])
+                copy = Letter(*letter[:2], copied(letter.message), self._letters, letter.news)
+                self.delayed.in_flight.append(copy)
+                self.witness.duplicated(letter, copy)
             return
-        letters = (self.delayed if kind is Kind.LATE else self.network).take(
-            is_meant if sender or receiver else None
-        )
-        if kind is not Kind.LATE:
+        if kind is Kind.LATE:
+            self._deliver(self.delayed.take(wanted))
+            return
+        letters = self.network.take(wanted)
+        if wanted is None:
+            self._load.clear()
+        else:
             for letter in letters:
-                self._load[letter.sender, letter.receiver] -= 1
+                self._load[letter.sender, letter.receiver] = 0
+        if kind is Kind.DELIVER:
+            self._deliver(letters)
+            return
+        if kind is Kind.DELAY:
+            self.delayed.in_flight += letters
         for letter in letters:
-            machine = self.machines[letter.receiver]
-            if kind is Kind.DELAY:
-                self.delayed.in_flight.append(letter)
-                self.witness.moved("delayed", letter)
-            elif kind is Kind.LOSE or not machine.is_up or not self.network.carries(letter):
-                self.witness.moved("lost", letter)
-            else:
-                self.witness.moved("arrived", letter)
-                self.referee.arrived(letter.sender, letter.receiver, letter.message)
-                self.referee.hears(letter.receiver, letter.news)
+            self.witness.moved("delayed" if kind is Kind.DELAY else "lost", letter)
+
+    def _deliver(self, letters: list[Letter]) -> None:
+        for letter in letters:
+            sender, receiver, message, _, news = letter
+            machine = self.machines[receiver]
+            arrives = machine.is_up and self.network.carries(letter)
+            if self._is_watched:
+                self.witness.moved("arrived" if arrives else "lost", letter)
+            if arrives:
+                machine.unanswered = message
+                self.referee.arrived(sender, receiver, message, news)
                 if self._auditor is not None:
-                    self._auditor.arrived(letter.sender, letter.receiver, letter.message)
-                self._handle(machine, "on_message", letter.sender, letter.message)
+                    self._auditor.arrived(sender, receiver, message)
+                self._call(machine, self._method(machine, "on_message"), (sender, message))
 
     # -- the learner's code ------------------------------------------------------------------
+
+    def saved(self, machine: Machine) -> None:
+        """Note that a server has a new disk."""
+        self.witness.happened(machine.number, "saves", machine)
+        if self._auditor is not None and self._audit is Audit.EACH_SAVE:
+            self._auditor.saved(machine.number, machine.disk)
 
     def applied(self, server: int, entry: Entry, before: int) -> None:
         """Check an entry for a state machine that has applied everything up to the index ``before``."""
@@ -312,29 +360,40 @@ class World:
         try:
             action(*arguments)
         except Broken as broken:
-            broken.trace = self.program.trace()
-            self.broken = broken
+            self.note(broken)
         return self.broken is None
+
+    def note(self, broken: Broken) -> None:
+        """Keep a promise that the running code has broken, until this code has returned."""
+        broken.trace = self.program.trace()
+        self.broken = broken
 
     def _restart(self, machine: Machine) -> None:
         machine.is_up, machine.raft = True, None
         machine.saves_left = machine.applied = machine.snapshot_index = 0
         peers = [number for number in self.machines if number != machine.number]
         self.witness.happened(machine.number, "starts")
-        machine.raft = self._call(machine, self._class, machine.number, peers, machine)
+        machine.raft = self._call(machine, self._class, (machine.number, peers, machine))
 
     def _handle(self, machine: Machine, method: str, *arguments: Any) -> None:
-        if not machine.is_up:
-            return
-        function = getattr(machine.raft, method, None)
+        if machine.is_up:
+            self._call(machine, self._method(machine, method), arguments)
+
+    def _method(self, machine: Machine, method: str) -> Callable[..., Any]:
+        function: Callable[..., Any] | None = getattr(machine.raft, method, None)
         if function is None:
             raise Broken(INTERFACE, f"the class Raft has no method {method}")
-        self._call(machine, function, *arguments)
+        return function
 
-    def _call(self, machine: Machine, function: Callable[..., Any], *arguments: Any) -> Any:
+    def _call(self, machine: Machine, function: Callable[..., Any], arguments: tuple[Any, ...]) -> Any:
         result = None
         try:
-            result = self.witness.call(machine, self.program.call, function, *arguments)
+            if self._is_watched:
+                result = self.witness.call(machine, self.program.call, function, *arguments)
+            elif arguments:
+                result = self.program.call(function, *arguments)
+            else:  # half of all calls, and much faster without the star
+                result = self.program.call(function)
         except CodeError as error:
             # What a server does after its crash does not count, unless that has ended all servers.
             promise = PROTOCOL if isinstance(error, ProtocolError) else RETURNS

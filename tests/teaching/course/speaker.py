@@ -58,6 +58,7 @@ def main():
     for line in sys.stdin:
         call = json.loads(line, object_hook=from_json)
         kind, server, show = call.pop("call"), call.pop("server"), call.pop("show", False)
+        call.pop("ticks", None)  # the protocol allows that, and the skeletons do the opposite
         try:
             if kind == "start":
                 random.seed(call["seed"])

@@ -19,10 +19,10 @@ from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.encoding import Encoding
 from rusd.teaching.course.foreign.languages import LANGUAGES
 from rusd.teaching.course.foreign.process import Limits
-from rusd.teaching.course.interface import copied
+from rusd.teaching.course.interface import AppendEntries, AppendEntriesReply, Entry, RequestVoteReply, copied
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import STAGES, read
-from rusd.teaching.course.world import Witness, World
+from rusd.teaching.course.world import Kind, Step, Witness, World
 from rusd.teaching.learn.terminal import Painter
 from tests.support.tools import program as installed
 from tests.teaching.course.test_command import ROOT, Course
@@ -167,6 +167,35 @@ def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
         assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
     finally:
         os.close(reader)
+
+
+def test_a_busy_machine_gives_a_program_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.getloadavg", lambda: (1e12, 0, 0))
+    hasty = Limits(seconds=0.001, first_seconds=0.001)
+    assert "has exited with status 3" in told("read call; sleep 0.05; exit 3", hasty)
+
+
+def test_a_program_may_take_many_ticks_in_one_call() -> None:
+    script = """while read call; do echo '{"action":"done","ticks":15}'; done"""
+    with closing(Foreign("./mine", ["sh", "-c", script], limits=PATIENT)) as program:
+        world = World(program, 3, Witness())
+        world.start("any")
+        with pytest.raises(promises.Broken, match='"ticks":15, but it may take 1 to 10'):
+            world.do(Step(Kind.TIMEOUT, 1))
+        assert [json.loads(call).get("ticks") for call in program.record.calls[3:]] == [40, 25, 10]
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        RequestVoteReply(1, True),
+        AppendEntriesReply(2, False, 3, 4, 5, 6),
+        AppendEntriesReply(2, True, extra=[":True"]),
+        AppendEntries(2, 1, 0, 0, [Entry(1, 1), Entry(2, 2, '":True%s')], 0),
+    ],
+)
+def test_a_message_survives_its_text(message: object) -> None:
+    assert Encoding().message(json.loads(Encoding().message_text(message))) == message
 
 
 def test_a_call_larger_than_a_pipe_arrives(tmp_path: Path) -> None:

@@ -207,6 +207,67 @@ def test_random_runs_report_a_promise_when_it_is_made(edits, promise: promises.P
     assert any(each and each.promise is promise and re.search(said, str(each)) for each in found)
 
 
+@pytest.mark.parametrize("mistake", [15, 26, 30, 42, 46, 48])
+def test_the_situations_come_about_for_a_raft_that_acts_only_at_ticks(mistake: int) -> None:
+    source = mistakes.source(mistake) + variants.SUBCLASSES["everything-at-the-tick"]
+    stage = STAGES[mistakes.MISTAKES[mistake - 1].stage - 1]
+    assert grader.search(Program("raft.py", source), stage, stage.situations)
+
+
+BATCHES = {"self.log[previous - self.base :]": "self.log[previous - self.base :][:64]"}
+SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
+
+
+@pytest.mark.parametrize(
+    ("situation", "edits", "said"),
+    [
+        (
+            "forgotten-vote",
+            {"= term, None\n": "= term, None\n        self.host.save(votedFor=None)\n"},
+            "copy .* votes for S2 in this term",
+        ),
+        (
+            "power-failure",
+            {"        if new:\n": "        if new:\n            self.host.save(log=[])\n"},
+            "has confirmed the entries up to",
+        ),
+        ("first-read", {"self.append(None)": "pass"}, "has got no command, and has answered no read"),
+        ("first-read", {"self.reads[self.round] = read": "self.reads = {self.round: read}"}, "not answered"),
+        (
+            "late-reply",
+            {  # heartbeats carry no entries
+                "LEADER:\n            self.broadcast()": "LEADER: self.n = 0; self.broadcast(); del self.n",
+                "self.log[previous - self.base :]": "self.log[previous - self.base :][: vars(self).get('n')]",
+            },
+            "the leader's entry .* is not applied",
+        ),
+        ("long-agreement", BATCHES | {"leaderCommit, match)": "leaderCommit, self.last_index)"}, "committed"),
+        ("figure-8-many-entries", BATCHES | variants.EDITS["no-op"] | mistakes.MISTAKES[25].edits, "applied"),
+        (
+            "only-snapshots",
+            {"self.host.send(peer, InstallSnapshot(self.currentTerm, self.me, self.snapshot))": "pass"},
+            "ticks without a fault",
+        ),
+        ("lost-snapshot-reply", {SNAPSHOT_REPLY: f"    {SNAPSHOT_REPLY}"}, "is not applied on S3"),
+        (
+            "leftovers-after-leaders-snapshot",
+            {"matchIndex=index": "matchIndex=self.last_index"},
+            "not on a majority",
+        ),
+    ],
+)
+def test_a_rare_mistake_is_found_without_luck(situation: str, edits: dict[str, str], said: str) -> None:
+    stage = next(stage for stage in STAGES if situation in stage.situations)
+    program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
+    assert re.search(said, str(grader.play(program, stage, situation).broken))
+
+
+def test_a_new_leader_may_ignore_reads_until_it_has_committed_an_entry() -> None:
+    ignoring = "if self.role != LEADER or self.term_at(self.commitIndex) != self.currentTerm:"
+    source = mistakes.edited(variants.source(["no-op"]), {"if self.role != LEADER:": ignoring})
+    assert grader.search(Program("raft.py", source), STAGES[6], STAGES[6].situations) is None
+
+
 def test_a_copy_may_raise_an_exception_and_its_prints_are_left_out() -> None:
     docstring = '''which hold for all messages, and then handle this one."""\n'''
     picky = "        if message.term > 1000: print('a copy'); raise ValueError\n"
@@ -238,6 +299,17 @@ def test_steps_that_repeat_are_told_once() -> None:
     told = story.tell(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
     assert told.scenes[2].title == "These 2 steps repeat 9 more times, with other numbers."
     assert [scene.rows[0].term for scene in told.scenes] == [1, 1, 10, 10]
+
+
+@pytest.mark.long
+def test_a_raft_that_sends_each_message_again_forever_fails() -> None:
+    source = mistakes.source() + variants.SUBCLASSES["everything-at-the-tick"]
+    source = mistakes.edited(
+        source, {"self.state, self.calls = {}, []": "self.calls = (self.calls * 2)[:20_000]"}
+    )
+    assert "floods the network" in str(
+        grader.play(Program("raft.py", source), STAGES[0], "lost-leader").broken
+    )
 
 
 def test_a_flood_of_messages_ends() -> None:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import json
 import random
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from operator import methodcaller
 from typing import Any, TypeVar
 
 import attrs
 
-from rusd.teaching.course.foreign.encoding import Encoding, EncodingError
-from rusd.teaching.course.foreign.process import Answer, Limits, Process
+from rusd.teaching.course.foreign.encoding import Encoding, EncodingError, to_json
+from rusd.teaching.course.foreign.process import Action, Answer, Limits, Process
 from rusd.teaching.course.interface import Encoded, Host, Snapshot
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 
@@ -23,7 +23,6 @@ _RESTART_TURNS = 250_000  # a start of the process counts as this many turns of 
 _SHOWN_LINES = 8  # of the beginning, and again of the end, of what a failing program has printed
 _LONG_LOG = 400  # a longer one is only asked for with ticks
 _LIMITS = Limits()
-_encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
 @attrs.frozen
@@ -44,6 +43,8 @@ class Foreign(Code):
     One process plays all servers of all runs.  It is only started again after it has failed.  The caller
     must call :meth:`close`.
     """
+
+    takes_many_ticks = True
 
     def __init__(
         self, path: str, command: Sequence[str], folder: str = ".", limits: Limits = _LIMITS
@@ -105,7 +106,8 @@ class Foreign(Code):
         self.start()
         server = _Server(self, getattr(host, "number", me), host)
         disk = {name: saved.value for name, saved in host.load().items()}
-        server.make("start", version=VERSION, me=me, peers=peers, disk=disk, seed=self._seeds.getrandbits(31))
+        seed = self._seeds.getrandbits(31)
+        server.make("start", _fields(version=VERSION, me=me, peers=peers, disk=disk, seed=seed))
         return server
 
 
@@ -143,37 +145,45 @@ class _Server:
     def on_tick(self) -> None:
         self.make("tick")
 
+    def on_ticks(self, most: int) -> int:
+        """Let the program take up to ``most`` ticks until one has an action.  Most ticks have none."""
+        passed = self.make("tick", f',"ticks":{most}').get("ticks", 1)
+        if type(passed) is not int or not 1 <= passed <= most:
+            text = f'ends the call "tick" with "ticks":{to_json(passed)[:100]}, but it may take 1 to {most}'
+            raise ProtocolError(f"{self._program.path} {text}")
+        return passed
+
     def on_message(self, sender: int, message: Any) -> None:
-        self.make("message", sender=sender, message=self._program.encoding.encode_message(message))
+        self.make("message", f',"sender":{sender},"message":{self._program.encoding.message_text(message)}')
 
     def on_command(self, command: Any) -> None:
-        self.make("command", command=self._program.encoding.token(command))
+        self.make("command", _fields(command=self._program.encoding.token(command)))
 
     def on_snapshot(self, snapshot: Snapshot) -> None:
-        self.make("snapshot", snapshot=self._program.encoding.encode_snapshot(snapshot))
+        self.make("snapshot", _fields(snapshot=self._program.encoding.encode_snapshot(snapshot)))
 
     def on_read(self, read: int) -> None:
-        self.make("read", read=read)
+        self.make("read", _fields(read=read))
 
-    def make(self, kind: str, **fields: Any) -> None:
-        """Make a call, and carry out the actions.  Raises :class:`CodeError`."""
+    def make(self, kind: str, fields: str = "") -> Action:
+        """Make a call, carry out the actions, and return the last line.  Raises :class:`CodeError`."""
         program = self._program
         if program.shows:
             log = vars(self).get("log")
-            fields["show"] = kind == "tick" or not isinstance(log, list) or len(log) <= _LONG_LOG
-        rest = f",{_encode(fields)[1:]}" if fields else "}"  # half of all calls are ticks, which have none
-        answer = program.ask(f'{{"call":"{kind}","server":{self._number}{rest}', self._start)
+            fields += _fields(show=kind == "tick" or not isinstance(log, list) or len(log) <= _LONG_LOG)
+        answer = program.ask(f'{{"call":"{kind}","server":{self._number}{fields}}}', self._start)
         if answer.printed and not answer.problem:
             sys.stderr.write(answer.printed.decode(errors="replace"))
         for action in answer.actions:
             try:
-                self._carry_out(action)
+                action.decoded = action.decoded or self._decoded(action)
+                action.decoded(self._host)
             except (EncodingError, TypeError, ValueError, RecursionError) as error:  # also of the host
                 if isinstance(error, EncodingError):
                     program.close()
                 text = f'{program.path} answers the call "{kind}" with a wrong action: {error}'
-                raise ProtocolError(text, [_encode(action)[:300]]) from None
-        if answer.problem:
+                raise ProtocolError(text, [to_json(action)[:300]]) from None
+        if answer.problem or answer.end is None:
             raise ProtocolError(f'in the call "{kind}", {program.path} {answer.problem}', _output(answer))
         if error_text := answer.end.get("error"):
             first, *trace = str(error_text)[:4000].split("\n")
@@ -183,25 +193,31 @@ class _Server:
                 name[:1].lower() + name[1:]: program.encoding.readable(each) for name, each in state.items()
             }
             self.__dict__ = {name: each for name, each in shown.items() if not hasattr(_Server, name)}
+        return answer.end
 
-    def _carry_out(self, action: dict[str, Any]) -> None:
-        host, encoding = self._host, self._program.encoding
+    def _decoded(self, action: dict[str, Any]) -> Callable[[Host], object]:
+        """Return a function that lets a host carry out an action."""
+        encoding = self._program.encoding
         match action:
             case {"action": "send", "to": int(to), "message": message}:
-                host.send(to, encoding.message(message))
+                return methodcaller("send", to, encoding.message(message))
             case {"action": "save", "values": dict(values)}:
-                host.save(**{name: Encoded(value) for name, value in values.items()})
+                return methodcaller("save", **{name: Encoded(value) for name, value in values.items()})
             case {"action": "apply", "entry": entry}:
-                host.apply(encoding.entry(entry))
+                return methodcaller("apply", encoding.entry(entry))
             case {"action": "restore", "snapshot": snapshot}:
-                host.restore(encoding.snapshot(snapshot))
+                return methodcaller("restore", encoding.snapshot(snapshot))
             case {"action": "answer", "read": int(read)}:
-                host.answer(read)
-            case _:
-                raise EncodingError(
-                    "the actions are send (with to and message), save (values), apply (entry),"
-                    " restore (snapshot), answer (read) and done"
-                )
+                return methodcaller("answer", read)
+        raise EncodingError(
+            "the actions are send (with to and message), save (values), apply (entry),"
+            " restore (snapshot), answer (read) and done"
+        )
+
+
+def _fields(**values: Any) -> str:
+    """Return fields of a call as JSON, with a comma before each."""
+    return f",{to_json(values)[1:-1]}"
 
 
 def _output(answer: Answer) -> list[str]:

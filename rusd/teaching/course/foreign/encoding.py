@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, get_type_hints
 
 from rusd.teaching.course.interface import (
@@ -30,7 +32,22 @@ _MESSAGES: dict[str, type[Any]] = {
     )
 }
 _FIELDS = {kind: get_type_hints(kind) for kind in _MESSAGES.values()}
+to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _PLAIN = {int: "a whole number", bool: "true or false"}
+
+
+def _template(kind: type[Any]) -> tuple[str, Callable[[Any], tuple[Any, ...]]]:
+    """Return a message's JSON with gaps for its numbers and truth values, and a function that gets them."""
+    names = [name for name, declared in _FIELDS[kind].items() if declared in _PLAIN]
+    gaps = "".join(f',"{name}":%s' for name in names)
+    return f'{{"type":"{kind.__name__}"{gaps},"extra":null}}', attrgetter(*names)
+
+
+_TEMPLATES = {kind: _template(kind) for kind in _FIELDS if kind is not InstallSnapshot}
+
+
+def _string(text: str | None) -> str:
+    return "null" if text is None else to_json(text)
 
 
 class EncodingError(Exception):
@@ -83,6 +100,20 @@ class Encoding:
         elif kind is InstallSnapshot:
             encoded["snapshot"] = self.encode_snapshot(message.snapshot)
         return encoded
+
+    def message_text(self, message: Any) -> str:
+        """Return the JSON of :meth:`encode_message`.  Frequent messages come from a template, for speed."""
+        kind = type(message)
+        if kind not in _TEMPLATES or message.extra is not None:
+            return to_json(self.encode_message(message))
+        template, fields = _TEMPLATES[kind]
+        if kind is not AppendEntries:
+            return (template % fields(message)).replace(":True", ":true").replace(":False", ":false")
+        entries = ",".join(
+            f'{{"index":{each.index},"term":{each.term},"command":{_string(self.token(each.command))}}}'
+            for each in message.entries
+        )
+        return f'{(template % fields(message))[:-1]},"entries":[{entries}]}}'
 
     def entry(self, value: Any) -> Entry:
         """Return the entry that a program has written."""

@@ -10,19 +10,25 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 import attrs
 
 _CHUNK_BYTES = 65536  # the capacity of a pipe
+_SLICE_SECONDS = 0.25  # the longest single wait
 _KEPT_BYTES = 8192  # of the beginning, and again of the end, of what one call prints
-_DONE = b'{"action":"done"}'
+_REMEMBERED_LINES = 10_000
+_REMEMBERED_BYTES = 600  # the longest line that is parsed only once
 _decode = json.JSONDecoder().raw_decode
 
 
 @attrs.frozen
 class Limits:
-    """What one call may take.  The first one has more time, because the program has to start."""
+    """What one call may take.  The first one has more time, because the program has to start.
+
+    The seconds are those of an idle machine.  On a busy one, the grader waits longer.
+    """
 
     seconds: float = 10.0
     first_seconds: float = 20.0
@@ -31,15 +37,21 @@ class Limits:
     printed_bytes: int = 4 * 1024 * 1024
 
 
+class Action(dict[str, Any]):
+    """A line of the program.  The caller can keep in ``decoded`` what it has made of this line."""
+
+    decoded: Any = None
+
+
 @attrs.define
 class Answer:
-    """What a program has done in one call.
+    """What a program has done in one call.  Equal lines may share their object, so don't change it.
 
     ``end`` is the line that ends the call.  If there was none, ``problem`` says why, and the process is gone.
     """
 
-    actions: list[dict[str, Any]] = attrs.Factory(list)
-    end: dict[str, Any] = attrs.Factory(dict)
+    actions: list[Action] = attrs.Factory(list)
+    end: Action | None = None
     printed: bytes = b""
     problem: str = ""
     is_endless: bool = False  # whether the call has reached a limit, so that repeating it takes long
@@ -83,6 +95,7 @@ class Process:
         self._poll.register(self._output, select.POLLIN)
         self._poll.register(self._errors, select.POLLIN)
         self._printed_bytes = 0  # in this call
+        self._remembered = lru_cache(_REMEMBERED_LINES)(_parsed)  # most lines of a check come many times
         self.is_running = True
 
     def ask(self, call: bytes) -> Answer:
@@ -113,29 +126,30 @@ class Process:
             self._process.kill()
 
     def _exchange(self, call: bytes, answer: Answer) -> None:
-        deadline = time.monotonic() + self._seconds
+        limits, left = self._limits, self._seconds
         self._printed_bytes = received = 0
         line = bytearray()  # that has not ended yet
         if unsent := self._write(call):
             self._poll.register(self._input, select.POLLOUT)
         while not answer.end:
-            left = deadline - time.monotonic()
-            ready = self._poll.poll(max(left, 0) * 1000)
-            # A grader that was suspended finds the answer waiting, so it reads once more after the deadline.
-            for descriptor, _ in ready:
-                if descriptor == self._errors:
-                    self._read_errors(answer)
-                elif descriptor == self._output:
+            began = time.monotonic()
+            for descriptor, _ in self._poll.poll(min(left, _SLICE_SECONDS) * 1000):
+                if descriptor == self._output:
                     received += self._read_output(line, answer)
+                elif descriptor == self._errors:
+                    self._read_errors(answer)
                 elif not (unsent := self._write(unsent)):
                     self._poll.unregister(self._input)
-            if self._printed_bytes > self._limits.printed_bytes:
+            if self._printed_bytes > limits.printed_bytes:
                 raise _EndlessError("prints without end")
-            if received > self._limits.answer_bytes or len(answer.actions) > self._limits.actions:
+            if received > limits.answer_bytes or len(answer.actions) > limits.actions:
                 last = line or json.dumps(answer.end or answer.actions[-1])
                 raise _EndlessError(f"writes without end: {_quoted(last)}")
-            if left <= 0 and not answer.end:
-                raise _EndlessError(self._lateness(line))
+            if not answer.end:
+                # Time in which the grader itself did not run, as in a suspended laptop, does not count.
+                left -= min(time.monotonic() - began, _SLICE_SECONDS) / _crowding()
+                if left <= 0:
+                    raise _EndlessError(self._lateness(line))
         if line or unsent:
             raise _MisbehaviourError(
                 f"has written more after the line that ends the call: {_quoted(line)}"
@@ -155,18 +169,20 @@ class Process:
         data = os.read(self._output, _CHUNK_BYTES)
         if not data:
             raise _MisbehaviourError(self._ending() + (f", after it wrote {_quoted(line)}" if line else ""))
-        line += data
-        if b"\n" in data:
-            *lines, line[:] = line.split(b"\n")
-            for each in lines:
-                if answer.end:
-                    line[:] = each or b"\n"
-                    break
-                action = _parsed(each)
-                if action["action"] == "done":
-                    answer.end = action
-                else:
-                    answer.actions.append(action)
+        *lines, rest = data.split(b"\n")
+        if line and lines:
+            lines[0] = bytes(line + lines[0])
+            line.clear()
+        for each in lines:
+            if answer.end:
+                rest = each or b"\n"
+                break
+            action = self._remembered(each) if len(each) <= _REMEMBERED_BYTES else _parsed(each)
+            if action["action"] == "done":
+                answer.end = action
+            else:
+                answer.actions.append(action)
+        line += rest
         return len(data)
 
     def _read_errors(self, answer: Answer) -> None:
@@ -184,7 +200,7 @@ class Process:
 
     def _ending(self) -> str:
         try:
-            status = self._process.wait(self._limits.seconds)
+            status = self._process.wait(self._limits.seconds * _crowding())
         except subprocess.TimeoutExpired:
             raise _EndlessError("has closed its standard output") from None
         if status < 0:
@@ -200,9 +216,15 @@ class Process:
         return f"has not ended the call within {self._seconds:g} s. {cause}"
 
 
-def _parsed(line: bytearray) -> dict[str, Any]:
-    if line == _DONE:  # two of three lines
-        return {"action": "done"}
+def _crowding() -> float:
+    """Return how many processes share one core, but at least 1."""
+    try:
+        return max(os.getloadavg()[0] / (os.cpu_count() or 1), 1)
+    except OSError:
+        return 1
+
+
+def _parsed(line: bytes) -> Action:
     try:
         text = line.decode().strip()
         action, end = _decode(text)
@@ -213,9 +235,9 @@ def _parsed(line: bytearray) -> dict[str, Any]:
             f'has written a line that is no JSON object with an "action": {_quoted(line)}.'
             " Print your own text to standard error"
         )
-    return action
+    return Action(action)
 
 
-def _quoted(line: bytearray | str) -> str:
+def _quoted(line: bytes | bytearray | str) -> str:
     text = line if isinstance(line, str) else line[:800].decode(errors="replace")
     return f"`{text[:200]}{'…' if len(text) > 200 else ''}`"

@@ -16,6 +16,8 @@ import (
 	"runtime"
 	"runtime/debug"
 	"strings"
+	"syscall"
+	"unsafe"
 )
 
 const (
@@ -104,7 +106,7 @@ func (m InstallSnapshotReply) GetTerm() int { return m.Term }
 type Host struct {
 	// Random gives the same numbers each time a run is repeated, unlike the functions of math/rand.
 	Random *rand.Rand
-	disk   map[string]json.RawMessage
+	disk   []json.RawMessage // the disk at the start, and each save since then
 }
 
 // Send sends a copy of a message at once.  It may be lost, delayed, duplicated or overtaken.
@@ -122,12 +124,14 @@ func (h *Host) Send(to int, message Message) {
 // under other names keep their values.
 func (h *Host) Save(state any) {
 	values := toJSON(state)
-	fromJSON([]byte(values), &h.disk)
+	if h.disk = append(h.disk, []byte(values)); len(h.disk) > 100 {
+		h.disk = []json.RawMessage{h.merged()}
+	}
 	writeAction(`"save","values":%s`, values)
 }
 
 // Load sets the fields of the struct that state points to.  Those that were never saved stay as they are.
-func (h *Host) Load(state any) { fromJSON([]byte(toJSON(h.disk)), state) }
+func (h *Host) Load(state any) { fromJSON(h.merged(), state) }
 
 // Apply gives the next committed entry to the state machine, which is empty after each start.
 func (h *Host) Apply(entry Entry) { writeAction(`"apply","entry":%s`, toJSON(entry)) }
@@ -143,15 +147,52 @@ func (h *Host) Answer(read int) { writeAction(`"answer","read":%d`, read) }
 type protocolCall struct {
 	Call, Command            string
 	Server, Me, Sender, Read int
+	Ticks                    int
 	Peers                    []int
 	Seed                     int64
-	Disk                     map[string]json.RawMessage
-	Message                  json.RawMessage
+	Disk, Message            json.RawMessage
 	Snapshot                 Snapshot
 	Show                     bool
 }
 
-var protocolOutput = bufio.NewWriterSize(os.Stdout, 1<<16)
+// merged returns the latest value of each name.  Save leaves this for later, because few servers load twice.
+func (h *Host) merged() json.RawMessage {
+	if len(h.disk) == 1 {
+		return h.disk[0]
+	}
+	var values map[string]json.RawMessage
+	for _, saved := range h.disk {
+		fromJSON(saved, &values)
+	}
+	return []byte(toJSON(values))
+}
+
+// rawFile reads and writes behind the back of Go's scheduler, which would wake a thread for each call.
+type rawFile struct{ *os.File }
+
+func (f rawFile) Read(data []byte) (int, error) { return f.call(syscall.SYS_READ, data, f.File.Read) }
+
+func (f rawFile) Write(data []byte) (int, error) {
+	done, err := f.call(syscall.SYS_WRITE, data, f.File.Write)
+	if err != nil || done == len(data) {
+		return done, err
+	}
+	more, err := f.File.Write(data[done:])
+	return done + more, err
+}
+
+func (f rawFile) call(number uintptr, data []byte, usual func([]byte) (int, error)) (int, error) {
+	if runtime.GOOS == "linux" && len(data) > 0 {
+		done, _, errno := syscall.RawSyscall(number, f.Fd(), uintptr(unsafe.Pointer(&data[0])), uintptr(len(data)))
+		if errno == 0 && done > 0 {
+			return int(done), nil
+		}
+	}
+	return usual(data)
+}
+
+var protocolOutput = bufio.NewWriterSize(rawFile{os.Stdout}, 1<<16)
+var protocolActions = 0
 
 // All servers run in this process, so a type of your own is known here before it arrives.
 var messageTypes = map[string]reflect.Type{}
@@ -177,7 +218,7 @@ func main() {
 		messageTypes[reflect.TypeOf(message).Name()] = reflect.TypeOf(message)
 	}
 	servers := map[int]*Raft{}
-	input := bufio.NewReaderSize(os.Stdin, 1<<16)
+	input := bufio.NewReaderSize(rawFile{os.Stdin}, 1<<16)
 	for {
 		line, err := input.ReadBytes('\n')
 		if err != nil {
@@ -196,13 +237,19 @@ func (call *protocolCall) serve(servers map[int]*Raft) {
 			writeAction(`"done","error":%s`, toJSON(describePanic(problem)))
 		}
 	}()
-	raft := servers[call.Server]
+	raft, end := servers[call.Server], `"done"`
 	switch call.Call {
 	case "start":
-		raft = NewRaft(call.Me, call.Peers, &Host{rand.New(&quickSource{uint64(call.Seed)}), call.Disk})
+		random := rand.New(&quickSource{uint64(call.Seed)})
+		raft = NewRaft(call.Me, call.Peers, &Host{random, []json.RawMessage{call.Disk}})
 		servers[call.Server] = raft
 	case "tick":
-		raft.OnTick()
+		before, ticks := protocolActions, 0
+		for ticks == 0 || (ticks < call.Ticks && protocolActions == before) {
+			raft.OnTick()
+			ticks++
+		}
+		end = fmt.Sprintf(`"done","ticks":%d`, ticks)
 	case "message":
 		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // it begins with {"type":"name"
 		message := reflect.New(messageTypes[string(name)])
@@ -221,11 +268,11 @@ func (call *protocolCall) serve(servers map[int]*Raft) {
 	}
 	if call.Show {
 		if state, err := json.Marshal(raft); err == nil {
-			writeAction(`"done","state":%s`, state)
+			writeAction(`%s,"state":%s`, end, state)
 			return
 		}
 	}
-	writeAction(`"done"`)
+	writeAction(`%s`, end)
 }
 
 // describePanic returns what went wrong, and below it the calls in your files, the innermost one last.
@@ -245,6 +292,7 @@ func describePanic(problem any) string {
 }
 
 func writeAction(format string, values ...any) {
+	protocolActions++
 	fmt.Fprintf(protocolOutput, `{"action":`+format+"}\n", values...)
 }
 

@@ -7,7 +7,7 @@ package main
 type Persistent struct {
 	CurrentTerm int
 	VotedFor    int     // or 0
-	Log         []Entry // the first index is 1
+	Log         []Entry // empty at first; the first entry gets the index 1
 	Snapshot    Snapshot
 }
 

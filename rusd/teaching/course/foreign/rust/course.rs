@@ -7,7 +7,7 @@
 mod json;
 mod raft;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{stdin, BufRead, BufWriter, Write};
@@ -311,11 +311,16 @@ fn take_output() -> File {
 
 thread_local! {
     static OUTPUT: RefCell<BufWriter<File>> = RefCell::new(BufWriter::with_capacity(1 << 16, take_output()));
+    static HAS_ACTED: Cell<bool> = Cell::default();
     static PANIC: RefCell<String> = RefCell::default();
 }
 
 fn write(action: Json) {
-    OUTPUT.with(|output| writeln!(output.borrow_mut(), "{action}")).expect("the grader reads");
+    HAS_ACTED.with(|has_acted| has_acted.set(true));
+    let mut line = String::with_capacity(512);
+    action.write(&mut line);
+    line.push('\n');
+    OUTPUT.with(|output| output.borrow_mut().write_all(line.as_bytes())).expect("the grader reads");
 }
 
 fn flush() {
@@ -330,8 +335,15 @@ fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
         servers.insert(server, Raft::new(call["me"].number(), Wire::decode(&call["peers"]), host));
     }
     let raft = servers.get_mut(&server).expect("the server has started");
+    let mut ticks: usize = 0;
+    HAS_ACTED.with(Cell::take);
     match kind {
-        "tick" => raft.on_tick(),
+        "tick" => {
+            while ticks < call["ticks"].number().max(1) && !HAS_ACTED.with(Cell::get) {
+                raft.on_tick();
+                ticks += 1;
+            }
+        }
         "message" => raft.on_message(call["sender"].number(), Wire::decode(&call["message"])),
         "command" => raft.on_command(Wire::decode(&call["command"])),
         "snapshot" => raft.on_snapshot(Wire::decode(&call["snapshot"])),
@@ -339,9 +351,9 @@ fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
         _ => {}
     }
     if call["show"].is_true() {
-        object! {"action": "done", "state": raft.view().encode()}
+        object! {"action": "done", "ticks": ticks, "state": raft.view().encode()}
     } else {
-        object! {"action": "done"}
+        object! {"action": "done", "ticks": ticks}
     }
 }
 

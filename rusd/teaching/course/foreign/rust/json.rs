@@ -1,6 +1,6 @@
 //! As much JSON as the protocol needs, so that the course builds without a download.
 
-use std::fmt::{self, Display, Formatter, Write};
+use std::fmt::{self, Display, Formatter};
 use std::ops::Index;
 
 /// A value.  The protocol has only whole numbers that are not negative.
@@ -94,43 +94,56 @@ impl<T: Into<Json>> From<Option<T>> for Json {
 
 impl Display for Json {
     fn fmt(&self, out: &mut Formatter) -> fmt::Result {
+        let mut text = String::new();
+        self.write(&mut text);
+        out.write_str(&text)
+    }
+}
+
+impl Json {
+    /// Appends the value to `out`, several times as fast as a `Formatter` would.
+    pub fn write(&self, out: &mut String) {
         match self {
-            Json::Null => out.write_str("null"),
-            Json::Bool(value) => value.fmt(out),
-            Json::Number(number) => number.fmt(out),
+            Json::Null => out.push_str("null"),
+            Json::Bool(value) => out.push_str(if *value { "true" } else { "false" }),
+            Json::Number(number) => {
+                if *number >= 10 {
+                    Json::Number(number / 10).write(out);
+                }
+                out.push((b'0' + (number % 10) as u8).into());
+            }
             Json::Text(text) => quote(text, out),
             Json::List(items) => {
-                out.write_char('[')?;
+                out.push('[');
                 for (at, item) in items.iter().enumerate() {
-                    out.write_str(if at == 0 { "" } else { "," })?;
-                    item.fmt(out)?;
+                    out.push_str(if at == 0 { "" } else { "," });
+                    item.write(out);
                 }
-                out.write_char(']')
+                out.push(']');
             }
             Json::Object(fields) => {
-                out.write_char('{')?;
+                out.push('{');
                 for (at, (key, value)) in fields.iter().enumerate() {
-                    out.write_str(if at == 0 { "" } else { "," })?;
-                    quote(key, out)?;
-                    out.write_char(':')?;
-                    value.fmt(out)?;
+                    out.push_str(if at == 0 { "" } else { "," });
+                    quote(key, out);
+                    out.push(':');
+                    value.write(out);
                 }
-                out.write_char('}')
+                out.push('}');
             }
         }
     }
 }
 
-fn quote(text: &str, out: &mut Formatter) -> fmt::Result {
-    let is_special = |letter: char| letter < ' ' || letter == '"' || letter == '\\';
-    out.write_char('"')?;
+fn quote(text: &str, out: &mut String) {
+    out.push('"');
     let mut rest = text;
-    while let Some(at) = rest.find(is_special) {
-        write!(out, "{}\\u{:04x}", &rest[..at], rest.as_bytes()[at])?;
+    while let Some(at) = rest.bytes().position(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+        out.push_str(&format!("{}\\u{:04x}", &rest[..at], rest.as_bytes()[at]));
         rest = &rest[at + 1..];
     }
-    out.write_str(rest)?;
-    out.write_char('"')
+    out.push_str(rest);
+    out.push('"');
 }
 
 struct Parser<'a> {
