@@ -1,0 +1,13 @@
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>com.example</groupId>
+  <artifactId>found</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>com.ibm.etcd</groupId>
+      <artifactId>etcd-java</artifactId>
+      <version>0.0.24</version>
+    </dependency>
+  </dependencies>
+</project>

@@ -1,0 +1,81 @@
+"""The page of the bugs that the explorer has found agrees with its programs, and its commands show them."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.prepare import go_program, python_with
+from tests.support.tools import etcd_binary
+
+ROOT = Path(__file__).resolve().parents[2]
+FOLDER = ROOT / "examples" / "explore" / "found"
+PAGE = (ROOT / "docs" / "explore" / "found.md").read_text()
+REQUIREMENTS = (FOLDER / "python" / "requirements.txt").read_text().split()
+
+BUGS = re.findall(
+    r"^\*\*[^*]+ [\d.]+\*\*.*?\(`([a-z-]+)`\).*?\n\n(    rusd explore .*?)\n\n",
+    PAGE,
+    re.MULTILINE | re.DOTALL,
+)
+"""The rule and the command of each bug."""
+
+GO_MODULES = {
+    "go-kit": "github.com/go-kit/kit",
+    "go-zero": "github.com/zeromicro/go-zero",
+    "crypt": "github.com/sagikazarmark/crypt",
+    "etcdv3": "github.com/kvtools/etcdv3",
+    "client for Go": "go.etcd.io/etcd/client/v3",
+}
+
+
+def test_the_page_counts_its_bugs_and_repeats_each_on_a_real_etcd():
+    assert f"the {len(BUGS)} bugs on this page" in PAGE
+    assert [command for _, command in BUGS if "--etcd-binary etcd" not in command] == []
+
+
+def test_the_page_uses_all_programs_and_no_others():
+    in_go = re.findall(r'^\t"([\w-]+)":', (FOLDER / "go" / "main.go").read_text(), re.MULTILINE)
+    assert set(re.findall(r"bin/found ([\w-]+)", PAGE)) == set(in_go)
+    in_zero = re.findall(r'case "(\w+)":', (FOLDER / "go" / "zero" / "main.go").read_text())
+    assert set(re.findall(r"bin/zero (\w+)", PAGE)) == set(in_zero)
+    files = {path for pattern in ("python/*.py", "java/*.java", "*.sh") for path in FOLDER.glob(pattern)}
+    assert {FOLDER / name for name in re.findall(r"[\w./-]+\.(?:py|java|sh)\b", PAGE)} == files
+
+
+def test_the_page_names_the_versions_that_are_installed():
+    versions = dict(requirement.split("==") for requirement in REQUIREMENTS)
+    in_go = dict(re.findall(r"^\t(\S+) v(\S+)", (FOLDER / "go" / "go.mod").read_text(), re.MULTILINE))
+    versions |= {name: in_go[module] for name, module in GO_MODULES.items()}
+    maven = (FOLDER / "java" / "pom.xml").read_text()
+    versions["etcd-java"] = re.search(r"etcd-java</artifactId>\s*<version>(.*?)<", maven)[1]
+    for name, version in versions.items():
+        assert set(re.findall(rf"(?<![\w-]){name} (\d[\d.]*\d)", PAGE)) == {version}, name
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("program", ["bin/found kit-instancer", "with_etcd3gw.py lock"])
+def test_a_command_shows_its_bug_also_on_a_real_etcd(program, tmp_path):
+    ((rule, command),) = (bug for bug in BUGS if program in bug[1])
+    (tmp_path / "bin").mkdir()
+    if program.startswith("bin/"):
+        (tmp_path / "bin" / "found").symlink_to(go_program(FOLDER / "go"))
+    else:
+        (tmp_path / "venv").symlink_to(python_with(REQUIREMENTS).parents[1])
+        (tmp_path / "python").symlink_to(FOLDER / "python")
+    path = f"{Path(sys.executable).parent}:{etcd_binary().parent}:{os.environ['PATH']}"
+    done = subprocess.run(
+        ["sh", "-c", command],
+        cwd=tmp_path,
+        env=os.environ | {"PATH": path},
+        capture_output=True,
+        text=True,
+        timeout=600,
+        check=False,
+    )
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert f"Rule {rule}:" in done.stdout
+    assert "It fails on a real etcd too." in done.stdout
