@@ -12,8 +12,10 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
 from rusd.explore.fault_kinds import FORMS, KINDS
+from rusd.explore.findings.result import Result
 from rusd.explore.programs.sharing import is_self_contained
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
+from rusd.explore.runs.judge import Episode
 from rusd.explore.runs.outcome import Mode
 from rusd.explore.runs.supervisor import Supervisor
 from rusd.explore.runs.waiting import Habits, Limits, State, Waiting
@@ -207,6 +209,19 @@ def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_pa
         with subprocess.Popen(command, cwd=tmp_path, stdin=PIPE, stdout=PIPE, stderr=PIPE) as process:
             assert select.select([process.stdout], [], [], 30)[0]
             assert is_self_contained([process.pid], [port], str(tmp_path / "own")) == expected
+
+
+@pytest.mark.parametrize(
+    ("passed", "is_fleeting", "expected"),
+    [(1, True, ("✓", "1 place, 1 run without a verdict")), (0, True, ("?", "why")), (1, False, ("?", "why"))],
+)
+def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, is_fleeting, expected):
+    result, plan = Result(), Plan.from_token("a.idle.1=expire")
+    result.allowed_faults = ["expire"]
+    for is_decided in [False] + [True] * passed:
+        result.count_run(plan, [Episode(("expire",))], has_failed=False, is_decided=is_decided)
+    result.note_suspicion(plan, "why", is_fleeting=is_fleeting)
+    assert [(row.sign, row.text) for row in result.rows()] == [expected]
 
 
 # -- the survey

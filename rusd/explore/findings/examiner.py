@@ -140,6 +140,7 @@ class Examiner:
             raise
         if verdict.doubt and (outcome.failure is not None or outcome.is_waiting):
             is_fleeting = outcome.is_suspicion and verdict.doubt.startswith(_NOT_AGAIN)
+            is_fleeting |= outcome.failure is None and verdict.doubt.startswith(TIME_IS_UP)
             result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
         if verdict.doubt and outcome.failure is not None:
             coverage.doubt = coverage.doubt or printable(outcome.failure.headline)

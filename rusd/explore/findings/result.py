@@ -26,7 +26,7 @@ class Tally:
     failed: int = 0
     undecided: int = 0
     suspicion: str = ""
-    fleeting: int = 0
+    fleeting: list[str] = attrs.Factory(list)
     slowest: float | None = None
     has_restarts: bool = False
     marks: dict[tuple[str, str], tuple[bool, str]] = attrs.Factory(dict)
@@ -140,11 +140,12 @@ class Result:
     def note_suspicion(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
         """Keep the last fault of ``plan`` from being shown as passed, because a suspicion is still open.
 
-        A fleeting one has come only after a short wait, and not in a second run.  The row only counts it.
+        A fleeting one has not come again in a second run, or had only just begun when the time was up.  If
+        other runs have passed, the row only counts it.
         """
         for kind in _kinds(plan)[-1:]:
             if is_fleeting:
-                self._tallies[kind].fleeting += 1
+                self._tallies[kind].fleeting.append(printable(text))
             else:
                 self._tallies[kind].suspicion = printable(text)
 
@@ -187,19 +188,20 @@ class Result:
     def _plain_row(self, title: str, untried: str, tallies: Sequence[Tally]) -> Row:
         if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
             return Row("?", title, suspicions[0])
+        fleeting = [text for tally in tallies for text in tally.fleeting]
         if passed := sum(tally.passed for tally in tallies):
             parts = [count(passed, "place")]
             if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:
                 parts.append(f"recovers within {max(slowest) + 0.05:.1f} s")
             if any(tally.has_restarts for tally in tallies):
                 parts.append("is started again")
-            if fleeting := sum(tally.fleeting for tally in tallies):
-                parts.append(f"{count(fleeting, 'run')} without a verdict")
+            if fleeting:
+                parts.append(f"{count(len(fleeting), 'run')} without a verdict")
             return Row("✓", title, ", ".join(parts))
         if any(tally.failed for tally in tallies):
             return Row("?", title, "tried only in runs that have failed")
         if any(tally.undecided for tally in tallies):
-            return Row("?", title, "no run has given a verdict")
+            return Row("?", title, fleeting[0] if fleeting else "no run has given a verdict")
         coverage = self.coverage
         if coverage.depth < 1:
             return Row("-", title, "not tried, because the depth is 0")
