@@ -600,6 +600,20 @@ def slow_snapshot(fate: Kind) -> Situation:
     return situation
 
 
+def repeated_snapshot(play: Director) -> None:
+    """A snapshot arrives again when the follower has a newer one of its own."""
+    _leave_behind(play)
+    play.cut_off()
+    for _ in range(_MOST_ROUNDS):
+        if not play.world.network.in_flight:
+            play.do(Kind.TIMEOUT, 1)
+        play.do(Kind.DUPLICATE, 1, 3)
+        play.do(Kind.DELIVER)
+    play.commit(1, 2)
+    play.do(Kind.SNAPSHOT, 3)
+    play.do(Kind.LATE)
+
+
 def leftovers_after_snapshot(*servers: int) -> Situation:
     """Return the situation in which a commit depends on S1, whose log goes wrong after the snapshots."""
 
@@ -635,6 +649,19 @@ def unheard_follower(play: Director) -> None:
     play.do(Kind.SNAPSHOT, 3)
     play.cut_off(2)
     play.commit(1)
+
+
+def unheard_since_election(play: Director) -> None:
+    """The same with a new leader, whose next entries then follow one of an earlier term."""
+    play.elect(2)
+    play.commit(2)
+    play.elect(1)
+    for _ in range(4):
+        play.write(1)
+        play.do(Kind.DELIVER, 1)
+        play.do(Kind.LOSE, 3)
+        play.do(Kind.DELIVER, 2)
+    play.do(Kind.SNAPSHOT, 3)
 
 
 def late_snapshot(play: Director) -> None:
