@@ -231,6 +231,16 @@ def test_a_key_that_is_gone_needs_no_watch():
     assert not lacks(play, a=STANDBY)
 
 
+def test_a_key_with_an_id_that_an_earlier_fault_has_deleted_excuses_no_watch():
+    play, waiter = Play("a"), Routine(awaits=(keys("queue/694d9a1b2c3d4e5f"),))
+    play.expire("a", 7, "queue/694d9a1b2c3d4e60")
+    play.strike("a", "compact")
+    assert not lacks(play, a=waiter)
+    play.history.episode = len(play.history.records)
+    play.strike("a", "compact")
+    assert lacks(play, a=waiter) == [("never watches queue/ID again", False)]
+
+
 @pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member.partitioned", 1), ("outage", 0)])
 def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
     play = Play("a")

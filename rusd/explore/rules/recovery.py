@@ -136,7 +136,8 @@ class _Service:
         self._calls = [record for record in history.of(Call) if record.actor == name]
         changes = [c for each in history.records if isinstance(each, Call | Incident) for c in each.changes]
         self._last_changes = {change.key: change for change in changes}
-        self._deleted = {pattern(change.key) for change in changes if change.is_deletion}
+        episode = [each for each in history.records[history.episode :] if isinstance(each, Call | Incident)]
+        self._deleted = {pattern(c.key) for each in episode for c in each.changes if c.is_deletion}
         self._since = disturbed_at(history)
         for start in history.of(Start, history.episode):
             if start.actor == name and start.at > strikes[0].at:
@@ -230,7 +231,7 @@ class _Service:
                 yield Suspicion(None, self._since + ttl / 2)
 
     def _is_gone(self, key: bytes) -> bool:
-        """Return whether the key was deleted in this run.  One with an id has another name in each run."""
+        """Return whether the key was deleted lately.  One with an id has another name in each run."""
         if change := self._last_changes.get(key):
             return change.is_deletion
         return pattern(key) in self._deleted and pattern(key) != key
