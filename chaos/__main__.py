@@ -215,7 +215,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         folder = _new_folder(options.report)
     except OSError as error:
         parser.error(f"--report needs a folder that can be written: {error}")
-    progress.say(f"seed={settings.seed} server={settings.server.name} members={settings.nodes}")
+    progress.say(f"seed={settings.seed} server={settings.server.name} nodes={settings.nodes}")
     if options.report not in (None, folder):
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
     for line in left_out:

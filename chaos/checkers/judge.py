@@ -68,7 +68,7 @@ class Verdict:
             faults = ",".join(self.faults) or "none"
             seconds = round(self.seconds, 1 if self.seconds < 10 else 0)
             about = (
-                f" {self.run.server} members={self.run.nodes} seed={self.run.seed}"
+                f" {self.run.server} nodes={self.run.nodes} seed={self.run.seed}"
                 f" duration={seconds:g}s{' tls' * self.run.tls}{' auth' * self.run.auth}"
                 f"{' stale-reads' * self.run.stale_reads} faults={faults}"
             )

@@ -302,7 +302,7 @@ def test_requests_are_not_judged_if_an_application_has_sent_others() -> None:
 
 def test_the_line_names_what_was_run_and_what_was_broken() -> None:
     line = judge(stale_read(Play())).line()
-    assert line.startswith("FAIL model members=2 seed=1")
+    assert line.startswith("FAIL model nodes=2 seed=1")
     assert "linearizability" in line
     assert "\n" not in line
 
