@@ -66,7 +66,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     given = list(sys.argv[1:] if arguments is None else arguments)
     parser = make_parser()
     options = parser.parse_args(given)
-    return _check(options.file) if options.subcommand else _run(parser, options, given)
+    if not options.subcommand:
+        return _run(parser, options, given)
+    if given[0] != options.subcommand:
+        parser.error(f"{given[0]} is for a run, and has no effect on check")
+    return _check(options.file)
 
 
 def make_parser() -> Parser:

@@ -41,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the command with ``arguments`` (by default ``sys.argv``) and end the process."""
     if problem := platform_problem():
         sys.exit(problem)
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+    if _is_command() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # see the top of rusd/__init__.py
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see _restart()
     _open_standard_streams()
@@ -55,6 +55,9 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         _run_command(first, [*rest[1:], "--help"] if rest[:1] == ["help"] else rest)
     if first in ("--version", "-version", "-V", "version") and not rest:
         _print(version_text() + "\n")
+    if first == "version":
+        _print_error("rusd version takes no arguments\n")
+        sys.exit(2)
     if arguments is None:
         _restart_in_utf8_mode()
     # Imports make many objects and no garbage.  Collections would take a tenth of the time of a start.
@@ -81,12 +84,14 @@ def _import_command(name: str) -> ModuleType:
 
 def _run_command(name: str, arguments: Sequence[str]) -> NoReturn:
     """Run a subcommand, and end the process."""
+    from contextlib import nullcontext
+
     from rusd.base.endings import quiet_endings
 
     module = _import_command(name)
     if name == "learn" or (name == "course" and arguments[:1] != ["serve"]):
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # they have no sockets, and run code of the user
-    with quiet_endings():
+    with quiet_endings() if _is_command() else nullcontext():
         if name == "completion":
             sys.exit(
                 module.main(
@@ -119,7 +124,8 @@ def _print(text: str) -> NoReturn:
 
 def _print_error(text: str) -> None:
     """Print ``text`` for a process that is about to end."""
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    if _is_command():
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     sys.stderr.write(text)
 
 
@@ -178,7 +184,7 @@ def _restart(options: Sequence[str], variables: dict[str, str]) -> NoReturn:
 
 
 def _is_command() -> bool:
-    """Return whether the process may be replaced.  Another program that calls main() must not run twice."""
+    """Return whether the process is rusd's own.  Another program that calls main() must stay as it is."""
     return os.path.basename(sys.argv[0].removesuffix("/__main__.py")) in ("rusd", "etcd")
 
 

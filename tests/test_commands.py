@@ -23,7 +23,7 @@ from rusd.config import ExitRequest, UsageError, parse
 from rusd.config.usage import COMMANDS
 from rusd.rusdutl import command as rusdutl
 from tests.support.processes import started
-from tests.test_cli import DEADLINE, environment, run
+from tests.test_cli import DEADLINE, PORTS, environment, run
 
 
 def module_of(command):
@@ -175,6 +175,8 @@ def test_each_command_has_a_help(command) -> None:
         ("learn help", 0, "usage: rusd learn"),
         ("help explor", 2, "Did you mean `rusd help explore`?"),
         ("version", 0, "etcd Version:"),
+        ("version --short", 2, "takes no arguments"),
+        ("--log-level=debg", 2, "Did you mean --log-level=debug?"),
         ("-V", 0, "etcd Version:"),
     ],
 )
@@ -263,6 +265,7 @@ def test_real_shells_complete(shell, tmp_path, capsys) -> None:
 
 # -- Ctrl-C and closed pipes ------------------------------------------------------------------------
 
+SERVER = " ".join(["rusd --data-dir=:memory:", *PORTS])
 INTERRUPT_AT_IMPORT = """
 import os, signal, sys
 
@@ -277,8 +280,8 @@ sys.addaudithook(interrupt)
 @pytest.mark.parametrize(
     ("line", "module"),
     [
-        ("rusd --data-dir=:memory:", "rusd.old_paths"),
-        ("rusd --data-dir=:memory:", "rusd.config"),
+        (SERVER, "rusd.old_paths"),
+        (SERVER, "rusd.config"),
         ("rusd explore", "rusd.base.printable"),
         ("rusd.rusdutl version", "rusd.old_paths"),
         ("rusd.rusdutl version", "rusd.config"),
@@ -293,9 +296,30 @@ def test_ctrl_c_during_the_imports_prints_nothing(line, module, tmp_path) -> Non
     assert process.returncode == -signal.SIGINT
 
 
-def test_a_program_that_imports_rusd_keeps_its_keyboard_interrupt() -> None:
-    code = "import rusd, signal; assert signal.getsignal(signal.SIGINT) is signal.default_int_handler"
-    subprocess.run([sys.executable, "-c", code], env=environment(), timeout=DEADLINE, check=True)
+@pytest.mark.parametrize(
+    "code",
+    [
+        "import rusd",
+        "del sys.argv[1:]; import rusd",
+        "from rusd.cli import main\ntry: main(['rusd', 'completion', '--help'])\nexcept SystemExit: pass",
+    ],
+)
+def test_a_program_that_uses_rusd_keeps_its_keyboard_interrupt(code) -> None:
+    check = "assert signal.getsignal(signal.SIGINT) is signal.default_int_handler"
+    command = [sys.executable, "-c", f"import signal, sys\n{code}\n{check}", "/usr/bin/rusd"]
+    subprocess.run(command, env=environment(), timeout=DEADLINE, check=True)
+
+
+def test_a_broken_socket_is_not_taken_for_a_closed_output() -> None:
+    code = "from rusd.base.endings import quiet_endings\nwith quiet_endings(): raise BrokenPipeError"
+    result = subprocess.run(
+        [sys.executable, "-c", code], env=environment(), capture_output=True, timeout=DEADLINE, check=False
+    )
+    assert b"BrokenPipeError" in result.stderr
+
+
+def test_chaos_refuses_the_flags_of_a_run_in_front_of_check(capsys) -> None:
+    assert "--tls is for a run" in errors_of("chaos --tls check history.jsonl", capsys)
 
 
 @pytest.mark.parametrize(

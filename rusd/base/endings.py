@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import os
+import select
 import signal
 import sys
 import threading
@@ -19,6 +20,7 @@ def quiet_endings() -> Iterator[None]:
     doesn't catch it, the process then dies by SIGINT.  A closed pipe ends it with status 141, like SIGPIPE.
     """
     sys.unraisablehook = _repeat_lost_interrupt
+    is_closed = False
     try:
         try:
             if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
@@ -27,6 +29,7 @@ def quiet_endings() -> Iterator[None]:
         finally:
             if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
                 signal.signal(signal.SIGINT, signal.SIG_DFL)
+            is_closed = is_output_closed()
             _flush()
     except SystemExit:
         raise
@@ -34,9 +37,17 @@ def quiet_endings() -> Iterator[None]:
         if _comes_from(error, KeyboardInterrupt):
             sys.excepthook = lambda *_: None
             raise KeyboardInterrupt from None  # Python runs its exit handlers, and then raises the signal
-        if _comes_from(error, BrokenPipeError):
+        if _comes_from(error, BrokenPipeError) and is_closed:
             sys.exit(128 + signal.SIGPIPE)
         raise
+
+
+def is_output_closed() -> bool:
+    """Return whether the reader of standard output or error has gone.  Sockets raise the same error."""
+    poller = select.poll()
+    for descriptor in (1, 2):
+        poller.register(descriptor, select.POLLOUT)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0))
 
 
 def _comes_from(error: BaseException | None, kind: type[BaseException]) -> bool:

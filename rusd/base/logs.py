@@ -90,8 +90,7 @@ class Logger:
         return Logger(self._core, self._bound + _rendered(fields), self._file)
 
     def of_module(self, name: str) -> Logger:
-        """Return a logger that names the module ``name`` as the source of its lines.  Compiled modules need
-        this.
+        """Return a logger that names the module ``name`` as the source of its lines.
 
         Compiled functions have no frames, so a logger can't find out which line has called it.  With the name
         of the module, it can at least write the file.

@@ -21,8 +21,9 @@ EXIT_BAD_FLAG = 2
 
 @frozen
 class Notice:
-    """A log line about the configuration.  It is kept for later, because the log can be opened only after the
-    configuration has been read.
+    """A log line about the configuration.
+
+    It is kept for later, because the log can be opened only after the configuration has been read.
     """
 
     level: str
@@ -58,8 +59,9 @@ class UsageError(Exception):
 
 
 class ExitRequest(Exception):  # noqa: N818  (not an error: the user asked for it)
-    """Raised for ``--help`` and ``--version``.  The caller prints ``stderr`` to standard error and ``output``
-    to standard output, and exits with status 0.
+    """Raised for ``--help`` and ``--version``.
+
+    The caller prints ``stderr`` to standard error and ``output`` to standard output, and exits with status 0.
     """
 
     def __init__(self, output: str, *, stderr: str = "") -> None:

@@ -88,7 +88,10 @@ def _check_logging(config: Config) -> None:
     try:
         parse_level(config.log_level)
     except ValueError as error:  # here etcd panics, which has the exit code of a bad flag
-        raise UsageError(EXIT_BAD_FLAG, str(error), stderr=f"panic: {error}\n") from None
+        from rusd.config.usage import guess_value
+
+        guess = guess_value("log-level", config.log_level)
+        raise UsageError(EXIT_BAD_FLAG, str(error), stderr=f"panic: {error}\n{guess}") from None
     if config.log_format and config.log_format not in FORMATS:
         raise refusal(f"unknown log format: {config.log_format}, supported values json, console")
     if "default" in config.log_outputs and len(config.log_outputs) > 1:

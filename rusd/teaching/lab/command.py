@@ -10,6 +10,7 @@ from functools import partial
 import trio
 
 from rusd.base.arguments import Parser
+from rusd.base.endings import is_output_closed
 from rusd.environment import Environment, real_environment
 from rusd.teaching.lab.cluster import Lab
 from rusd.teaching.lab.server import serve_api
@@ -39,6 +40,8 @@ def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
     try:
         trio.run(_run, make_lab, port, real_environment())
     except* BrokenPipeError:
+        if not is_output_closed():
+            raise
         status = 128 + signal.SIGPIPE
     except* OSError as errors:
         sys.stderr.write(f"Error: can't listen on port {port}: {errors.exceptions[0]}\n")
