@@ -80,6 +80,7 @@ class Strike(Record):
 
     fault: str
     victims: tuple[str, ...]
+    is_at_rest: bool = False
 
     @property
     def kind(self) -> FaultKind:

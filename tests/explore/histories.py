@@ -38,8 +38,8 @@ class Play:
         entry.payload = None if response is None else response.SerializeToString()
         return self.add(Call, actor, entry, entry.revision, **named)
 
-    def strike(self, actor, fault):
-        self.add(Strike, actor, fault, (actor,))
+    def strike(self, actor, fault, *, is_at_rest=False):
+        self.add(Strike, actor, fault, (actor,), is_at_rest)
 
     def change(self, actor, key, *, is_deletion=False, lease=0):
         self.revision += 1

@@ -192,6 +192,8 @@ def test_only_a_watch_that_needs_no_leader_stays_open_on_a_member_without_one(re
         ("x = open('own/log', 'w'), open(sys.executable, 'rb'), socket.socketpair()", True),
         ("x = socket.create_connection(('127.0.0.1', int(sys.argv[1])))", True),
         ("x = open('log', 'w')", False),
+        ("import fcntl, os; fcntl.flock(os.open('.', os.O_RDONLY), fcntl.LOCK_EX)", False),
+        ("x = socket.socketpair()[0]", False),
         ("x = socket.create_server(('127.0.0.1', 0))", False),
         ("x = socket.socket(socket.AF_UNIX); x.bind('admin')", False),
     ],

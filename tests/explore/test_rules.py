@@ -246,7 +246,8 @@ def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
     play = Play("a")
     play.grant("a", 7)
     play.hold("a", leader=7)
-    play.strike("a", fault)
+    play.strike("a", fault, is_at_rest=True)
+    play.get("a", "k")
     assert len(list(missing_routines(play.history, {"a": LEADER}))) == waits
     play.renew("a", 7)
     assert not list(missing_routines(play.history, {"a": LEADER}))
@@ -259,7 +260,14 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
     play.renew("a", 8)
     play.strike("a", "expire")
     play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
-    assert lacks(play, a=LEADER) == [("never writes leader again, and never renews its lease", True)]
+    play.add(Incident, "a", "", "", play.change("a", "node", is_deletion=True, lease=8))
+    found = [
+        each.failure for each in missing_routines(play.history, {"a": Routine(keys=(b"leader", b"node"))})
+    ]
+    assert [(each.brief, each.is_warning, each.expiring_keys) for each in found] == [
+        ("never writes node again", False, ()),
+        ("never writes leader again, and never renews its lease", True, (b"leader",)),
+    ]
 
 
 def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
@@ -278,6 +286,7 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
         ("abab", "b writes anyway", False),
         ("abab", "a has no lease", False),
         ("abab", "they compare", False),
+        ("abab", "they watch each other", False),
         ("ab-ab-ab", "", False),
         ("aabbbb", "", False),
         ("ababbbbbb", "", False),
@@ -286,7 +295,7 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
 def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change, fails):
     work = frozenset([b"work"])
     routines = {
-        "a": Routine(keys=(b"first",), writes=work),
+        "a": Routine((keys("second"),) * ("each other" in change), (b"first",), writes=work),
         "b": Routine(
             (keys("first"),), (b"second",), writes=work if change == "b writes anyway" else frozenset()
         ),
@@ -303,7 +312,8 @@ def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change
             play.put_if(name, "work", "work")
         else:
             play.put(name, "work")
-    found = [each.failure.headline for each in two_leaders(play.history, routines, play.now) if each.failure]
+    failures = [each.failure for each in two_leaders(play.history, routines, play.now) if each.failure]
+    found = [each.headline for each in failures if not each.is_warning]
     assert found == ["a and b keep writing work in turns, which only the leader writes"] * fails
 
 

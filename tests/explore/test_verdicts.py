@@ -122,6 +122,10 @@ def test_a_gap_before_the_first_watch_needs_no_other_fault():
     assert [(each.kind, each.faults) for each in result.failures] == [("missed-events", ["bystander"])]
 
 
+def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
+    assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
+
+
 def test_the_search_goes_on_while_a_suspicion_is_confirmed():
     runs = []
 

@@ -12,7 +12,7 @@ from rusd.explore.runs.outcome import Mode
 from rusd.explore.schedules.schedule import Plan
 
 Job = tuple[Case, Plan | None]
-"""A schedule with its run, and the tour up to it if it was a later part of one."""
+"""A schedule with its run.  If that run had other faults before, the second item is the plan with them."""
 
 _LOOK_SECONDS = 0.1
 
@@ -37,8 +37,10 @@ class Backlog:
         self._most = most
         self._suspects: dict[tuple[str, str], _Suspect] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._suspects)
+    @property
+    def cases(self) -> list[Case]:
+        """The schedules that wait for their verdict, with their runs."""
+        return [case for suspect in self._suspects.values() for case, _ in suspect.jobs]
 
     def pass_on(self, jobs: Iterable[Job]) -> Iterator[Job]:
         """Yield the schedules that can be judged now, and keep those with a new suspicion."""

@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol
 import attrs
 
 import rusd
+from rusd.control.calls import KeyRange
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import Data, judge_data, view
@@ -35,7 +36,6 @@ LOOPING_RULES = ("no-recovery", "endless-retry")
 """A service that retries for ever does not recover either, so a short run may show one for the other."""
 _SLOW_RULES = (*LOOPING_RULES, "missed-events", "two-leaders")
 """A run that confirms one of these takes long."""
-_RULES_OF_ROUTINES = ("no-recovery", "two-leaders")
 _HANGS = ("hang", "waits-for-peer")
 _MOST_TURNS = 24
 _MOST_DATA = 1000
@@ -77,6 +77,7 @@ class Confirmation:
         self._note = note
         self._begun: dict[Plan, Running] = {}
         self._simplified: dict[Plan, Case] = {}
+        self._has_long_run = False
         self._base: Outcome | None = None
         self._undisturbed: list[Data] = []
         self._serial: list[Data | None] | None = None
@@ -124,18 +125,30 @@ class Confirmation:
         failure = case.outcome.failure
         assert failure is not None
         if failure.kind == "two-leaders":
-            self.check_routines()
-        held = self._held()
+            self.check_routines(needs_writes=True)
+        before = self._awaited_parts()
         running = start(case.pinned, self.careful(failure, case.outcome.options.patience))
-        if failure.kind in _RULES_OF_ROUTINES:
-            self.check_routines()
-        if held == self._held():  # else the run waits for something that a service gives up by itself
+        if failure.kind == "no-recovery":
+            self._check_routines_beside(running)
+        if before == self._awaited_parts():  # else it waits for something that a service gives up by itself
             self._begun[case.plan] = running
         return running
 
-    def _held(self) -> object:
+    def _awaited_parts(self) -> dict[str, tuple[tuple[KeyRange, ...], tuple[bytes, ...]]]:
         routines = self.mode.reference.routines if self.mode.reference else {}
         return {name: (each.awaits, each.keys) for name, each in routines.items()}
+
+    def _check_routines_beside(self, running: Running) -> None:
+        """Check the routines at once.  If they seem smaller, the other copy may be why, so do it again."""
+        mode, before, was_steady = self.mode, self._awaited_parts(), self.is_steady
+        with contextlib.suppress(ExploreError):
+            self.check_routines()
+            if before == self._awaited_parts():
+                return
+        with contextlib.suppress(ExploreError):
+            running.outcome()
+        self.mode, self.is_steady, self._has_long_run = mode, was_steady, False
+        self.check_routines()
 
     def _take_begun(self, plan: Plan) -> Outcome | None:
         """Return what has come of the run from :meth:`begin`, unless the search may have disturbed it."""
@@ -148,8 +161,8 @@ class Confirmation:
     def rerun(self, case: Case, failure: Failure, patiences: float = CONFIRMATION) -> Outcome:
         """Run a case again with long waits.  A result without a failure refutes a suspicion."""
         patience = case.outcome.options.patience
-        if failure.kind in _RULES_OF_ROUTINES:
-            self.check_routines()
+        if failure.kind in ("no-recovery", "two-leaders"):
+            self.check_routines(needs_writes=failure.kind == "two-leaders")
         for _ in range(TRIES):
             mode = self.careful(failure, patience, patiences)
             outcome = self._take_begun(case.plan) or self._play(case.pinned, mode)
@@ -224,16 +237,19 @@ class Confirmation:
             "It does NOT fail on a real etcd. If the program does not depend on timing, report this.",
         )
 
-    def check_routines(self) -> None:
-        """Remove the watches and keys from the routines that a service gives up by itself."""
+    def check_routines(self, *, needs_writes: bool = False) -> None:
+        """Remove the watches and keys from the routines that a service gives up by itself.
+
+        With ``needs_writes``, a long run with faults is not enough, because they change who writes what.
+        """
         reference = self.mode.reference
         if (
-            self.is_steady
+            (self._has_long_run if needs_writes else self.is_steady)
             or reference is None
             or not any(each.awaits or each.keys for each in reference.routines.values())
         ):
             return
-        self.is_steady = True
+        self.is_steady = self._has_long_run = True
         self._note("making sure of the routines")
         later = self._play(Plan(), attrs.evolve(self.mode, is_long=True, deadline=math.inf)).reference
         routines = later.routines if later else {}
@@ -244,10 +260,12 @@ class Confirmation:
         }
         self.mode = attrs.evolve(self.mode, reference=attrs.evolve(reference, routines=shared))
 
-    def forget_keys(self, service: str) -> None:
-        """Do not wait for the keys of a service again, because it never renews their leases."""
+    def forget_keys(self, service: str, keys: Collection[bytes]) -> None:
+        """Do not wait for these keys of a service again, because it never renews their leases."""
         if (reference := self.mode.reference) is not None and service in reference.routines:
-            routines = {**reference.routines, service: attrs.evolve(reference.routines[service], keys=())}
+            routine = reference.routines[service]
+            rest = tuple(key for key in routine.keys if key not in keys)
+            routines = {**reference.routines, service: attrs.evolve(routine, keys=rest)}
             self.mode = attrs.evolve(self.mode, reference=attrs.evolve(reference, routines=routines))
 
     # -- harm to the data

@@ -14,7 +14,6 @@ from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import Failure
-from rusd.explore.rules.recovery import NEVER_RENEWS
 from rusd.explore.runs.outcome import TIME_IS_UP, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Search
@@ -49,6 +48,8 @@ class _Verdict:
     outcome: Outcome
     has_failed: bool = False
     doubt: str = ""
+    is_minor: bool = False
+    """Whether the doubt is only that a suspicion has not come again in a run with the same faults."""
 
 
 class Examiner:
@@ -139,8 +140,7 @@ class Examiner:
             self._record(plan, attrs.evolve(verdict, has_failed=True), search)
             raise
         if verdict.doubt and (outcome.failure is not None or outcome.is_waiting):
-            is_fleeting = outcome.is_suspicion and verdict.doubt.startswith(_NOT_AGAIN)
-            is_fleeting |= outcome.failure is None and verdict.doubt.startswith(TIME_IS_UP)
+            is_fleeting = verdict.is_minor or (outcome.failure is None and TIME_IS_UP in outcome.overrun)
             result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
         if verdict.doubt and outcome.failure is not None:
             coverage.doubt = coverage.doubt or printable(outcome.failure.headline)
@@ -183,7 +183,8 @@ class Examiner:
             is_refuted = failure is None and outcome.is_suspicion and again.has_departed and has_waited
             is_refuted &= not again.doubt
             reason = again.doubt or _NOT_AGAIN + suspected.headline
-            return _Verdict(again if is_refuted else outcome, doubt="" if is_refuted else reason)
+            is_minor = outcome.is_suspicion and again.has_departed and not again.doubt
+            return _Verdict(again) if is_refuted else _Verdict(outcome, doubt=reason, is_minor=is_minor)
         case = Case(plan, again)
         coverage = self._result.coverage
         is_minimal = coverage.is_exact and coverage.full_depth >= len(plan.departures) - 1
@@ -207,7 +208,9 @@ class Examiner:
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
                 seconds = self._options.patience
-                failure = attrs.evolve(failure, brief=f"{again.failure.brief} (waited {seconds:g} s)")
+                failure = attrs.evolve(
+                    failure, brief=f"{again.failure.brief} (the same bug, after {seconds:g} s)"
+                )
             self._result.mark(attrs.evolve(failure, is_warning=known.is_warning), plan, outcome.trace)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
@@ -224,8 +227,7 @@ class Examiner:
                 if same := next(
                     (each for each in again.warnings if each.signature == warning.signature), None
                 ):
-                    if same.headline.endswith(NEVER_RENEWS):
-                        self.confirmation.forget_keys(same.actor)
+                    self.confirmation.forget_keys(same.actor, same.expiring_keys)
                     self._report(Case(plan, again), same, origin)
                 elif warning.kind != "no-recovery":  # for that one, the search has learned to wait longer
                     self._doubted.add(warning.signature)

@@ -80,6 +80,7 @@ class Exploration:
         self._replay = replay
         self._has_etcd = has_etcd
         self._habits = Habits()
+        self._backlog: Backlog | None = None
         self._remembered = None if replay else memory.recall()
         self._began = time.monotonic()
         self._first_deadline = self._began + (seconds or math.inf)
@@ -108,6 +109,11 @@ class Exploration:
         except StopSearchError:
             self.result.coverage.stopped_by = "the first failure"
         finally:
+            for plan, outcome in () if self._backlog is None else self._backlog.cases:
+                headline = outcome.failure and outcome.failure.headline
+                self.result.note_suspicion(
+                    plan, f"the search has ended before it was clear whether {headline}"
+                )
             self.result.seconds = time.monotonic() - self._began
             self.result.coverage.warnings = [*self.result.warnings]
             if self._replay is None and (failures := self.result.failures):
@@ -139,7 +145,7 @@ class Exploration:
             self._try_remembered(Case(self._remembered, first), examiner)
             first = play(Plan(), Mode(deadline=confirmation.mode.deadline))
         if first.overrun.startswith(TIME_IS_UP):
-            if self.result.findings:
+            if self.result.failures:
                 self.result.coverage.stopped_by = "the time"
                 return
             raise ExploreError("the time was up during the first run; give the search more time")
@@ -185,7 +191,8 @@ class Exploration:
                 examiner.report_known(case, "remembered from the last time", repeats)
         if case.outcome.overrun.startswith(TIME_IS_UP) and not self.result.failures:
             raise ExploreError(
-                "the time was up while the last finding was tried again; give the search more time"
+                "the time was up while the last finding was tried again; give the search more time, "
+                "or use --no-remember"
             )
         self._memory.forget()
 
@@ -203,15 +210,16 @@ class Exploration:
         coverage = search.coverage
         # Without workers, two copies of the program must not run at once, because they may share a port.
         backlog = Backlog(examiner, workers.start) if workers and isinstance(search, Survey) else None
+        self._backlog = backlog
         while True:
-            yield from backlog.take_ready() if backlog else ()
+            yield from () if backlog is None else backlog.take_ready()
             jobs, mode = workers.count if workers else 1, examiner.confirmation.mode
             # With two runs for each worker, a slow one keeps the others waiting less often.
             plans = [] if coverage.stopped_by else search.next_plans(2 * jobs if jobs > 1 else 1)
             if plans and time.monotonic() >= mode.deadline:
                 coverage.stopped_by, plans = "the time", []
             if not plans:
-                if not backlog:
+                if backlog is None or not backlog.cases:
                     return
                 self._listener.show("making sure of the last suspicions")
                 yield from backlog.take_all()
@@ -221,7 +229,7 @@ class Exploration:
             try:
                 outcomes = _play_all(plans, mode, play, workers)
             except ExploreError:
-                if not backlog:
+                if backlog is None or not backlog.cases:
                     raise
                 yield from backlog.take_all()  # the program may refuse to start beside its other copy
                 backlog, outcomes = None, _play_all(plans, mode, play, workers)

@@ -17,6 +17,8 @@ from rusd.explore.schedules.coverage import Coverage, count
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.schedule import Plan
 
+_REWRITE = "bystander.rewrite"
+
 
 @attrs.define
 class Tally:
@@ -63,6 +65,7 @@ class Result:
         self._known: list[_Known] = []
         self._tallies: defaultdict[str, Tally] = defaultdict(Tally)
         self._has_caused_faults = False
+        self._has_rewritten: bool | None = None  # a watched key; None until that was tried
 
     @property
     def findings(self) -> list[Finding]:
@@ -124,6 +127,8 @@ class Result:
         """Count a schedule for each kind of fault in it."""
         hits = [kind for episode in episodes for kind in episode.hits]
         self._has_caused_faults |= bool(hits)
+        if is_decided and [(each.fault, each.is_at_rest) for each in plan.departures] == [(_REWRITE, True)]:
+            self._has_rewritten = self._has_rewritten or "bystander" in hits
         for kind in {*hits} if is_decided else {*_kinds(plan)}:
             tally = self._tallies[kind]
             tally.undecided += not is_decided
@@ -140,11 +145,12 @@ class Result:
     def note_suspicion(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
         """Keep the last fault of ``plan`` from being shown as passed, because a suspicion is still open.
 
-        A fleeting one has not come again in a second run, or had only just begun when the time was up.  If
-        other runs have passed, the row only counts it.
+        A fleeting one has not come again in a second run, or the time was up before a second run.  If other
+        runs have passed, the row only counts it.  The rows of earlier faults do the same.
         """
-        for kind in _kinds(plan)[-1:]:
-            if is_fleeting:
+        kinds = _kinds(plan)
+        for kind in set(kinds):
+            if is_fleeting or kind != kinds[-1]:
                 self._tallies[kind].fleeting.append(printable(text))
             else:
                 self._tallies[kind].suspicion = printable(text)
@@ -188,6 +194,8 @@ class Result:
     def _plain_row(self, title: str, untried: str, tallies: Sequence[Tally]) -> Row:
         if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
             return Row("?", title, suspicions[0])
+        if title == FORMS[_REWRITE].title and self._has_rewritten is False:
+            return Row("-", title, "not tried on watched keys, because none exists (see --setup)")
         fleeting = [text for tally in tallies for text in tally.fleeting]
         if passed := sum(tally.passed for tally in tallies):
             parts = [count(passed, "place")]

@@ -14,38 +14,43 @@ _PRIVATE_FILES = ("/dev/null", "/dev/urandom", "/memfd:")
 def is_self_contained(processes: Collection[int], ports: Collection[int], folder: str) -> bool:
     """Return whether ``processes`` have no socket and no file open that another copy would use too.
 
-    They may be connected to ``ports``, and write to files in ``folder``.  Without Linux's ``/proc``, or
-    without the right to read it, the answer is no.
+    They may be connected to ``ports``, and write to files in ``folder``.  A file that is named after its
+    process is private too, such as the statistics of a JVM.  Without Linux's ``/proc``, or without the right
+    to read it, the answer is no.
     """
     private = (*_PRIVATE_FILES, os.path.realpath(folder) + "/")
     try:
-        sockets = set(_shared_sockets(ports))
-        for process in processes:
-            for target, is_written in _open_files(process):
-                # Java keeps its statistics in a file that is named after the process.
-                is_shared = target.startswith("/") and not target.startswith(private)
-                is_shared &= os.path.basename(target) != str(process)
-                if target in sockets or (is_shared and is_written):
-                    return False
+        files = [(process, *file) for process in processes for file in _open_files(process)]
+        names = {name for _, name, _ in files}
+        if names & set(_shared_sockets(ports, names)):
+            return False
     except OSError:
         return False
-    return bool(processes)
+    return bool(processes) and not any(
+        is_claimed and name.startswith("/") and not name.startswith(private)
+        for process, name, is_claimed in files
+        if os.path.basename(name) != str(process)
+    )
 
 
 def _open_files(process: int) -> Iterator[tuple[str, bool]]:
-    """Yield the name of each open file or socket, and whether it is open for writing."""
+    """Yield the name of each open file or socket, and whether it is locked or open for writing."""
     for link in Path(f"/proc/{process}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):  # it has just been closed
-            yield os.readlink(link), bool(link.lstat().st_mode & stat.S_IWUSR)
+            is_locked = "lock:" in Path(f"/proc/{process}/fdinfo", link.name).read_text()
+            yield os.readlink(link), is_locked or bool(link.lstat().st_mode & stat.S_IWUSR)
 
 
-def _shared_sockets(ports: Collection[int]) -> Iterator[str]:
-    """Yield the sockets of this machine that have an address, except for the connections to ``ports``."""
+def _shared_sockets(ports: Collection[int], own: Collection[str]) -> Iterator[str]:
+    """Yield the sockets of this machine, except the connections to ``ports`` and the pairs in ``own``."""
     for name in ("tcp", "tcp6", "udp", "udp6"):
         for row in _rows(name):
             if int(row[2].rpartition(":")[2], 16) not in ports:
                 yield f"socket:[{row[9]}]"
-    yield from (f"socket:[{row[6]}]" for row in _rows("unix") if row[7:])
+    for row in _rows("unix"):
+        # The table doesn't name the other end, but the two ends of a pair get consecutive numbers.
+        if row[7:] or not any(f"socket:[{int(row[6]) + step}]" in own for step in (-1, 1)):
+            yield f"socket:[{row[6]}]"
 
 
 def _rows(name: str) -> list[list[str]]:

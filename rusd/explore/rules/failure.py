@@ -40,6 +40,8 @@ class Failure:
     actor: str = ""
     brief: str = ""
     is_warning: bool = False
+    expiring_keys: tuple[bytes, ...] = ()
+    """The keys that are missing because their leases are never renewed."""
 
     @property
     def signature(self) -> tuple[str, str]:

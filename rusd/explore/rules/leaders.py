@@ -10,11 +10,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import pairwise
 
-from rusd.control.calls import show
+from rusd.control.calls import KeyRange, show
 from rusd.explore.history import Call, History, Incident
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.hangs import names
-from rusd.explore.rules.recovery import Routine, disturbed_at, have_own_routines, last_holding
+from rusd.explore.rules.recovery import Routine, covers, disturbed_at, have_own_routines, last_holding
 from rusd.explore.schedules.keys import without_ids
 
 _TURNS = 4
@@ -42,7 +42,8 @@ def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -
             name = without_ids(show(key))
             brief = f"{names(writers)} keep writing {name} in turns, which only the leader writes"
             detail = f"The writer has changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
-            failure = Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief)
+            is_warning = not _is_queue(routines, key)
+            failure = Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning)
             yield Suspicion(failure, max(turns[1].at, since + _notice_seconds(history)), last=turns[-1].at)
 
 
@@ -52,6 +53,20 @@ def _keys_of_leaders(routines: Mapping[str, Routine]) -> set[bytes]:
         return set()
     writers = Counter(key for each in routines.values() for key in each.writes)
     return {key for each in routines.values() if each.keys for key in each.writes if writers[key] == 1}
+
+
+def _is_queue(routines: Mapping[str, Routine], key: bytes) -> bool:
+    """Return whether a service waits for the writer of ``key``, and not the other way round.
+
+    The workers of a pool watch each other, or none of them does.  They may rightly share the work.
+    """
+
+    def awaits(one: Routine, other: Routine) -> bool:
+        return any(covers(one.awaits, KeyRange(each)) for each in other.keys)
+
+    (leader,) = (each for each in routines.values() if key in each.writes)
+    others = [each for each in routines.values() if not each.writes]
+    return any(awaits(each, leader) and not awaits(leader, each) for each in others)
 
 
 def _turns(history: History, keys: set[bytes], since: float) -> Mapping[bytes, Sequence[Call]]:

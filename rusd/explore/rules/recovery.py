@@ -16,7 +16,6 @@ from rusd.explore.schedules.keys import pattern, without_ids
 LONGEST_NOTICE_SECONDS = 60.0
 """A client learns of a lost lease at its next renewal.  The explorer waits no longer than this for it."""
 
-NEVER_RENEWS = ", and never renews its lease"
 EXITS = " exits"
 
 _FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member.partitioned")
@@ -46,7 +45,7 @@ class Routine:
         """Return the part of this routine that ``other`` has too, with the writes of both."""
         patterns, watches = set(map(pattern, other.keys)), set(other.awaits)
         return Routine(
-            tuple(keys for keys in self.awaits if keys in watches or _covers(other.awaits, keys)),
+            tuple(keys for keys in self.awaits if keys in watches or covers(other.awaits, keys)),
             tuple(key for key in self.keys if pattern(key) in patterns),
             self.start_seconds,
             self.renews,
@@ -156,11 +155,11 @@ class _Service:
             keys
             for keys in routine.awaits
             if keys not in open_watches
-            and not _covers(self._holding.awaits, keys)
+            and not covers(self._holding.awaits, keys)
             and not (not keys.end and self._is_gone(keys.key))
             and not any(map(keys.contains, won))  # a standby has become the leader
             and not any(
-                _covers(now.awaits, keys) and not _covers(then.awaits, keys) for then, now in self._others
+                covers(now.awaits, keys) and not covers(then.awaits, keys) for then, now in self._others
             )
             and not self._polls(keys)
         ]
@@ -190,27 +189,33 @@ class _Service:
             return
         # A key that is meant to expire, such as an entry of a cache, has a lease that is never renewed.
         renewed = {call.call.request.ID for call in self._renewals}
-        patterns = set(map(pattern, missing))
-        leases = {change.lease for key, change in self._last_changes.items() if pattern(key) in patterns}
-        is_kept = bool(renewed) and (bool(renewed & leases) or not renewed & set(ended))
-        brief = f"never writes {what} again" + ("" if is_kept else NEVER_RENEWS)
+        leases = {pattern(key): change.lease for key, change in self._last_changes.items()}
+        is_clear = bool(renewed & set(ended))
+        kept = [key for key in missing if renewed and (leases.get(pattern(key)) in renewed or not is_clear)]
+        for keys, is_kept in ((kept, True), (sorted(set(missing) - set(kept)), False)):
+            if keys:
+                own = list({leases.get(pattern(key), 0) for key in keys} & set(ended))
+                yield self._lost_keys(keys, own or ended, is_kept=is_kept)
+
+    def _lost_keys(self, keys: Sequence[bytes], ended: Sequence[int], *, is_kept: bool) -> Suspicion:
+        what = _listed([KeyRange(key) for key in keys])
+        brief = f"never writes {what} again" + ("" if is_kept else ", and never renews its lease")
         failure = self._failure(brief, f"keeps {what}", is_kept)
-        ended = [lease for lease in ended if lease in leases] or ended
+        failure = attrs.evolve(failure, expiring_keys=() if is_kept else tuple(keys))
         if told := [call.at for call in self._renewals if call.call.request.ID in ended and _is_gone(call)]:
-            yield Suspicion(failure, max(self._since, told[0]))
-        elif (notice := max(self._ttls[lease] for lease in ended) / 2) <= LONGEST_NOTICE_SECONDS:
-            yield Suspicion(failure, self._since + notice)
-        else:
-            doubt = f"{self._name} would miss {what} only at its next renewal; give it a shorter lease"
-            yield Suspicion(None, self._since, doubt=doubt)
+            return Suspicion(failure, max(self._since, told[0]))
+        if (notice := max(self._ttls[lease] for lease in ended) / 2) <= LONGEST_NOTICE_SECONDS:
+            return Suspicion(failure, self._since + notice)
+        doubt = f"{self._name} would miss {what} only at its next renewal; give it a shorter lease"
+        return Suspicion(None, self._since, doubt=doubt)
 
     def missing_renewals(self, routine: Routine) -> Iterator[Suspicion]:
         """Yield the leases that were not renewed since their stream has broken, so that they expire."""
         last = self._strikes[-1]
         if not last.kind.ends_leases or last.kind.name == "expire":
             return
-        if last.kind.name == "token" and any(call.at >= last.at and call.is_answered for call in self._calls):
-            return  # it has logged in again
+        if last.kind.name == "token" and not last.is_at_rest:
+            return  # it was aimed at a call, and the same fault at the idle service tests the renewals
         own = set(map(pattern, routine.keys))
         for lease in {lease for key, lease in self._holding.keys.items() if pattern(key) in own}:
             renewals = [call for call in self._renewals if lease == call.call.request.ID]
@@ -222,7 +227,7 @@ class _Service:
             if is_new or any(call.at > last.at and call.is_answered for call in renewals):
                 continue
             ttl = self._ttls.get(lease, 0)
-            if ttl > 2 * LONGEST_NOTICE_SECONDS and last.kind.name == "break-renewals":
+            if ttl > 2 * LONGEST_NOTICE_SECONDS and last.fault in _FAULTS_OF_RENEWALS:
                 doubt = f"the lease of {self._name} lives for {ttl} s; give it a shorter one"
                 yield Suspicion(None, self._since, doubt=doubt)
             elif 0 < ttl <= 2 * LONGEST_NOTICE_SECONDS and renewals:
@@ -241,14 +246,14 @@ class _Service:
         change = self._last_changes.get(key)
         if change is None or change.is_deletion or change.actor == self._name:
             return False
-        return _covers(self._holding.awaits, KeyRange(key)) or self._polls(KeyRange(key))
+        return covers(self._holding.awaits, KeyRange(key)) or self._polls(KeyRange(key))
 
     def _polls(self, keys: KeyRange) -> bool:
         reads = [
             call.at
             for call in self._calls
             if call.at > self._strikes[-1].at and call.is_answered and call.call.startswith("KV/")
-            if _covers(call.call.access.reads, keys)
+            if covers(call.call.access.reads, keys)
         ]
         is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
         return is_steady or (bool(reads) and reads[-1] - self._since >= _LATE_READ_SECONDS)
@@ -284,7 +289,8 @@ def last_holding(history: History, name: str) -> Holding:
     return next(holdings, Holding(name, 0.0, (), {}))
 
 
-def _covers(ranges: Sequence[KeyRange], keys: KeyRange) -> bool:
+def covers(ranges: Sequence[KeyRange], keys: KeyRange) -> bool:
+    """Return whether one of ``ranges`` overlaps ``keys``, or differs from it only in ids."""
     return keys in ranges or any(
         each.overlaps(keys) or pattern(each.key) == pattern(keys.key) for each in ranges
     )

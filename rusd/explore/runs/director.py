@@ -480,7 +480,7 @@ class Director:
             self._begin_episode()
         self._lasting.append(doing)
         victims = tuple(self._parties) if faults.CLASSES[fault].is_global else (party.name,)
-        self._steps.history.add(Strike(party.name, now, fault, victims))
+        self._steps.history.add(Strike(party.name, now, fault, victims, move.kind is Kind.IDLE))
         await faults.CLASSES[fault].begin(doing, self._steps, self._script.limits.fault)
         self._quiet.note_progress()
 

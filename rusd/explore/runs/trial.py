@@ -249,7 +249,8 @@ class Trial:
         scope = trio.CancelScope()
         self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
         outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
-        if self._mode.reference is None and all(actor.is_self_contained(ports) for actor in self._actors):
+        is_first = self._mode.reference is None and not run.faults
+        if is_first and all(actor.is_self_contained(ports) for actor in self._actors):
             outcome = attrs.evolve(outcome, is_self_contained=True)
         self.outcome = outcome
         if outcome.overrun or (outcome.failure is not None and outcome.failure.kind not in _CHECKED_RULES):

@@ -7,6 +7,7 @@ have slept for the whole patience.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
 from typing import Protocol
@@ -31,6 +32,7 @@ _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 """If a thread has stayed awake so many times in a row, the wait for it is cut to this share."""
 
 _HURRIED_STEPS = 2
+_CHATTER_TIMES = 5
 
 _SPINS_PER_SECOND = 250
 """With so many polls for each second of patience, an actor that never sleeps counts as waiting too."""
@@ -164,7 +166,7 @@ class Waiting:
         self.is_routine = False
         """Whether the services were found to do nothing but repeat their calls."""
         self.hurries = False
-        """Whether the run may hurry, and its plan has no use for further calls of the services."""
+        """Whether services are idle after two routine calls, because no later fault needs a call."""
         self._parties = parties
         self._limits = limits
         self._habits = habits
@@ -179,6 +181,7 @@ class Waiting:
         self._routine_since: float | None = None
         self._alone_since: float | None = None  # of the services
         self._alone_steps = 0
+        self._new_call_at = -math.inf  # of the latest call of a kind that had not come before
 
     @property
     def actors(self) -> list[Subject]:
@@ -205,6 +208,8 @@ class Waiting:
         if fault or not is_alone or move.kind is Kind.LEASES_END or self._alone_since is None:
             self._alone_since, self._alone_steps = now, 0
         self._alone_steps += 1
+        if move.kind is Kind.CALL and move.name.endswith(".1"):
+            self._new_call_at = now
         if move.kind is Kind.IDLE and fault:
             self._steps, self._routine_steps, self._routine_since = 0, 0, now
         if move.kind is Kind.SPIN:
@@ -293,7 +298,9 @@ class Waiting:
 
     def _follow_routine(self, moves: Sequence[Move], now: float) -> bool:
         limits = self._limits
-        is_chatter = self._alone_since is not None and now - self._alone_since >= limits.chatter
+        alone = 0.0 if self._alone_since is None else now - self._alone_since
+        # A large program may still be starting while it makes new kinds of calls.
+        is_chatter = min(alone, max(now - self._new_call_at, alone / _CHATTER_TIMES)) >= limits.chatter
         # On a busy machine, the few steps of a recovery can take as long.
         if is_chatter and (not moves or self._alone_steps > limits.routine_steps):
             return True
