@@ -64,12 +64,15 @@ def missed_events(mistakes: Iterable[Mistake]) -> Iterator[Suspicion]:
 
 
 def unfenced_writes(mistakes: Iterable[Mistake]) -> Iterator[Failure]:
-    """Yield a warning for each write after the end of the writer's lease.  Only a check can tell its harm."""
+    """Yield a warning for each write after the end of the writer's lease.  Only a check can tell its harm.
+
+    All warnings of one actor have the same signature, because they have one cause.
+    """
     for mistake in mistakes:
         if mistake.rule == "unfenced-write":
             brief = f"writes {mistake.place} after its lease has ended"
             headline = f"{mistake.actor} {brief}"
-            yield Failure(mistake.rule, headline, (), mistake.place, mistake.actor, brief, is_warning=True)
+            yield Failure(mistake.rule, headline, (), mistake.actor, mistake.actor, brief, is_warning=True)
 
 
 class _Knowledge:
