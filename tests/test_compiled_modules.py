@@ -6,6 +6,7 @@ The compiler accepts code that breaks these rules, but the compiled code then fa
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 import tomllib
@@ -47,7 +48,8 @@ def test_classes_with_subclasses_in_python_allow_them() -> None:
     }
     subclasses = []
     for path in sorted(set(ROOT.glob("rusd/**/*.py")) - compiled):
-        own = classes(path)
+        bases = " ".join(re.findall(r"\bclass \w+\(([^)]*)", path.read_text()))
+        own = classes(path) if closed & set(re.findall(r"\w+", bases)) else []  # parsing all takes seconds
         foreign = closed - {one.name for one in own}
         subclasses += [
             f"{path}:{one.lineno}: {one.name}" for one in own if foreign & set(map(ast.unparse, one.bases))
@@ -100,6 +102,7 @@ def compare(a: Point, b: Point, maybe: Point | None, many: list[Point], two: tup
 """
 
 
+@pytest.mark.full
 def test_compiled_modules_compare_no_attrs_instances(tmp_path: Path) -> None:
     """The sample shares the run of mypy, which takes some seconds.  Only its wrong lines may be found."""
     pytest.importorskip("mypy")

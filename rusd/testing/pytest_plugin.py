@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import pytest
 
-from rusd.base.durations import parse_seconds
 from rusd.version import platform_problem
 
 if TYPE_CHECKING:
@@ -90,6 +89,8 @@ class _Resets:
     """Restores ``etcd_session`` after each test.  It is a plugin, so that other projects lack its fixture."""
 
     def __init__(self, config: pytest.Config) -> None:
+        from rusd.base.durations import parse_seconds
+
         self._exclude = config.getini("etcd_restore_exclude")
         self._preset = config.getini("etcd_restore_preset") or None
         text = config.getini("etcd_restore_until_quiet")

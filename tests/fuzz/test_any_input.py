@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from tests.fuzz.targets import TARGETS
 
 EXAMPLES = {"requests": 1000}
-QUICK_SHARE = 0.2
 
 # Half of the bytes are small, since small ones choose the common instructions.
 inputs = st.one_of(
@@ -18,13 +17,13 @@ inputs = st.one_of(
 )
 
 
-@pytest.mark.parametrize("share", [QUICK_SHARE, pytest.param(1, marks=pytest.mark.full)])
+@pytest.mark.full
 @pytest.mark.parametrize("name", list(TARGETS))
-def test_no_input_breaks_the_target(name: str, share: float) -> None:
+def test_no_input_breaks_the_target(name: str) -> None:
     target = TARGETS[name].run
 
     @settings(
-        max_examples=round(share * EXAMPLES.get(name, 600)),
+        max_examples=EXAMPLES.get(name, 600),
         derandomize=True,
         database=None,
         suppress_health_check=list(HealthCheck),

@@ -45,6 +45,7 @@ def test_a_failure_that_needs_no_decision_shrinks_to_none() -> None:
     assert shrink(MANY, lambda _some: True) == []
 
 
+@pytest.mark.full
 def test_a_failing_schedule_shrinks_to_a_story_that_fails_in_the_same_way() -> None:
     settings = settings_with(VotesForAnyLog, Settings(pre_vote=False, check_quorum=False))
     for seed in range(30):

@@ -24,6 +24,8 @@ from tests.simulation.coverage import Coverage
 from tests.simulation.schedule import PROFILES
 from tests.simulation.world import World, simulate
 
+FURTHER_SEEDS = [range(200, 202), pytest.param(range(202, 206), marks=pytest.mark.full)]
+
 
 def run(seeds: range, profile: str, nodes: int, additions: str = "") -> Coverage:
     """Run them all; what they have been through."""
@@ -41,7 +43,12 @@ def run(seeds: range, profile: str, nodes: int, additions: str = "") -> Coverage
 @pytest.mark.parametrize("profile", PROFILES)
 @pytest.mark.parametrize(
     ("nodes", "seeds"),
-    [(3, range(3)), pytest.param(3, range(3, 8), marks=pytest.mark.full), (5, range(100, 102))],
+    [
+        (3, range(2)),
+        (5, range(100, 101)),
+        pytest.param(3, range(2, 8), marks=pytest.mark.full),
+        pytest.param(5, range(101, 102), marks=pytest.mark.full),
+    ],
 )
 def test_clusters_are_safe_and_recover(profile: str, nodes: int, seeds: range) -> None:
     run(seeds, profile, nodes)
@@ -52,18 +59,21 @@ def test_clusters_of_other_sizes_are_safe_and_recover(nodes: int, seeds: range) 
     run(seeds, "rough", nodes)
 
 
+@pytest.mark.parametrize("seeds", FURTHER_SEEDS)
 @pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
-def test_clusters_are_safe_without_the_thesis_additions(profile: str) -> None:
+def test_clusters_are_safe_without_the_thesis_additions(profile: str, seeds: range) -> None:
     """PreVote and CheckQuorum are there for calm; safety must not depend on them."""
-    run(range(200, 206), profile, 3, " --plain")
+    run(seeds, profile, 3, " --plain")
 
 
+@pytest.mark.parametrize("seeds", FURTHER_SEEDS)
 @pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
-def test_clusters_are_safe_and_recover_without_pre_vote(profile: str) -> None:
+def test_clusters_are_safe_and_recover_without_pre_vote(profile: str, seeds: range) -> None:
     """As with ``--pre-vote=false``: a server whose term ran ahead has to be heard all the same."""
-    run(range(200, 206), profile, 3, " --no-pre-vote")
+    run(seeds, profile, 3, " --no-pre-vote")
 
 
+@pytest.mark.full
 def test_the_schedules_go_where_bugs_are() -> None:
     """A clean run means little if nothing happened in it."""
     rough = run(range(300, 312), "rough", 3)

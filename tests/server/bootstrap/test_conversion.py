@@ -317,7 +317,9 @@ def test_a_crash_at_any_step_loses_nothing(wal_dir: str) -> None:
             check(disk.crash(kept), wal_dir)
 
 
-@pytest.mark.parametrize("every", [6, pytest.param(1, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "every", [pytest.param(6, marks=pytest.mark.full), pytest.param(1, marks=pytest.mark.long)]
+)
 def test_a_second_crash_during_the_repair_loses_nothing(every: int) -> None:
     for first in itertools.islice(interrupted(disk_with(layout("")[0]), ""), 0, None, every):
         for second in interrupted(first, ""):
