@@ -100,7 +100,8 @@ def _read_arguments(command: Callable[..., Any], body: bytes) -> dict[str, Any]:
             raise ValueError(f"there is no argument {name!r}; there are: {', '.join(parameters) or 'none'}")
         wanted = parameters[name].annotation
         if not _fits(value, wanted):
-            shown = str(getattr(wanted, "__name__", wanted)).replace(" | bytes", "")  # JSON has no bytes
+            text = wanted.__name__ if isinstance(wanted, type) else str(wanted)
+            shown = text.replace(" | bytes", "")  # JSON has no bytes
             raise ValueError(f"{name} must be of type {shown}: {value!r}")
         if wanted is float and not _is_finite(value):
             raise ValueError(f"{name} must be a finite number: {value}")

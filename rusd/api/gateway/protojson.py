@@ -378,6 +378,8 @@ def _syntax_error(text: str, error: json.JSONDecodeError) -> str:
     """Return Go's text for an error of Python's parser."""
     place = next((place for message, place in _PLACES.items() if error.msg.startswith(message)), None)
     position = error.pos
+    if error.msg.startswith("Illegal trailing comma"):  # since Python 3.13; Go names what follows the comma
+        position += 1
     if place == "in string escape code":
         position += 1
     elif place != "in string literal":
