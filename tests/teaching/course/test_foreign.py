@@ -163,16 +163,21 @@ def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
     script = f"exec 3>{pipe}; sleep 1000 & read call; {DONE}; wait"
     try:
-        assert "has not ended the call within 0.05 s" in told(script, Limits(seconds=0.05, first_seconds=100))
+        said = told(script, Limits(seconds=0.05, first_seconds=100))
+        assert re.search(r"has not ended the call within 0\.\d s", said)
         assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
     finally:
         os.close(reader)
 
 
-def test_a_busy_machine_gives_a_program_more_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_busy_machine_gives_a_program_more_time_up_to_a_limit() -> None:
+    assert [Limits().stretch(crowding) for crowding in (0.1, 2.5, 1000)] == [1, 2.5, 6]
+
+
+def test_the_time_in_a_verdict_is_the_one_that_has_passed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (1e12, 0, 0))
-    hasty = Limits(seconds=0.001, first_seconds=0.001)
-    assert "has exited with status 3" in told("read call; sleep 0.05; exit 3", hasty)
+    said = told(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
+    assert re.search(r"has not ended the call within 0\.[3-6] s", said)
 
 
 def test_a_program_may_take_many_ticks_in_one_call() -> None:

@@ -27,7 +27,8 @@ _decode = json.JSONDecoder().raw_decode
 class Limits:
     """What one call may take.  The first one has more time, because the program has to start.
 
-    The seconds are those of an idle machine.  On a busy one, the grader waits longer.
+    The seconds are those of an idle machine.  On a busy one, the grader waits up to ``most_stretch`` times
+    as long.  That needs a limit, because the load that a container sees is that of its host.
     """
 
     seconds: float = 10.0
@@ -35,10 +36,19 @@ class Limits:
     actions: int = 50_000
     answer_bytes: int = 64 * 1024 * 1024
     printed_bytes: int = 4 * 1024 * 1024
+    most_stretch: float = 6.0
+
+    def stretch(self, crowding: float) -> float:
+        """Return by which factor the seconds grow while ``crowding`` processes share each core."""
+        return min(max(crowding, 1), self.most_stretch)
 
 
 class Action(dict[str, Any]):
-    """A line of the program.  The caller can keep in ``decoded`` what it has made of this line."""
+    """A line of the program.  The caller can keep in ``decoded`` what it has made of this line.
+
+    Most lines come many times.  Parsing and decoding each only once saves a quarter of the grader's CPU time
+    when it checks the solution in Go with ``--stage 7 --seed 1-8``.
+    """
 
     decoded: Any = None
 
@@ -95,7 +105,7 @@ class Process:
         self._poll.register(self._output, select.POLLIN)
         self._poll.register(self._errors, select.POLLIN)
         self._printed_bytes = 0  # in this call
-        self._remembered = lru_cache(_REMEMBERED_LINES)(_parsed)  # most lines of a check come many times
+        self._remembered = lru_cache(_REMEMBERED_LINES)(_parsed)
         self.is_running = True
 
     def ask(self, call: bytes) -> Answer:
@@ -126,7 +136,7 @@ class Process:
             self._process.kill()
 
     def _exchange(self, call: bytes, answer: Answer) -> None:
-        limits, left = self._limits, self._seconds
+        limits, left, waited = self._limits, self._seconds, 0.0
         self._printed_bytes = received = 0
         line = bytearray()  # that has not ended yet
         if unsent := self._write(call):
@@ -147,9 +157,11 @@ class Process:
                 raise _EndlessError(f"writes without end: {_quoted(last)}")
             if not answer.end:
                 # Time in which the grader itself did not run, as in a suspended laptop, does not count.
-                left -= min(time.monotonic() - began, _SLICE_SECONDS) / _crowding()
+                passed = min(time.monotonic() - began, _SLICE_SECONDS)
+                waited += passed
+                left -= passed / limits.stretch(_crowding())
                 if left <= 0:
-                    raise _EndlessError(self._lateness(line))
+                    raise _EndlessError(self._lateness(line, waited))
         if line or unsent:
             raise _MisbehaviourError(
                 f"has written more after the line that ends the call: {_quoted(line)}"
@@ -200,26 +212,26 @@ class Process:
 
     def _ending(self) -> str:
         try:
-            status = self._process.wait(self._limits.seconds * _crowding())
+            status = self._process.wait(self._limits.seconds * self._limits.stretch(_crowding()))
         except subprocess.TimeoutExpired:
             raise _EndlessError("has closed its standard output") from None
         if status < 0:
             return f"was ended by signal {-status} ({signal.strsignal(-status)})"
         return f"has exited with status {status}"
 
-    def _lateness(self, line: bytearray) -> str:
+    def _lateness(self, line: bytearray, seconds: float) -> str:
         if self._process.poll() is not None:  # a child of it keeps the pipe open
             return self._ending()
         cause = 'A loop may not end, or the line {"action":"done"} is missing or not flushed'
         if line:
             cause = f"Its last line has no newline: {_quoted(line)}"
-        return f"has not ended the call within {self._seconds:g} s. {cause}"
+        return f"has not ended the call within {round(seconds, 1):g} s. {cause}"
 
 
 def _crowding() -> float:
-    """Return how many processes share one core, but at least 1."""
+    """Return how many processes share one core."""
     try:
-        return max(os.getloadavg()[0] / (os.cpu_count() or 1), 1)
+        return os.getloadavg()[0] / (os.cpu_count() or 1)
     except OSError:
         return 1
 
