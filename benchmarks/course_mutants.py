@@ -8,8 +8,8 @@ grader can be tuned on the others, and still be measured.
 
 A mutant behaves like its Raft until the changed code gives another result.  So each run is first made with
 the Raft itself, which notes where that happens, and the mutant skips all other runs (Just et al., 2014).
-No verdict depends on a clock.  To measure another commit's grader, run this file with that commit's folder
-in PYTHONPATH.
+No verdict depends on a clock.  To measure another commit's grader, put that commit's folder in PYTHONPATH,
+and run this file by its path, because with -m the current folder comes first.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import argparse
 import ast
 import copy
 import gc
+import hashlib
 import json
 import random
 import re
@@ -39,6 +40,7 @@ from rusd.teaching.course.stages import STAGES
 Run = tuple[int, int | str]
 """The number of a stage, and a seed or the name of a situation."""
 
+GRADER = Path(grader.__file__).parent
 INDEPENDENT = Path(__file__).parents[1] / "tests" / "teaching" / "course" / "independent"
 _OPERATORS: dict[type[ast.AST], list[type[ast.AST]]] = {
     ast.Lt: [ast.LtE, ast.NotEq],
@@ -188,6 +190,8 @@ class _Prober(ast.NodeTransformer):
             return node
         if isinstance(node, ast.If):
             self._tests.add(node.test)
+        if isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
+            return node  # a probe compares values, but here it matters which object is changed
         if not self._in_function or not isinstance(node, ast.expr | ast.stmt):
             return self.generic_visit(node)
         start, end = _span(self._group[0].raft, node)
@@ -253,7 +257,7 @@ def runs_of(round_: int) -> list[Run]:
 
 def first_failure(program: Program, runs: Iterable[Run]) -> str:
     """Return the first run that fails and its promise, or an empty string."""
-    for number, seed in runs:
+    for number, seed in runs:  # not with grader.search, which the grader of commit 4e9f0d8 lacks
         stage = STAGES[number - 1]
         broken = grader.play(program, stage, seed).broken
         if broken and (Topic.FIGURE_8 in stage.topics or not broken.is_figure_8):
@@ -265,10 +269,26 @@ def _grade(mutant: Mutant, runs: Sequence[Run]) -> str:
     return first_failure(Program("raft.py", mutant.source), runs)
 
 
+def fingerprint() -> str:
+    """Return a hash of the grader, the solution and the independent Rafts."""
+    files = [*sorted(GRADER.glob("*.py")), *sorted(INDEPENDENT.glob("*.txt"))]
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()[:12]
+
+
+def results_in(file: Path) -> list[dict[str, Any]]:
+    """Return the results so far, and cut off a last line that was written only in part."""
+    with file.open("a+b") as results:
+        results.seek(0)
+        data = results.read()
+        whole = data[: data.rfind(b"\n") + 1]
+        results.truncate(len(whole))
+    return [json.loads(line) for line in whole.splitlines()]
+
+
 def measure(sample: Sequence[Mutant], rounds: int, file: Path, workers: int) -> dict[str, int]:
     """Return the round in which each mutant fails.  Results in ``file`` are not computed again."""
-    file.touch()
-    lines = [json.loads(line) for line in file.read_text(encoding="utf-8").splitlines()]
+    lines = [line for line in results_in(file) if line["round"] <= rounds]
+    origin = {"grader": fingerprint()}
     done = {(line["change"], line["round"]) for line in lines}
     failed = {line["change"]: line["round"] for line in lines if line["failure"]}
     pool = ProcessPoolExecutor(workers, initializer=gc.set_threshold, initargs=(20_000,))
@@ -284,7 +304,7 @@ def measure(sample: Sequence[Mutant], rounds: int, file: Path, workers: int) -> 
             for job in as_completed(jobs):
                 (mutant, own), failure = jobs[job], job.result()
                 line = {"change": mutant.change, "round": round_, "runs": len(own), "failure": failure}
-                print(json.dumps(line), file=results, flush=True)
+                print(json.dumps(line | origin), file=results, flush=True)
                 if failure:
                     failed[mutant.change] = round_
     return failed
@@ -302,7 +322,7 @@ def sample_of(count: int) -> list[Mutant]:
     return every[:count]
 
 
-def main() -> None:
+def main(arguments: Sequence[str] | None = None) -> None:
     """Print the survivors, and the figures."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -314,7 +334,15 @@ def main() -> None:
     )
     parser.add_argument("--workers", type=int, default=2, help="how many processes (default: 2)")
     parser.add_argument("--reveal", action="store_true", help="also list the survivors that are held out")
-    options = parser.parse_args()
+    parser.add_argument("--mix", action="store_true", help="go on even from the results of another grader")
+    options = parser.parse_args(arguments)
+    own = fingerprint()
+    if not options.mix and any(line.get("grader") != own for line in results_in(options.results)):
+        parser.error(
+            f"{options.results} has results of another grader, or of other Rafts. "
+            "Name a new file, or add --mix if the difference changes no verdict"
+        )
+    print(f"grader {own} in {GRADER}", flush=True)
     sample = sample_of(options.sample)
     failed = measure(sample, options.longer, options.results, options.workers)
     counts: Counter[tuple[bool, str]] = Counter()
