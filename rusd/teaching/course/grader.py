@@ -87,12 +87,13 @@ def _run(program: Code, case: Case, witness: Witness, bounds: Bounds = _BOUNDS) 
     topics = case.stage.topics
     audit = Audit.EACH_SAVE
     if Topic.WRITES in topics and isinstance(case.seed, int):
-        # A Raft that fails these two checks fails them in many runs, and they would take half of all calls.
-        if case.seed % 2 == 0:
-            audit = Audit.NEVER
-        elif case.seed % 8 != 1:
-            audit = Audit.EACH_PROMISE
-        if case.seed % 5:
+        # A Raft that fails these checks fails them in many runs, and they would take half of all calls.
+        checks_promises = case.seed % 2 == 1
+        checks_saves = case.seed % 8 == 1
+        checks_long_quiet = case.seed % 5 == 0
+        if not checks_saves:
+            audit = Audit.EACH_PROMISE if checks_promises else Audit.NEVER
+        if not checks_long_quiet:
             bounds = attrs.evolve(bounds, quiet_ticks=_BRIEF_QUIET_TICKS)
     world = World(program, case.size, witness, audit if Topic.CRASHES in topics else Audit.NEVER)
     return Run(world, topics, bounds)
@@ -106,12 +107,13 @@ def _play(program: Code, case: Case) -> tuple[Case, Run]:
     run = _run(program, case, Witness())
 
     def direct() -> None:
-        director = Director(run)
         if isinstance(case.seed, str):
-            case.stage.situations[case.seed][1](director)
+            case.stage.situations[case.seed][1](Director(run))
+            is_idle = True
         else:
-            Weather(director, case.chance).blow()
-        director.settle(is_idle=isinstance(case.seed, str) or case.seed % 7 < 4)
+            Weather(run, case.chance).blow()
+            is_idle = case.seed % 7 < 4  # four runs in seven; 7 is coprime to the divisors in `_run`
+        Director(run).settle(is_idle=is_idle)
 
     return _outcome(run, case, direct, _discard), run
 

@@ -13,6 +13,7 @@ from itertools import count
 import attrs
 
 from rusd.teaching.course.interface import (
+    ELECTION_TICKS,
     LEADERS_MESSAGES,
     AppendEntries,
     AppendEntriesReply,
@@ -73,6 +74,8 @@ class Run:
         self._quiet = 0  # ticks since the last sign of another election or leader
         self._is_deposed = False
         self._rival = ""  # that sign, in words
+        self._led_at: dict[int, int] = {}  # the tick of each server's latest message as a leader
+        self._haste = ""  # a sentence about a former leader whose election timeout was too short
 
     def start(self, seed: str) -> None:
         """Start the servers.  Raises :class:`Broken`."""
@@ -115,18 +118,20 @@ class Run:
             problem = next(problems, "")
             if self._quiet < self._bounds.quiet_ticks:
                 problem = f"no leader stays in office for {self._bounds.quiet_ticks} ticks{self._rival}"
+                problem += self._haste
             if not problem:
                 return
         raise Broken(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
 
     def _clients(self, step: Step) -> Iterator[str]:
-        """Play the clients of one leader.  Return for each tick what they still wait for."""
+        """Play the clients of one leader.  Yield, once per tick, what the clients still wait for."""
         if Topic.WRITES not in self.topics:
             return
         referee, leader = self.world.referee, self.world.machines[self._leader]
         present = [each for each in self.world.machines.values() if each.number not in step.group]
         reads: list[int] = []
-        if step.other:  # a new command would hide that the leader needs one to go on
+        is_idle = bool(step.other)
+        if is_idle:  # a new command would hide that the leader needs one to go on
             if last := referee.last_entries.get(self._term):
                 while behind := [each.number for each in present if each.applied < last.index]:
                     yield f"the leader's entry {label(last)} is not applied on {names(behind)}"
@@ -154,7 +159,8 @@ class Run:
                 reads.append(self._read())
             if leader.answered.intersection(reads):
                 return
-            yield f"{name(leader.number)} has got no command, and has answered no read since read {reads[0]}"
+            text = f"{name(leader.number)} leads, but has not answered read {reads[0]} or any later one"
+            yield f"{text}. A leader must answer reads even if no command comes"
 
     def _repair(self, step: Step) -> None:
         """Demand that ``step.server`` soon applies one of the entries that it has missed."""
@@ -213,7 +219,8 @@ class Run:
         """
         world = self.world
         self._leader = self._term = self._quiet = 0
-        self._rival = ""
+        self._rival = self._haste = ""
+        self._led_at.clear()
         self._small(Step(Kind.DISCONNECT, group=step.group))
         for number, machine in world.machines.items():
             if number not in step.group and (machine.saves_left or not machine.is_up):
@@ -227,16 +234,17 @@ class Run:
                 self.small_steps.append(timeouts[number])
                 if not world.tick(machine):
                     self.small_steps.pop()
-            self._listen(step.group)
+            self._listen(step.group, tick)
             yield tick + 1
 
-    def _listen(self, away: tuple[int, ...]) -> None:
+    def _listen(self, away: tuple[int, ...], tick: int) -> None:
         """Tell from the messages of this tick which server leads."""
         self._quiet += 1
         for sender, _, message, _, _ in self.world.network.in_flight:
             if sender in away:
                 continue
             if isinstance(message, LEADERS_MESSAGES):
+                self._led_at[sender] = tick
                 if message.term > self._term:
                     self._leader, self._term, self._quiet, self._is_deposed = sender, message.term, 0, False
                 elif message.term < self._term:
@@ -248,6 +256,15 @@ class Run:
                 self._is_deposed |= message.term > self._term
                 if isinstance(message, RequestVote):
                     self._quiet, self._rival = 0, f": the elections have reached term {message.term}"
+                    self._note_haste(sender, tick)
+
+    def _note_haste(self, candidate: int, tick: int) -> None:
+        """Note if a candidate has led until a moment ago, because a story does not show the timers."""
+        if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
+            self._haste = (
+                f". {name(candidate)} has started an election only {waited} tick{'s' * (waited != 1)} after"
+                " its last heartbeat, so check that a leader resets its election timer when it steps down"
+            )
 
 
 def _entries_in(value: object, seen: set[int]) -> set[Entry]:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from rusd.teaching.course.interface import (
     AppendEntries,
     AppendEntriesReply,
+    InstallSnapshot,
     InstallSnapshotReply,
     RequestVote,
     RequestVoteReply,
@@ -21,7 +22,7 @@ from rusd.teaching.course.world import Kind, Machine, Step
 
 _MOST_ROUNDS = 12
 _LONG_LOG = 300
-_FEW_BATCHES = 30
+_FEW_ENTRIES = 30
 MORE_THAN_A_BATCH = 110
 """More entries than most leaders put into one message, if they have a limit."""
 
@@ -33,14 +34,14 @@ class Director:
     """The words in which situations are written.
 
     Some Rafts reply, save and apply only at their next tick.  They get that tick, or else most situations
-    would never come about.  ``nudges`` can withhold it.
+    would never come about.  ``nudges`` is asked each time, and can withhold it.
     """
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: Run, nudges: Callable[[], bool] = lambda: True) -> None:
         self.topics = run.topics
         self.world = run.world
         self.servers = list(run.world.machines)
-        self.nudges: Callable[[], bool] = lambda: True
+        self._nudges = nudges
         self._run = run
         self._waits_for_ticks = False  # whether such a tick has brought a reply
 
@@ -60,7 +61,7 @@ class Director:
         if (
             machine.is_up
             and (self._waits_for_ticks or not isinstance(machine.unanswered, _REPLIES))
-            and self.nudges()
+            and self._nudges()
         ):
             network = self.world.network
             before = len(network.in_flight)
@@ -109,9 +110,15 @@ class Director:
 
     def sends_entries(self, leader: int) -> bool:
         """Return whether entries of this leader are on their way to a server that it can reach."""
+        return any(isinstance(each, AppendEntries) and each.entries for each in self._messages_of(leader))
+
+    def sends_snapshot(self, leader: int) -> bool:
+        """Return whether a snapshot of this leader is on its way to a server that it can reach."""
+        return any(isinstance(each, InstallSnapshot) for each in self._messages_of(leader))
+
+    def _messages_of(self, server: int) -> list[object]:
         network = self.world.network
-        own = (each for each in network.in_flight if each.sender == leader and network.carries(each))
-        return any(isinstance(each.message, AppendEntries) and each.message.entries for each in own)
+        return [each.message for each in network.in_flight if each.sender == server and network.carries(each)]
 
     def elect(self, server: int, tries: int = 4) -> None:
         """Let a server time out until it leads.  Its first AppendEntries are then on their way."""
@@ -311,11 +318,12 @@ def conflict(play: Director) -> None:
 
 def long_agreement(play: Director) -> None:
     """Two logs differ only after many entries of one term, so a message can end before the conflict."""
-    play.write(play.settle(), _FEW_BATCHES)
+    play.write(play.settle(), _FEW_ENTRIES)
     play.do(Kind.LOSE)
     old = play.settle()
-    if play.world.referee.largest_batch > _FEW_BATCHES // 2:  # small batches would fill the links
-        play.write(old, MORE_THAN_A_BATCH - _FEW_BATCHES)
+    # Only a leader with large batches needs more entries.  With small batches, they would fill the links.
+    if play.world.referee.largest_batch > _FEW_ENTRIES // 2:
+        play.write(old, MORE_THAN_A_BATCH - _FEW_ENTRIES)
         old = play.settle()
     play.cut_off(old)
     play.write(old, 2)
@@ -614,6 +622,31 @@ def repeated_snapshot(play: Director) -> None:
     play.do(Kind.LATE)
 
 
+def overtaken_snapshot(play: Director) -> None:
+    """A snapshot overtakes all that the leader has sent before: two entries, and a snapshot of the first.
+
+    The late entries carry an old ``leaderCommit``, so they don't tell the follower that it is further.
+    """
+    play.elect(1)
+    play.commit(1)
+    play.write(1)
+    play.do(Kind.DELIVER, 1, 2)
+    play.write(1)
+    play.do(Kind.DELAY, 1, 3)
+    play.do(Kind.LOSE, 1, 2)
+    play.do(Kind.DELIVER, 2, 1)
+    play.do(Kind.SNAPSHOT, 1)
+    play.cut_off(2)
+    play.lead_until(1, lambda: play.sends_snapshot(1))
+    play.do(Kind.DELAY, 1, 3)
+    play.cut_off(3)
+    play.commit(1)
+    play.do(Kind.SNAPSHOT, 1)
+    play.cut_off()
+    play.lead_until(1, lambda: play.world.machines[3].snapshot_index > 0)
+    play.do(Kind.LATE)
+
+
 def leftovers_after_snapshot(*servers: int) -> Situation:
     """Return the situation in which a commit depends on S1, whose log goes wrong after the snapshots."""
 
@@ -652,7 +685,7 @@ def unheard_follower(play: Director) -> None:
 
 
 def unheard_since_election(play: Director) -> None:
-    """The same with a new leader, whose next entries then follow one of an earlier term."""
+    """A new leader gets no reply from a follower, so it sends entries from before that one's snapshot."""
     play.elect(2)
     play.commit(2)
     play.elect(1)
@@ -799,7 +832,7 @@ def second_life(play: Director) -> None:
 
 
 def second_term(play: Director) -> None:
-    """The same, but the leader only loses its office in between, and keeps its memory."""
+    """A leader answers reads, is deposed, and leads again.  During a read, only old replies reach it."""
     play.elect(1)
     play.commit(1)
     for _ in range(4):
@@ -831,12 +864,11 @@ class Weather:
     testing (Groce et al., 2012).  Some keep copies of messages from the beginning until near the end.
     """
 
-    def __init__(self, play: Director, seed: str) -> None:
-        self._play = play
+    def __init__(self, run: Run, seed: str) -> None:
         self._random = random.Random(seed)
         self._hoards = self._random.random() < 0.3
-        if self._random.random() < 0.4:
-            play.nudges = lambda: self._random.random() < 0.8
+        withholds_ticks = self._random.random() < 0.4
+        self._play = Director(run, lambda: not withholds_ticks or self._random.random() < 0.8)
 
     def blow(self, moves: int = 40) -> None:
         """Make random moves, and perhaps demand progress of a bare majority."""
@@ -985,28 +1017,28 @@ class Weather:
         play.commit(play.leader, choose.randint(1, 2))
         if self._happens(Topic.SNAPSHOTS, 0.7):
             play.do(Kind.SNAPSHOT, play.leader)
-        if self._happens(Topic.WRITES, 0.3):  # the next leader has to search where the logs agree
+        if choose.random() < 0.3:  # the next leader has to search where the logs agree
             play.elect(choose.choice(play.others(late, play.leader)), tries=2)
         away = play.others(late, play.leader)[: len(play.servers) // 2]
-        if self._happens(Topic.WRITES, 0.4):  # the next commit depends on what the straggler says
+        if choose.random() < 0.4:  # the next commit depends on what the straggler says
             play.cut_off(*away)
             play.write(play.leader)
         else:
             play.cut_off()
             play.do(Kind.TIMEOUT, play.leader)
         for _ in range(choose.randint(1, 5)):
-            if self._happens(Topic.WRITES, 0.4):
+            if choose.random() < 0.4:
                 play.do(choose.choice((Kind.DUPLICATE, Kind.DUPLICATE, Kind.LOSE)))
             play.do(Kind.DELIVER)
             if self._happens(Topic.READS, 0.3):
                 play.do(Kind.READ, play.leader)
-            if self._happens(Topic.WRITES, 0.15):
+            if choose.random() < 0.15:
                 self._meanwhile(late)
         if self._happens(Topic.CRASHES, 0.3):
             play.reboot(late)
-        if self._happens(Topic.WRITES, 0.4):
+        if choose.random() < 0.4:
             play.elect(late, tries=2)
-        elif self._happens(Topic.WRITES, 0.25):  # the next election would hide that it is stuck
+        elif choose.random() < 0.25:  # the next election would hide that it is stuck
             play.settle(is_idle=True)
 
     def _happens(self, topic: Topic, chance: float) -> bool:

@@ -146,6 +146,7 @@ STAGES = (
             "lost-snapshot-reply": (3, scripts.slow_snapshot(Kind.LOSE)),
             "late-snapshot-reply": (3, scripts.slow_snapshot(Kind.DELAY)),
             "repeated-snapshot": (3, scripts.repeated_snapshot),
+            "overtaken-snapshot": (3, scripts.overtaken_snapshot),
             "leftovers-after-leaders-snapshot": (3, scripts.leftovers_after_snapshot(3)),
             "leftovers-after-own-snapshot": (3, scripts.leftovers_after_snapshot(1)),
             "unheard-follower": (3, scripts.unheard_follower),

@@ -231,7 +231,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
             {"        if new:\n": "        if new:\n            self.host.save(log=[])\n"},
             "has confirmed the entries up to",
         ),
-        ("first-read", {"self.append(None)": "pass"}, "has got no command, and has answered no read"),
+        ("first-read", {"self.append(None)": "pass"}, "must answer reads even if no command comes"),
         ("first-read", {"self.reads[self.round] = read": "self.reads = {self.round: read}"}, "not answered"),
         (
             "late-reply",
@@ -260,6 +260,34 @@ def test_a_rare_mistake_is_found_without_luck(situation: str, edits: dict[str, s
     stage = next(stage for stage in STAGES if situation in stage.situations)
     program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
     assert re.search(said, str(grader.play(program, stage, situation).broken))
+
+
+@pytest.mark.parametrize(
+    ("raft", "old", "new"),
+    [
+        ("solution", "max(self.commitIndex, index)", "index"),
+        ("solution", "self.commitIndex = self.lastApplied = self.base", "self.lastApplied = self.base"),
+        ("pipelined", "max(raft.commitIndex, min(", "max(0, min("),
+        ("pipelined", "raft.commitIndex = snapshot.lastIncludedIndex", "pass"),
+        ("pipelined", "snapshot.lastIncludedIndex > raft.commitIndex", "True"),
+    ],
+)
+def test_a_follower_that_goes_back_to_an_older_snapshot_fails(raft: str, old: str, new: str) -> None:
+    file = INDEPENDENT[0].with_name(f"{raft}.py.txt")
+    source = mistakes.source() if raft == "solution" else file.read_text(encoding="utf-8")
+    program = Program("raft.py", mistakes.edited(source, {old: new}))
+    broken = grader.play(program, STAGES[5], "overtaken-snapshot").broken
+    assert broken and broken.promise in {promises.LOG_ORDER, promises.SAVE_FIRST}
+
+
+@pytest.mark.parametrize(("reset", "is_blamed"), [("pass", True), ("self.reset_election_timer()", False)])
+def test_endless_elections_point_to_the_timer_of_a_former_leader(reset: str, is_blamed: bool) -> None:
+    heartbeat = "            self.broadcast()\n        else:"
+    resigning = f"            self.broadcast(); self.role = FOLLOWER; {reset}\n        else:"
+    program = Program("raft.py", mistakes.edited(mistakes.source(), {heartbeat: resigning}))
+    said = str(grader.play(program, STAGES[0], "first-election").broken)
+    assert "no leader stays in office" in said
+    assert ("resets its election timer when it steps down" in said) == is_blamed
 
 
 def test_a_new_leader_may_ignore_reads_until_it_has_committed_an_entry() -> None:
