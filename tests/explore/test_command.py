@@ -171,8 +171,41 @@ with Jobs(play, 1) as jobs:
 """
 
 
-def test_a_worker_that_gets_its_signal_while_it_ends_prints_nothing():
-    command = [sys.executable, "-c", SIGNAL_AT_THE_END]
+SIGNAL_AT_THE_START = """
+import os, signal, sys
+from rusd.explore.frontends.jobs import Jobs, interrupt_once
+
+interrupt_once()
+sys.unraisablehook = lambda _: None  # so that no second signal comes
+os.register_at_fork(after_in_child=lambda: signal.raise_signal(signal.SIGTERM))
+with Jobs(lambda plan, mode: os.write(2, b"it runs"), 1) as jobs:
+    try:
+        jobs.play_many([None], None)
+    except Exception as error:
+        assert "has ended" in str(error)
+    else:
+        raise AssertionError("the signal was lost")
+"""
+
+SIGNAL_IN_A_FINALIZER = """
+import signal, time, weakref
+from rusd.explore.frontends.jobs import interrupt_once
+
+interrupt_once()
+try:
+    weakref.finalize(set(), signal.raise_signal, signal.SIGTERM)
+    while True:
+        time.sleep(0.01)
+except KeyboardInterrupt as interruption:
+    assert interruption.args == (signal.SIGTERM,)
+"""
+
+
+@pytest.mark.parametrize(
+    "code", [SIGNAL_AT_THE_START, SIGNAL_IN_A_FINALIZER, SIGNAL_AT_THE_END], ids=["start", "finalizer", "end"]
+)
+def test_a_signal_at_a_bad_moment_ends_a_worker_quietly(code):
+    command = [sys.executable, "-c", code]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 

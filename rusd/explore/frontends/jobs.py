@@ -5,12 +5,14 @@ They are processes and not threads, because a run needs all other threads of its
 
 from __future__ import annotations
 
+import _thread
 import contextlib
 import multiprocessing
 import os
 import signal
 import sys
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterable, Sequence
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from typing import Self, cast
@@ -20,7 +22,9 @@ from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 
+_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _END_SECONDS = 15.0
+_REMINDER_SECONDS = 0.2
 _LOAD = 0.75
 """The share of the cores to use.  On a machine that is too busy, clients would time out."""
 _MOST_PER_CORE = 4
@@ -88,11 +92,16 @@ class Jobs:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for pipe, worker in zip(self._pipes, self._workers, strict=False):
+        for pipe in self._pipes:
             pipe.close()
-            worker.terminate()
-        for worker in self._workers:
-            worker.join(_END_SECONDS)
+        deadline = time.monotonic() + _END_SECONDS
+        while (alive := [each for each in self._workers if each.is_alive()]) and time.monotonic() < deadline:
+            for (
+                worker
+            ) in alive:  # again, because Python sleeps through a signal that comes just before a wait
+                worker.terminate()
+            alive[0].join(_REMINDER_SECONDS)
+        for worker in alive:
             worker.kill()
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> list[Outcome]:
@@ -137,17 +146,22 @@ class Jobs:
         context = multiprocessing.get_context("fork")  # no server runs now, so this is the only thread
         ours, theirs = context.Pipe()
         self._pipes.append(ours)
-        worker = context.Process(target=self._work, args=(theirs,), name="rusd explore")
-        with theirs:
-            worker.start()
-        self._workers.append(worker)
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)  # Python drops those that reach a new child
+        try:
+            worker = context.Process(target=self._work, args=(theirs, mask), name="rusd explore")
+            with theirs:
+                worker.start()
+            self._workers.append(worker)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return ours
 
-    def _work(self, pipe: Connection) -> None:
+    def _work(self, pipe: Connection, mask: Iterable[int]) -> None:
         for inherited in self._pipes:
             inherited.close()  # so that this worker ends with its parent
         with contextlib.suppress(KeyboardInterrupt):
             interrupt_once()
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             with contextlib.suppress(EOFError, OSError):
                 while True:
                     plan, mode = pipe.recv()
@@ -160,11 +174,21 @@ class Jobs:
 
 def interrupt_once() -> None:
     """Raise :class:`KeyboardInterrupt` at the first signal to end.  Later ones don't stop the clean-up."""
+    report = sys.unraisablehook
 
     def interrupt(number: int, _: object) -> None:
         _ignore_signals()
         raise KeyboardInterrupt(number)
 
+    def repeat(dropped: sys.UnraisableHookArgs) -> None:
+        """Python drops an exception that lands in a finalizer, so no clean-up has begun."""
+        if isinstance(dropped.exc_value, KeyboardInterrupt) and dropped.exc_value.args:
+            _handle_signals(interrupt)
+            _thread.start_new_thread(os.kill, (os.getpid(), dropped.exc_value.args[0]))  # after this hook
+        else:
+            report(dropped)
+
+    sys.unraisablehook = repeat
     _handle_signals(interrupt)
 
 
@@ -173,6 +197,6 @@ def _ignore_signals() -> None:
 
 
 def _handle_signals(handler: Callable[[int, object], None]) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in _SIGNALS:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, handler)

@@ -205,7 +205,12 @@ class Trial:
 
     def stop_actors(self) -> None:
         """Kill the processes that are left, and tell the threads to end."""
-        self._cleanup.close()
+        try:
+            self._cleanup.close()
+        except KeyboardInterrupt:  # it may have cut the stop of an actor short
+            for actor in self._actors:
+                actor.stop()
+            raise
 
     def join(self) -> None:
         """Wait for the threads of the actors, which the end of their server has released."""
