@@ -7,6 +7,7 @@ import sys
 from subprocess import PIPE
 from types import SimpleNamespace
 
+import attrs
 import pytest
 
 from etcdpb import rpc_pb2
@@ -16,7 +17,7 @@ from rusd.explore.findings.result import Result
 from rusd.explore.programs.sharing import is_self_contained
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.judge import Episode
-from rusd.explore.runs.outcome import Mode
+from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.runs.supervisor import Supervisor
 from rusd.explore.runs.waiting import Habits, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import Step, Trace
@@ -36,7 +37,9 @@ def actor(**changes):
 
 def asleep_for(seconds, **changes):
     times = dict.fromkeys(("silence", "stall", "slept", "elapsed", "since_progress"), seconds)
-    return SimpleNamespace(**times | {"is_still": True, "sleeps_on": lambda: False} | changes)
+    return SimpleNamespace(
+        **times | {"is_still": True, "is_served": True, "sleeps_on": lambda: False} | changes
+    )
 
 
 def awake_for(seconds):
@@ -55,6 +58,9 @@ def awake_for(seconds):
         (actor(is_in_sleep=lambda: True), asleep_for(3.9), False),
         (actor(), awake_for(4.9), False),
         (actor(), awake_for(5.1), True),
+        (actor(is_service=True, offers=["get"] * 7), awake_for(0), False),
+        (actor(is_service=True, offers=["get"] * 8), awake_for(0), True),
+        (actor(is_service=True, offers=["get"] * 8), asleep_for(0, is_still=False, is_served=False), False),
         (actor(was_crashed=True), asleep_for(59), False),
         (actor(was_crashed=True), asleep_for(61), True),
     ],
@@ -224,6 +230,24 @@ def test_only_a_suspicion_that_has_lasted_hides_the_places_that_passed(passed, i
         result.count_run(plan, [Episode(("expire",))], has_failed=False, is_decided=is_decided)
     result.note_suspicion(plan, "why", is_fleeting=is_fleeting)
     assert [(row.sign, row.text) for row in result.rows()] == [expected]
+
+
+def test_a_fault_that_had_nothing_to_hit_says_so_although_the_search_was_cut():
+    result = Result()
+    result.allowed_faults, result.offered_faults = ["break-renewals"], {"break-renewals"}
+    result.coverage.depth = 2
+    result.count_run(Plan.from_token("a.idle.1=break-renewals"), [], has_failed=False, is_decided=True)
+    assert [row.text for row in result.rows()] == ["not tried, because it renews no lease"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "has_verdict"),
+    [({}, True), ({"has_check": True}, False), ({"services": []}, False), ({"failure": "exits"}, False)],
+)
+def test_services_that_bear_a_timeout_of_a_held_call_have_passed(changes, has_verdict):
+    fields = {"is_disturbed": True, "services": ["a"], "trace": Trace(("a",), (), ())} | changes
+    outcome = Outcome(**dict.fromkeys(attrs.fields_dict(Outcome), ()) | fields)
+    assert (not outcome.doubt) == has_verdict
 
 
 # -- the survey

@@ -348,6 +348,23 @@ def test_a_key_that_is_meant_to_expire_need_not_be_written_after_a_restart(renew
     assert len(lacks(play, a=Routine(keys=(b"events/1",), renews=renews))) == renews
 
 
+@pytest.mark.parametrize(
+    ("leased", "renews", "kept"),
+    [
+        ({"member": 7, "log": 8}, False, (b"member",)),
+        ({"member": 7, "log": 8}, True, (b"member", b"log")),
+        ({"log": 8}, False, (b"log",)),
+    ],
+)
+def test_a_long_lease_that_is_not_renewed_is_no_routine_beside_a_short_one(leased, renews, kept):
+    play = Play("a")
+    play.grant("a", 7, ttl=15)
+    play.grant("a", 8, ttl=3600)
+    play.renew("a", 8 if renews else 7)
+    play.hold("a", **leased)
+    assert routines_of(play.history)["a"].keys == kept
+
+
 def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
     play = leader_without_lease(ttl=60)
     (suspicion,) = missing_routines(play.history, {"a": LEADER})

@@ -27,6 +27,8 @@ class Tally:
     passed: int = 0
     failed: int = 0
     undecided: int = 0
+    has_missed: bool = False
+    """Whether the fault was aimed at an idle service, and had nothing to hit."""
     suspicion: str = ""
     fleeting: list[str] = attrs.Factory(list)
     slowest: float | None = None
@@ -127,8 +129,11 @@ class Result:
         """Count a schedule for each kind of fault in it."""
         hits = [kind for episode in episodes for kind in episode.hits]
         self._has_caused_faults |= bool(hits)
-        if is_decided and [(each.fault, each.is_at_rest) for each in plan.departures] == [(_REWRITE, True)]:
-            self._has_rewritten = self._has_rewritten or "bystander" in hits
+        if is_decided and [each.is_at_rest for each in plan.departures] == [True]:
+            for kind in _kinds(plan):
+                self._tallies[kind].has_missed |= not hits
+            if plan.departures[0].fault == _REWRITE:
+                self._has_rewritten = self._has_rewritten or "bystander" in hits
         for kind in {*hits} if is_decided else {*_kinds(plan)}:
             tally = self._tallies[kind]
             tally.undecided += not is_decided
@@ -208,6 +213,8 @@ class Result:
             return Row("✓", title, ", ".join(parts))
         if any(tally.failed for tally in tallies):
             return Row("?", title, "tried only in runs that have failed")
+        if any(tally.has_missed for tally in tallies) and not fleeting:
+            return Row("-", title, f"not tried, because {untried}")
         if any(tally.undecided for tally in tallies):
             return Row("?", title, fleeting[0] if fleeting else "no run has given a verdict")
         coverage = self.coverage

@@ -72,10 +72,24 @@ def routines_of(history: History) -> dict[str, Routine]:
             renews = any(isinstance(record, Call) and record.call == RENEWAL for record in own)
             changes = [change for record in own if isinstance(record, Call) for change in record.changes]
             writes = frozenset(each.key for each in changes if not each.lease and not each.is_deletion)
-            routines[name] = Routine(
-                holding.awaits, tuple(holding.keys), max(0.0, called_at - lives[-1].at), renews, writes
-            )
+            keys = _kept_keys(holding, [record for record in own if isinstance(record, Call)])
+            routines[name] = Routine(holding.awaits, keys, max(0.0, called_at - lives[-1].at), renews, writes)
     return routines
+
+
+def _kept_keys(holding: Holding, calls: Sequence[Call]) -> tuple[bytes, ...]:
+    """Return the leased keys of a service, without those that seem to be meant to expire, such as a log's.
+
+    Their lease is long and was not renewed.  If it has no others, they count, so that no run passes unjudged.
+    """
+    renewed = {call.call.request.ID for call in calls if call.call == RENEWAL}
+    long = {lease for lease, ttl in _ttls(calls).items() if ttl > 2 * LONGEST_NOTICE_SECONDS} - renewed
+    return tuple(key for key, lease in holding.keys.items() if lease not in long) or tuple(holding.keys)
+
+
+def _ttls(calls: Sequence[Call]) -> dict[int, int]:
+    grants = [call.entry.response for call in calls if call.call == "Lease/LeaseGrant"]
+    return {grant.ID: grant.TTL for grant in grants if grant is not None}
 
 
 def have_own_routines(history: History, routines: Mapping[str, Routine]) -> bool:
@@ -143,8 +157,7 @@ class _Service:
                 self._since = max(self._since, start.at + 1.5 * routines[name].start_seconds)
                 break
         self._renewals = [call for call in self._calls if call.call == RENEWAL]
-        grants = [call.entry.response for call in self._calls if call.call == "Lease/LeaseGrant"]
-        self._ttls = {grant.ID: grant.TTL for grant in grants if grant is not None}
+        self._ttls = _ttls(self._calls)
 
     def missing_watches(self, routine: Routine) -> Iterator[Suspicion]:
         is_ended = any(strike.kind.ends_watches for strike in self._strikes)

@@ -145,4 +145,8 @@ class Outcome:
     @property
     def doubt(self) -> str:
         """Why the run has no verdict, or ""."""
-        return self.overrun or ("a client has timed out while it was held back" if self.is_disturbed else "")
+        # Services that have borne a timeout on top of their faults have passed, whatever the order was.
+        is_survey = not self.has_check and len(self.services) == len(self.trace.actors)
+        is_borne = is_survey and not (self.failure or self.warnings or self.mistakes)
+        is_open = self.is_disturbed and not is_borne
+        return self.overrun or ("a client has timed out while it was held back" if is_open else "")

@@ -30,6 +30,8 @@ class Quiet:
     def __init__(self, actors: Sequence[Actor], timeline: Timeline, absorb: Callable[[], bool]) -> None:
         self.is_still = False
         """Whether no thread has run between the last two looks, and no bytes are on their way."""
+        self.is_served = False
+        """Whether the server has finished its work on the calls that were released."""
         self.silence = 0.0
         """For how many seconds all threads have slept since :meth:`restart`."""
         self.stall = 0.0
@@ -81,8 +83,8 @@ class Quiet:
             with trio.move_on_after(pause if sleep.HAS_EXACT_EVIDENCE else _INEXACT_PAUSE_SECONDS):
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()  # the server has read all bytes, and has answered
-        is_busy = self._absorb()
-        before, self._look = self._look, None if is_busy else self._look_at_all()
+        self.is_served = not self._absorb()
+        before, self._look = self._look, self._look_at_all() if self.is_served else None
         now = trio.current_time()
         seconds, self._looked_at = min(now - self._looked_at, 2 * longest), now
         self.is_still = self._look is not None and self._look == before

@@ -31,6 +31,9 @@ ETCD_LAG_SECONDS = 0.15
 _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 """If a thread has stayed awake so many times in a row, the wait for it is cut to this share."""
 
+_CROWD = 8
+"""With so many held calls, a service is not waited for.  On a busy machine, the last would time out."""
+
 _HURRIED_STEPS = 2
 _CHATTER_TIMES = 5
 
@@ -65,6 +68,7 @@ class Evidence(Protocol):
     """What is known about the threads.  :class:`~rusd.explore.runs.quiet.Quiet` explains it."""
 
     is_still: bool
+    is_served: bool
     silence: float
     stall: float
     slept: float
@@ -239,6 +243,8 @@ class Waiting:
             release_renewals()
         if any(party.was_crashed for party in self._live) and elapsed < self._limits.stall:
             return False
+        if not self.actors and any(len(each.offers) >= _CROWD for each in self._live) and evidence.is_served:
+            return True
         running = [each for each in self._live if not each.is_blocked and not each.offers]
         longest = BUSY_SECONDS if running else TIMER_SECONDS
         if habits.busy_streak >= _BUSY_FROM:
