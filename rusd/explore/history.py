@@ -18,7 +18,8 @@ from rusd.explore.fault_kinds import FORMS, FaultKind
 class Change(NamedTuple):
     """A key that was written or deleted in a step of ``actor``, or of a bystander if that is "".
 
-    ``lease`` is the one that the key has now, or had until its deletion.
+    ``lease`` is the one that the key has now, or had until its deletion.  With ``is_same_value``, the key
+    had this value before.
     """
 
     actor: str
@@ -26,6 +27,7 @@ class Change(NamedTuple):
     revision: int
     is_deletion: bool
     lease: int = 0
+    is_same_value: bool = False
 
 
 @attrs.frozen

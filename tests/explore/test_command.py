@@ -79,7 +79,7 @@ def test_a_service_is_started_again_after_a_crash(place):
     )
     assert (done.returncode, done.stdout) == (
         0,
-        "Nothing was found: all 2 schedules with up to 1 departure\n",
+        "Nothing was found: all 2 schedules with up to 1 fault or change of order\n",
     )
 
 
@@ -232,7 +232,10 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
             process.send_signal(number)
             alive.read()
         output, errors = process.communicate(timeout=SECONDS)
-    assert output == "Nothing was found so far: 1 schedule of more; an interruption ended the search\n"
+    assert (
+        output
+        == "Nothing was found so far: 1 schedule tried, but not all; an interruption ended the search\n"
+    )
     assert errors.startswith("The first run took ") and "Traceback" not in errors
     assert process.returncode == 128 + number
     assert not os.path.exists(folder)

@@ -285,7 +285,7 @@ def survey_all(fails_at="", jobs=1, runs=300):
 @pytest.mark.parametrize("jobs", [1, 3])
 def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
     coverage, starts, tokens = survey_all(jobs=jobs)
-    assert str(coverage) == "all 19 schedules with up to 2 departures"
+    assert str(coverage) == "all 19 schedules with up to 2 faults or changes of order"
     assert len(set(tokens)) == 19 > starts
     assert "a.idle.1=expire,a.after1.put.y.1=lost" in tokens
     assert all(Plan.from_token(token).token == token for token in tokens)
@@ -294,6 +294,15 @@ def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
 def test_a_survey_tries_each_kind_of_fault_before_it_repeats_one():
     _, _, tokens = survey_all(runs=5)
     assert [token.rpartition("=")[2] for token in tokens[1:]] == ["expire", "break-watch", "lost", "applied"]
+
+
+def test_a_tour_with_the_first_try_of_a_fault_has_no_repetitions():
+    survey = Survey(300, 2)
+    for _ in range(3):
+        (plan,) = survey.next_plans()
+        for own, trace in survey.split(plan, run_service(plan)):
+            survey.record(own, trace)
+    assert [each.fault for each in plan.departures if not each.is_at_rest] == ["lost", "applied"]
 
 
 def test_schedules_that_wait_for_their_verdict_count_against_the_budget():

@@ -91,7 +91,7 @@ def test_a_run_tells_how_each_actor_has_ended(processes):
     def test(etcd):
         runs.append(etcd.explore(lambda address: write(address) or 7, faults=["lost"], processes=processes))
 
-    assert str(explore(test)) == "all 2 schedules with up to 2 departures"
+    assert str(explore(test)) == "all 2 schedules with up to 2 faults or changes of order"
     assert [(run.gave_up, run.results, run.faults) for run in runs] == [
         ([], {"a": 7}, []),
         (["a"], {}, ["lost"]),
@@ -206,7 +206,7 @@ def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
         assert next(runs) != 1
 
     assert str(explore(test)).startswith(
-        "2 schedules with up to 2 departures; 1 run gave no verdict (not conf"
+        "2 schedules with up to 2 faults or changes of order; 1 run gave no verdict (not conf"
     )
 
 

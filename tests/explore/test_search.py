@@ -135,15 +135,15 @@ def test_fewer_departures_come_first_and_no_schedule_comes_twice():
 def test_enough_departures_reach_every_order():
     coverage, _, _ = search_all(APART, depth=9, skip_equivalent=False)
     assert coverage.runs == 20  # 6 choose 3
-    assert str(coverage) == "all 20 schedules with up to 9 departures"
+    assert str(coverage) == "all 20 schedules with up to 9 faults or changes of order"
 
 
 def test_actors_with_different_keys_need_no_run_with_two_departures():
     coverage, plans, _ = search_all(APART, depth=9)
     assert max(len(plan.departures) for plan in plans) == 1
     assert (
-        str(coverage)
-        == "all 20 schedules with up to 9 departures (4 runs; 16 only reorder calls that commute)"
+        str(coverage) == "all 20 schedules with up to 9 faults or changes of order "
+        "(4 runs; 16 would give the same result as another)"
     )
 
 
@@ -151,7 +151,10 @@ def test_a_budget_that_ends_is_no_full_coverage():
     coverage, plans, _ = search_all(INCREMENTS, ("lost", "applied"), runs=15, skip_equivalent=False)
     assert len(plans) == 15
     assert not coverage.complete
-    assert str(coverage) == "15 of more; the budget ended after all schedules with up to 1 departure"
+    assert (
+        str(coverage) == "15 schedules tried, but not all; the limit of runs ended the search "
+        "after all schedules with up to 1 fault or change of order"
+    )
 
 
 def test_a_budget_that_is_just_enough_is_full_coverage():
@@ -188,7 +191,7 @@ def test_a_program_that_does_not_repeat_itself_is_counted():
     assert not search.coverage.complete
     assert (
         str(search.coverage)
-        == "3 schedules with up to 1 departure; in 2 runs the program did not repeat itself"
+        == "3 schedules with up to 1 fault or change of order; in 2 runs the program did not repeat itself"
     )
 
 

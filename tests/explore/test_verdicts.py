@@ -353,9 +353,33 @@ def test_a_program_can_have_a_fixed_port():
     assert ports == {port}
 
 
+def test_one_short_line_of_a_log_is_not_folded():
+    def work(address):
+        print("INFO starting")
+        put(address, "k", 1)
+        raise RuntimeError
+
+    assert "| INFO starting" in str(result_of(work, depth=0).failures[0])
+
+
+@pytest.mark.parametrize(("value", "rules"), [("0", []), ("1", ["lost-update"])])
+def test_no_update_is_lost_if_all_write_the_value_that_they_have_read(value, rules):
+    def write(address):
+        get(address, "k")
+        put(address, "k", value)
+
+    assert [each.kind for each in result_of(write, write, values=["k"], faults=[]).findings] == rules
+
+
+def test_a_second_row_with_the_same_bug_points_to_its_story():
+    result = result_of(services=[follower("typo")], faults="break-watch,compact")
+    assert (len(result.failures), [row.sign for row in result.rows()]) == (1, ["✗", "✗"])
+    assert [row.text.endswith('story as for "its watch breaks"') for row in result.rows()] == [False, True]
+
+
 def test_a_story_is_short_and_cannot_steer_a_terminal(tmp_path):
     def work(address):
-        print("2026-01-01 10:00:00 INFO starting")
+        print("2026-01-01 10:00:00 INFO starting\n2026-01-01 10:00:01 INFO ready")
         put(address, f"nodes/{grant(address)}", "x" * 150)
         print("\x1b[2J")
         raise RuntimeError("\x1b[2J")
@@ -365,7 +389,7 @@ def test_a_story_is_short_and_cannot_steer_a_terminal(tmp_path):
     write_junit(tmp_path / "junit.xml", result)
     story = str(result.failures[0])
     assert f"put nodes/L1 = {'x' * 40}…\n" in story
-    assert "INFO" not in story and "1 line of output folded" in story
+    assert "INFO" not in story and "2 lines of output folded" in story
     assert "INFO" in str(result_of(work, depth=0, verbose=True).failures[0])
     assert "\x1b" not in story + (tmp_path / "page.html").read_text()
     assert [each.get("type") for each in ElementTree.parse(tmp_path / "junit.xml").iter("failure")] == [

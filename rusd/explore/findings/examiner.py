@@ -207,11 +207,10 @@ class Examiner:
                 again = self.confirmation.rerun(case, failure, patiences=1)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
-                seconds = self._options.patience
                 failure = attrs.evolve(
-                    failure, brief=f"{again.failure.brief} (the same bug, after {seconds:g} s)"
+                    failure, brief=f"{again.failure.brief} (waited {self._options.patience:g} s)"
                 )
-            self._result.mark(attrs.evolve(failure, is_warning=known.is_warning), plan, outcome.trace)
+            self._result.mark(failure, plan, outcome.trace, known)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
     # -- warnings, and mistakes in runs that have passed
@@ -221,7 +220,7 @@ class Examiner:
         for warning in outcome.warnings:
             if known := self._result.find(warning, plan, frozenset()):
                 if self._result.lacks_mark(warning, plan):
-                    self._result.mark(attrs.evolve(warning, is_warning=known.is_warning), plan, outcome.trace)
+                    self._result.mark(warning, plan, outcome.trace, known)
             elif warning.signature not in self._doubted:
                 again = outcome if outcome.lines else self.confirmation.rerun(case, warning)
                 if same := next(
@@ -299,7 +298,7 @@ class Examiner:
         )
         aliases = [failure, suspected] if suspected and suspected.kind in LOOPING_RULES else [failure]
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
-        self._result.mark(shown, plan, outcome.trace)
+        self._result.mark(failure, plan, outcome.trace, finding)
         self._listener.found(finding)
         if options.first and not is_warning:
             raise StopSearchError

@@ -167,8 +167,8 @@ class Result:
             bool(self.routines) and len(kinds) == 1 and failure.signature not in self._tallies[kinds[0]].marks
         )
 
-    def mark(self, failure: Failure, plan: Plan, trace: Trace) -> None:
-        """Show ``failure`` in the row of the first fault of ``plan``."""
+    def mark(self, failure: Failure, plan: Plan, trace: Trace, finding: Finding) -> None:
+        """Show ``failure`` in the row of the first fault of ``plan``.  ``finding`` tells its story."""
         if kinds := _kinds(plan):
             conditions = [
                 f"if {step.move.text} fails"
@@ -179,9 +179,14 @@ class Result:
             ]
             condition = f"{' and '.join(conditions)} then, " if conditions else ""
             text = printable(f"{failure.kind}: {condition}{failure.brief or failure.headline}")
+            told = [KINDS[kind].title for kind in _kinds(Plan.from_token(finding.replay))]
+            if told[:1] != [KINDS[kinds[0]].title]:
+                text += (
+                    f'; the same story as for "{told[0]}"' if told else "; the same story as without a fault"
+                )
             marks = self._tallies[kinds[0]].marks
             if marks.get(failure.signature, (True, ""))[0]:
-                marks[failure.signature] = failure.is_warning, text
+                marks[failure.signature] = finding.is_warning, text
 
     def rows(self) -> Iterator[Row]:
         """Yield the table for services.  It never shows a fault as passed that had nothing to hit."""

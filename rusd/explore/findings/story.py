@@ -25,6 +25,8 @@ _CONTEXT_LINES = 6
 _MOST_MARKS = 8
 _MOST_LINES = 2000
 _SHOWN_OUTPUT_LINES = 2
+_SHORT_LINE = 100
+"""A single line of a log is shown up to this length, because the note that it is folded takes a line too."""
 
 _LOG_LINE = re.compile(
     r"\s|\{|.*\d\d:\d\d:\d\d|.*\b(DEBUG|INFO|WARN(ING)?|ERROR|SLF4J|level=|Traceback)|.{100}"
@@ -114,12 +116,15 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         """The name of the rule, and one sentence that says how to repair the program."""
         mistake = next((line.rule for line in self.lines if line.rule in RULES), "")
         if mistake and self.kind in OWN_WORDS:
-            return f"Rule {self.kind}, after the mistake {mistake}: {RULES[mistake]}"
+            return f"Rule {self.kind}. The likely cause is {mistake}: {RULES[mistake]}"
         return f"Rule {self.kind}: {RULES[self.kind]}"
 
     def _text(self) -> Iterator[str]:
         yield f"{self.title} ({self.origin})"
-        shown = self.lines if self.verbose else without_logs(self.lines)
+        shown: Sequence[Line] = without_logs(self.lines)
+        is_one_less = len(self.lines) - len(shown) == 1
+        if self.verbose or (is_one_less and _size(self.lines) - _size(shown) <= _SHORT_LINE):
+            shown = self.lines
         lines = shortened(shown, verbose=self.verbose)
         requests = [len(line.text) for line in lines if line.outcome]
         width = max((length for length in requests if length <= _REQUEST_WIDTH), default=_REQUEST_WIDTH // 2)
@@ -133,6 +138,10 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         yield from self.notes
         yield self.advice
         yield f"Repeat it:  {self.command}"
+
+
+def _size(lines: Sequence[Line]) -> int:
+    return sum(len(line.text) for line in lines)
 
 
 def _rows(line: Line, width: int) -> Iterator[str]:

@@ -7,7 +7,7 @@ import math
 import attrs
 
 RULES = {
-    "check": "The check has failed.",
+    "check": "The data must pass your check after any order of the calls and any fault.",
     "assertion": "An assertion in an actor has failed.",
     "error": "An actor must not fail without a fault.",
     "hang": "An actor must not wait for something that never comes.",

@@ -144,6 +144,7 @@ class MistakeReader:
         self._mistakes: list[Mistake] = []
         self._changes: list[Change] = []
         self._last: SortedDict[bytes, Change] = SortedDict()
+        self._altered_at: dict[bytes, int] = {}  # the last revision at which a key has got another value
         self._gaps: list[_Gap] = []
         self._ahead: list[_Gap] = []  # watches from a revision that has not come yet, after a restore
 
@@ -195,6 +196,7 @@ class MistakeReader:
 
     def _rewind(self, revision: int) -> None:
         self._last.clear()
+        self._altered_at.clear()
         self._changes.clear()
         for life in self._actors.values():
             life.known.rewind(revision)
@@ -223,6 +225,8 @@ class MistakeReader:
         for change in changes:
             self._changes.append(change)
             self._last[change.key] = change
+            if not change.is_same_value:
+                self._altered_at[change.key] = change.revision
             for gap in self._ahead:
                 gap.changes += [change] if self._is_missed(gap, change) else []
 
@@ -280,8 +284,10 @@ class MistakeReader:
             is_idempotent = is_same_target and _values(last) == _values(record)
             note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
             return
-        for key in keys:
-            other = self._last.get(key)
+        for change in record.changes:
+            key, other = change.key, self._last.get(change.key)
+            if change.is_same_value and self._altered_at.get(key, 0) <= life.known.of(key):
+                continue  # all have written the value that it has read
             is_unread = other and other.actor not in (name, "") and 0 < life.known.of(key) < other.revision
             if other and is_unread and not any(each.contains(key) for each in compared):
                 text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"

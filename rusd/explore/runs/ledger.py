@@ -63,7 +63,8 @@ class Ledger:
         ]
         for key, new in after.items():
             if before.get(key) != new:
-                changes.append(Change(actor, key, new.revision, False, new.lease))
+                is_same_value = _value(before, key) == new.value
+                changes.append(Change(actor, key, new.revision, False, new.lease, is_same_value))
                 if new.lease:
                     self.adopt(actor, new.lease)
                     self._attached.setdefault(new.lease, set()).add(key)

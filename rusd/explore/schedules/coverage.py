@@ -85,14 +85,12 @@ class Coverage:
             is_all = is_exact and not self.failed
             text = f"{'all ' * is_all}{count(self.schedules, 'schedule')} with {_up_to(self.depth)}"
         else:
-            text = f"{self.schedules} of more; the budget ended"
-            if self.stopped_by:
-                text = f"{count(self.schedules, 'schedule')} of more; {self.stopped_by} ended the search"
+            cause = self.stopped_by or "the limit of runs"
+            text = f"{count(self.schedules, 'schedule')} tried, but not all; {cause} ended the search"
             if self.full_depth > 0 and is_exact:
                 text += f" after all schedules with {_up_to(self.full_depth)}"
         if self.skipped:
-            verb = "reorders" if self.skipped == 1 else "reorder"
-            text += f" ({count(self.runs, 'run')}; {self.skipped} only {verb} calls that commute)"
+            text += f" ({count(self.runs, 'run')}; {self.skipped} would give the same result as another)"
         names = " or ".join(self.sleepers)
         parts = (
             self.failed and f"{count(self.failed, 'run')} failed",
@@ -160,4 +158,4 @@ def count(number: int, noun: str) -> str:
 
 
 def _up_to(depth: int) -> str:
-    return f"up to {count(depth, 'departure')}"
+    return f"up to {depth} {'fault or change' if depth == 1 else 'faults or changes'} of order"

@@ -78,6 +78,8 @@ class Survey:
             is_full = len(episodes) >= (most - len(plans)) * longest_tour
             if len(plans) + bool(episodes) >= most if first.needs_start else is_full:
                 break
+            if episodes and episodes[0].rank <= 1 < first.rank and not first.needs_start:
+                break  # a kind of fault that misses its call needs its second chance before the repetitions
             heapq.heappop(self._queue)
             self._tried.update(_novelties(first.plan))
             if first.needs_start:
