@@ -65,7 +65,7 @@ class Progress:
             else f"The first run took {first.seconds:.0f} s."
         )
         if budget is not None and (seconds > budget or first.has_services):
-            text += f" The search will take at most {duration(budget)}; --time sets that."
+            text += f" The search will take at most {duration(budget)}; --duration sets that."
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
         options = first.options
@@ -76,7 +76,7 @@ class Progress:
             and (is_sleepy or (os.cpu_count() or 1) > 1)
             and "--jobs auto",
             options.depth > 1 and "--depth 1",
-            budget is None and "--time 1m",
+            budget is None and "--duration 1m",
             len(options.faults) > 1 and "fewer --faults",
         )
         if (seconds > _LONG_SECONDS or first.has_services) and (advice := [way for way in ways if way]):
