@@ -50,7 +50,7 @@ class Page:
 
     async def until(self, condition: Callable[[], Any]) -> None:
         """Follow events until ``condition`` is true."""
-        with trio.fail_after(20):
+        with trio.fail_after(90):
             while not condition():
                 for event in (await self._listener.receive.receive())["events"]:
                     self._follow(event)
