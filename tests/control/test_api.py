@@ -101,6 +101,7 @@ def test_every_command_works_with_the_names_of_python(api: Api) -> None:
     assert status == 200
     assert answer["result"] >= 1
     assert api("/lose-leader", {"seconds": 0.1}) == (200, {})
+    assert api("/advance", {"seconds": 1}) == (200, {})  # waits for a leader, which the next test needs
 
 
 def test_wrong_requests_are_told_what_would_be_right(api: Api) -> None:
