@@ -328,7 +328,7 @@ def test_chaos_refuses_the_flags_of_a_run_in_front_of_check(capsys) -> None:
         ("raise BaseExceptionGroup('', [KeyboardInterrupt()])", -signal.SIGINT),
         ("raise RuntimeError from KeyboardInterrupt()", -signal.SIGINT),
         ("Finalizer()\n    while True: pass", -signal.SIGINT),
-        ("print('x' * 100_000)", 128 + signal.SIGPIPE),
+        ("print('x' * 1_000_000)", 128 + signal.SIGPIPE),
         ("print('x'); raise SystemExit(3)", 3),
     ],
 )

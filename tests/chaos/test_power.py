@@ -31,10 +31,12 @@ def libc():
 def source():
     return os.open('../source', os.O_RDONLY)
 """
+# Some calls go through libc, because a Python that was built for an old libc lacks them.
 VECTORS = """
-from ctypes import c_char_p, c_size_t, c_void_p, cast
+from ctypes import byref, c_char_p, c_long, c_size_t, c_void_p, cast
 address = lambda data: cast(c_char_p(data), c_void_p).value
 array = c_size_t * 2
+RWF_DSYNC = 2
 """
 OLD, NEW = b"old content", b"new content"
 
@@ -128,10 +130,10 @@ async def test_files_outside_the_data_directory_are_left_alone(machine: Machine,
         "os.writev(fd, [NEW[:3], NEW[3:]])",
         "libc().pwritev(fd, array(address(NEW), len(NEW)), 1, 0)",
         "os.pwritev(fd, [NEW[:3], NEW[3:]], 0)",
-        "os.pwritev(fd, [NEW], -1)",
+        "libc().pwritev2(fd, array(address(NEW), len(NEW)), 1, c_long(-1), 0)",
         "os.sendfile(fd, source(), 0, 2**30)",
-        "os.copy_file_range(source(), fd, 2**30)",
-        "os.lseek(fd, 9000, 0); os.copy_file_range(source(), fd, 99, 0, 0)",
+        "libc().copy_file_range(source(), None, fd, None, 2**30, 0)",
+        "os.lseek(fd, 9000, 0); libc().copy_file_range(source(), None, fd, byref(c_long(0)), 99, 0)",
         "out, into = os.pipe(); os.write(into, NEW); os.splice(out, fd, 99)",
         "libc().fallocate(fd, 3, 0, 5)",
     ],
@@ -166,7 +168,7 @@ async def test_each_way_to_sync_makes_data_durable(sync: str, machine: Machine) 
             " os.write(fd, NEW)",
             "O_SYNC",
         ),
-        ("os.pwritev(fd, [b'new'], 0, os.RWF_DSYNC)", "RWF_DSYNC"),
+        ("libc().pwritev2(fd, array(address(NEW), 3), 1, 0, RWF_DSYNC)", "RWF_DSYNC"),
         ("import mmap; mmap.mmap(fd, 0)[:3] = b'new'", "memory map"),
         ("libc().syscall(425, 0, 0); os.pwrite(fd, b'new', 0)", "io_uring"),
     ],
@@ -174,7 +176,7 @@ async def test_each_way_to_sync_makes_data_durable(sync: str, machine: Machine) 
 async def test_nothing_is_taken_from_a_process_that_syncs_in_an_unknown_way(
     program: str, reason: str, machine: Machine
 ) -> None:
-    await machine.run(f"fd = create('a', OLD, sync=False); {program}")
+    await machine.run(f"{VECTORS}\nfd = create('a', OLD, sync=False); {program}")
     assert reason in machine.cache.obstacle
     assert machine.cut() == {"a": NEW}
 
