@@ -26,7 +26,10 @@ async def finish(call: Any, kind: str, request: bytes) -> int:
             async for _ in call:
                 if kind == "converse":
                     await call.write(request)
-    return int((await call.code()).value[0])
+    code = await call.code()
+    if code is grpc.StatusCode.UNKNOWN:
+        print(await call.details(), file=sys.stderr)  # pytest shows it if the test fails
+    return int(code.value[0])
 
 
 async def main(target: str) -> None:
