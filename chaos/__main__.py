@@ -144,7 +144,7 @@ def _add_cluster_flags(parser: Parser) -> None:
     server = program(
         "--server",
         metavar="NAME",
-        help="rusd, or etcd for an etcd 3.7.4 that is built with Go on first use (default: rusd)",
+        help="rusd or etcd; the variable ETCD_BIN says where etcd is (default: rusd)",
     )
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")

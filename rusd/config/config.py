@@ -168,7 +168,7 @@ class Config:
     grpc_keepalive_timeout: float = flag(
         DURATION,
         20.0,
-        "disconnect a client that doesn't answer a ping within this time; 0 means never",
+        "disconnect a client that doesn't answer a ping within this time; 0 turns the pings off",
     )
     socket_reuse_port: bool = flag(BOOL, False, "let other processes listen on the same ports (SO_REUSEPORT)")
     socket_reuse_address: bool = flag(
@@ -317,7 +317,7 @@ class Config:
         STRING,
         "",
         "the certificate that etcd shows when it calls its own client port (default: that of --cert-file); "
-        "rusd makes no such calls",
+        "rusd never uses it, because it makes no such calls",
     )
     client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
     client_crl_file: str = flag(STRING, "", "a list of revoked client certificates (CRL), which are refused")
@@ -556,9 +556,7 @@ class Config:
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "the memory that all watchers together may use; a watcher counts as 768 bytes plus the size of its "
-        "keys; at the limit, the client that uses the most is refused new watchers, and can lose its "
-        "largest watch stream; 0 means no limit",
+        "the memory that all watchers together may use; 0 means no limit",
     )
     # etcd has the following only in its configuration file.
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(

@@ -188,8 +188,8 @@ RULES = {
     "replaced-write": Rule(
         "Replaced entries are written again",
         "",
-        "If an entry is replaced while the server writes it to disk, the end of this write does not make"
-        " the new entry durable.",
+        "A new leader may replace an entry while a server is still writing the old one to disk. When that"
+        " write finishes, the server does not count the new entry as durable.",
         "Log.persisted",
         "CountsReplacedWrites",
     ),
@@ -229,8 +229,8 @@ RULES = {
     "follower-commit": Rule(
         "How far a follower commits",
         "figure 2, AppendEntries, rule 5",
-        "When a follower receives entries, it commits at most up to the last of these entries. Its later"
-        " entries may differ from the leader's.",
+        "When a follower receives entries, it treats its log as committed at most up to the last of them."
+        " Its later entries may differ from the leader's.",
         "Replication.on_append_entries",
         "CommitsBeyondTheMessage",
         "log-repair",
@@ -238,7 +238,7 @@ RULES = {
     "heartbeat-commit": Rule(
         "Heartbeats commit acknowledged entries",
         "§5.3",
-        "With a heartbeat, a leader lets a follower commit only entries that this follower has acknowledged.",
+        "In a heartbeat, a leader reports as committed only entries that this follower has acknowledged.",
         "Replication.on_heartbeat",
         "HeartbeatsCommit",
         "commit",
