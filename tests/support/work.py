@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,13 +22,26 @@ class Work:
 
 
 @contextmanager
+def without_collections() -> Iterator[None]:
+    """Pause the garbage collector, because it runs callbacks and finalizers that a count would include."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
+@contextmanager
 def counted() -> Iterator[Work]:
     """Count the calls in the body of the ``with``.  Those inside compiled modules are not seen."""
     if api_implementation.Type() == "python":
         pytest.skip("the counts are for a protobuf that is compiled")
     work, before = Work(), sys.getprofile()
-    sys.setprofile(work.note)
-    try:
-        yield work
-    finally:
-        sys.setprofile(before)
+    with without_collections():
+        sys.setprofile(work.note)
+        try:
+            yield work
+        finally:
+            sys.setprofile(before)

@@ -16,6 +16,7 @@ from rusd.store.auth import permissions
 from rusd.store.auth.errors import AuthError, PermissionDeniedError
 from rusd.store.auth.store import AuthStore
 from rusd.store.auth.tokens import Identity
+from tests.support.work import without_collections
 
 
 def add_user(auth: AuthStore, name: str, *roles: str) -> None:
@@ -79,11 +80,12 @@ def lines_run(action: Callable[[], object]) -> int:
         return trace
 
     former = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        action()
-    finally:
-        sys.settrace(former)
+    with without_collections():
+        sys.settrace(trace)
+        try:
+            action()
+        finally:
+            sys.settrace(former)
     return count
 
 
