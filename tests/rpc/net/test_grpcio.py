@@ -137,16 +137,22 @@ async def test_compressed_requests_are_read(running: Any) -> None:
     await in_thread(with_stub, running.port, calls)
 
 
-async def test_deadlines_and_cancellation_reach_the_handler(running: Any, service: Any) -> None:
+async def test_a_deadline_reaches_the_handler(serve: Any, service: Any) -> None:
+    clock = ManualClock()
+
     def deadline(stub: Stub) -> None:
-        with pytest.raises(grpc.RpcError) as caught:
-            stub.hang(value("x"), timeout=0.2)
-        assert caught.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        call = stub.hang.future(value("x"), timeout=1000)  # type: ignore[attr-defined]
+        trio.from_thread.run(service.hanging.wait)
+        trio.from_thread.run_sync(clock.advance, 1010)  # grpcio rounds up
+        assert call.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
-    await in_thread(with_stub, running.port, deadline)
-    await service.cancelled.wait()
-    service.cancelled, service.hanging = trio.Event(), trio.Event()
+    async with serve(service.registry, clock=clock) as running:
+        await in_thread(with_stub, running.port, deadline)
+        await service.cancelled.wait()
+    assert [call.cancelled for call in service.calls] == [True]
 
+
+async def test_a_cancellation_reaches_the_handler(running: Any, service: Any) -> None:
     def cancel(stub: Stub) -> None:
         call = stub.hang.future(value("x"))  # type: ignore[attr-defined]
         trio.from_thread.run(service.hanging.wait)
