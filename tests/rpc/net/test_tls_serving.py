@@ -442,11 +442,13 @@ async def test_clients_that_stall_are_disconnected_and_harm_no_others(
     serve: Any, service: Any, authority: Authority, mutual: TlsSettings, alice: Issued
 ) -> None:
     limits = ConnectionLimits(first_bytes_timeout=1.0)
-    async with serve(service.registry, health, tls=mutual, limits=limits) as running:
+    clock = ManualClock()
+    async with serve(service.registry, health, tls=mutual, limits=limits, clock=clock) as running:
         stalled = [await running.connect() for _ in range(50)]
         for channel in stalled:
             channel.try_send(b"\x16\x03\x01\x02\x00\x01")
         assert (await get(running, authority, alice)).endswith(b"GET /health")
+        clock.advance(limits.first_bytes_timeout)
         for channel in stalled:
             await channel.wait_readable()
             assert channel.try_receive(100) == b""
