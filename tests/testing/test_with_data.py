@@ -9,13 +9,15 @@ from typing import Any
 
 import grpc
 import pytest
+import trio
 
 from etcdpb import rpc_pb2
+from rusd.control import data
 from rusd.testing import Cluster, Etcd
 from rusd.testing.real_etcd import RealEtcd
 from tests.support.client import eventually
 from tests.support.tools import etcd_binary
-from tests.testing.clients import Client
+from tests.testing.clients import SECONDS, Client
 
 FAST = {"heartbeat_interval": 50, "election_timeout": 500}
 KINDS = ["server", "cluster", pytest.param("real etcd", marks=pytest.mark.full)]
@@ -206,7 +208,17 @@ def test_a_lease_gets_its_full_time_also_through_a_follower() -> None:
         assert cluster.get("a") is None
 
 
-def test_a_restore_can_repeat_until_nothing_writes() -> None:
+def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    written, restore_once, began = threading.Event(), data._restore, []
+
+    async def restore_in_step(*arguments: Any) -> Any:
+        """Let the second round wait for the writer, however slow that is."""
+        began.append(trio.current_time())
+        if len(began) == 2:
+            assert await trio.to_thread.run_sync(written.wait, SECONDS)
+        return await restore_once(*arguments)
+
+    monkeypatch.setattr(data, "_restore", restore_in_step)
     with Etcd() as etcd, ExitStack() as stack:
         saved = etcd.checkpoint()
         client = stack.enter_context(Client(etcd.endpoint))
@@ -220,12 +232,14 @@ def test_a_restore_can_repeat_until_nothing_writes() -> None:
                 while next(answers).events[-1].kv.version:  # until the key is deleted
                     pass
                 etcd.put("a", "again")
+                written.set()
 
         writer = threading.Thread(target=write_back_twice)
         writer.start()
         stack.callback(writer.join)
         with pytest.raises(TimeoutError, match="clients still write after 0 s: a; stop these clients"):
-            etcd.restore(saved, until_quiet=1, timeout=0)
+            etcd.restore(saved, until_quiet=0.2, timeout=0)
+        assert began[1] >= began[0] + 0.2
         writer.join()
         assert etcd.restore(saved, until_quiet=0.01) == 1
         assert etcd.items() == {}
