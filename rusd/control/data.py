@@ -188,10 +188,10 @@ class Data:
         await self._faults.end_delays()  # because a delayed write would come after the restore
         self._faults.note("restore")
         deadline = trio.current_time() + timeout
-        total = len(await _restore(await self._find_backend(), checkpoint))
+        total = len(await restore_once(await self._find_backend(), checkpoint))
         while until_quiet:
             await trio.sleep(until_quiet)
-            changed = await _restore(await self._find_backend(), checkpoint)
+            changed = await restore_once(await self._find_backend(), checkpoint)
             if not changed:
                 break
             total += len(changed)
@@ -204,7 +204,7 @@ class Data:
         return total
 
 
-async def _restore(backend: Backend, saved: Checkpoint) -> list[bytes | int]:
+async def restore_once(backend: Backend, saved: Checkpoint) -> list[bytes | int]:
     """Restore ``saved`` once.  Return the keys that had changed, and then the leases."""
     await backend.change(_alarms(await backend.full_members(), active=False))
     leases = await backend.leases()

@@ -209,7 +209,7 @@ def test_a_lease_gets_its_full_time_also_through_a_follower() -> None:
 
 
 def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPatch) -> None:
-    written, restore_once, began = threading.Event(), data._restore, []
+    written, restore_once, began = threading.Event(), data.restore_once, []
 
     async def restore_in_step(*arguments: Any) -> Any:
         """Let the second round wait for the writer, however slow that is."""
@@ -218,7 +218,7 @@ def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPat
             assert await trio.to_thread.run_sync(written.wait, SECONDS)
         return await restore_once(*arguments)
 
-    monkeypatch.setattr(data, "_restore", restore_in_step)
+    monkeypatch.setattr(data, "restore_once", restore_in_step)
     with Etcd() as etcd, ExitStack() as stack:
         saved = etcd.checkpoint()
         client = stack.enter_context(Client(etcd.endpoint))

@@ -67,6 +67,7 @@ def proxy(shared_etcd: Etcd, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 def api(proxy: Running) -> Iterator[Api]:
     api = Api(proxy.ready["control_url"], proxy.ready["control_token"])
     yield api
+    api("/break-watches", {})  # the proxy may not have noticed yet that a watch is closed
     api("/clear-faults", {})
     api("/clear-calls", {})
 
