@@ -122,13 +122,20 @@ def paused(server: Server) -> Iterator[None]:
         os.kill(server.pid, signal.SIGCONT)
 
 
-def test_calls_may_wait_for_a_lock_and_be_cancelled_together(server: Server, load: Load) -> None:
-    for lease in (1, 2):
-        load.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600))
-    load.call(LOCK, v3lock_pb2.LockRequest(name=b"lock", lease=1))
-    load.start("call", LOCK, v3lock_pb2.LockRequest(name=b"lock", lease=2), MANY)
-    wait_for_calls(server, LOCK, 1 + MANY, "msg_received")
-    assert load.cancel() == {Code.CANCELLED: MANY}
+class TestLongRequestTimeout:
+    @pytest.fixture
+    def server(self, tmp_path: Path) -> Iterator[Server]:
+        """Requests time out after 5 s plus twice the election timeout.  A busy machine can take over 7 s."""
+        with Server(kind_under_test(), tmp_path, ["--election-timeout=50000"]) as server:
+            yield server
+
+    def test_calls_may_wait_for_a_lock_and_be_cancelled_together(self, server: Server, load: Load) -> None:
+        for lease in (1, 2):
+            load.call(GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600))
+        load.call(LOCK, v3lock_pb2.LockRequest(name=b"lock", lease=1))
+        load.start("call", LOCK, v3lock_pb2.LockRequest(name=b"lock", lease=2), MANY)
+        wait_for_calls(server, LOCK, 1 + MANY, "msg_received")
+        assert load.cancel() == {Code.CANCELLED: MANY}
 
 
 class TestStrictFlags:
