@@ -25,6 +25,8 @@ _PAUSE_SECONDS = 0.005
 _END_SECONDS = 0.2
 _REACTION_SECONDS = 1.0
 _MOST_INTERRUPTS = 100
+_MOST_SAMPLES = 400
+"""Of where a thread is.  It is a count, because on a busy machine a time limit allows too few samples."""
 
 
 def interrupt(thread: threading.Thread) -> None:
@@ -73,9 +75,8 @@ def _raise_in(thread: threading.Thread) -> None:
     collection of garbage would block the server's thread.
     """
     target = ctypes.c_ulong(thread.ident or 0)
-    deadline = time.monotonic() + _END_SECONDS
-    while time.monotonic() < deadline and thread.is_alive():
-        frame = innermost_frame(target.value)
+    for _ in range(_MOST_SAMPLES):
+        frame = innermost_frame(target.value) if thread.is_alive() else None
         if frame is None:
             return
         package = frame.f_globals.get("__name__", "").partition(".")[0]
