@@ -66,10 +66,10 @@ def proxy(shared_etcd: Etcd, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 @pytest.fixture
 def api(proxy: Running) -> Iterator[Api]:
     api = Api(proxy.ready["control_url"], proxy.ready["control_token"])
+    api("/clear-calls", {})  # first, because some tests use the proxy without this fixture
     yield api
     api("/break-watches", {})  # the proxy may not have noticed yet that a watch is closed
     api("/clear-faults", {})
-    api("/clear-calls", {})
 
 
 @pytest.fixture
