@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
+import io
 import json
 import os
 import re
@@ -20,6 +22,7 @@ from rusd.rusdutl.command import main
 from rusd.rusdutl.log_dump import describe
 from rusd.rusdutl.output import readable_size
 from rusd.store.state import RequestKind, StateMachine, proposal
+from rusd.version import RUSD_VERSION
 from tests.etcd_files.backend.conftest import SAMPLE, save
 from tests.etcd_files.directories import everything_in, files_of, put_files
 from tests.support.access import enable, log_in
@@ -340,3 +343,20 @@ async def test_a_source_is_only_read(
         "snapshot", "restore", database, "--skip-hash-check", "--data-dir", tmp_path / "3"
     )
     assert everything_in(source) == before
+
+
+@pytest.mark.parametrize("word", ["version", "--version", "-V"])
+def test_the_version_has_three_spellings(word: str, rusdutl: Rusdutl) -> None:
+    assert rusdutl(word) == f"rusdutl version: {RUSD_VERSION}\nAPI version: 3.7\n"
+
+
+def test_the_output_can_be_redirected_to_a_string() -> None:
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        assert main(["version"]) == 0
+    assert output.getvalue().startswith("rusdutl version: ")
+
+
+def test_an_unsupported_platform_is_refused_before_any_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rusd.rusdutl.command.platform_problem", lambda: "not on this system")
+    with pytest.raises(SystemExit, match="not on this system"):
+        main(["snapshot", "status", "missing"])
