@@ -274,6 +274,29 @@ def test_the_kept_folders_have_the_owner_and_mode_of_etcds(tmp_path: Path) -> No
     assert {(each.st_uid, each.st_gid, each.st_mode & 0o777) for each in found} == {(*owner, 0o750)}
 
 
+def test_a_file_in_both_places_of_an_interrupted_conversion_is_not_overwritten() -> None:
+    files = files_of("stopped")
+    (name,) = (name for name in files if name.endswith(".wal"))
+    disk = disk_with(files | {"member/wal/rusd-is-converting.wal": b""})
+    put_files(disk, KEPT, {name: b"another log"})
+    with pytest.raises(FormatError, match=r"both .* have a file .*\.wal; move one of them away"):
+        start(disk)
+    assert has_files(disk, "/data", files)
+    assert has_files(disk, KEPT, {name: b"another log"})
+
+
+def test_the_target_of_a_link_in_place_of_the_kept_folder_keeps_its_mode(tmp_path: Path) -> None:
+    data, target = tmp_path / "data", tmp_path / "target"
+    put_files(RealDisk(fsync=False), data, files_of("stopped"))
+    target.mkdir()
+    target.chmod(0o700)
+    (data / "member").chmod(0o755)
+    (data / "member/before-rusd").symlink_to(target)
+    start(RealDisk(fsync=False), data)
+    assert (target / "member/snap/db").read_bytes() == files_of("stopped")["member/snap/db"]
+    assert target.stat().st_mode & 0o777 == 0o700
+
+
 # -- crashes ------------------------------------------------------------------------------------
 
 
