@@ -144,7 +144,7 @@ def _add_cluster_flags(parser: Parser) -> None:
     server = program(
         "--server",
         metavar="NAME",
-        help="rusd or etcd; the variable ETCD_BIN says where etcd is (default: rusd)",
+        help="rusd (the default) or etcd, which comes from ETCD_BIN, a build in a checkout, or PATH",
     )
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")

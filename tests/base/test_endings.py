@@ -68,7 +68,8 @@ def test_the_rest_of_the_output_is_dropped_at_a_closed_pipe(monkeypatch):
     reader, writer = os.pipe()
     os.close(reader)
     saved = os.dup(1)
-    with open(writer, "w") as output, monkeypatch.context() as patch:  # closing would fail for a rest
+    # Closing the file would raise if unwritten output were left.
+    with open(writer, "w") as output, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", output)
         os.dup2(writer, 1)
         try:

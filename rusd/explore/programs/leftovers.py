@@ -26,7 +26,7 @@ _END_SECONDS = 0.2
 _REACTION_SECONDS = 1.0
 _MOST_INTERRUPTS = 100
 _MOST_SAMPLES = 400
-"""Of where a thread is.  It is a count, because on a busy machine a time limit allows too few samples."""
+"""How often to look for a safe moment to interrupt.  A time limit allows too few looks on a busy machine."""
 
 
 def interrupt(thread: threading.Thread) -> None:

@@ -226,9 +226,7 @@ class AppliesBeforeItsDisk(Node):
 
 
 class CountsReplacedWrites(Node):
-    """Breaks this rule: if an entry is replaced while it is written, the end of this write does not make the
-    new entry durable.
-    """
+    """Breaks this rule: writing an entry to disk does not make its later replacement durable."""
 
     def persisted(self, term: int, index: int) -> None:
         super().persisted(term, index)

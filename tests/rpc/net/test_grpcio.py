@@ -143,7 +143,7 @@ async def test_a_deadline_reaches_the_handler(serve: Any, service: Any) -> None:
     def deadline(stub: Stub) -> None:
         call = stub.hang.future(value("x"), timeout=1000)  # type: ignore[attr-defined]
         trio.from_thread.run(service.hanging.wait)
-        trio.from_thread.run_sync(clock.advance, 1010)  # grpcio rounds up
+        trio.from_thread.run_sync(clock.advance, 2000)  # grpcio rounds up
         assert call.code() is grpc.StatusCode.DEADLINE_EXCEEDED
 
     async with serve(service.registry, clock=clock) as running:

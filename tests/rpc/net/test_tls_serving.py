@@ -448,6 +448,7 @@ async def test_clients_that_stall_are_disconnected_and_harm_no_others(
         for channel in stalled:
             channel.try_send(b"\x16\x03\x01\x02\x00\x01")
         assert (await get(running, authority, alice)).endswith(b"GET /health")
+        await trio.testing.wait_all_tasks_blocked()  # closing a socket with unread bytes would reset it
         clock.advance(limits.first_bytes_timeout)
         for channel in stalled:
             await channel.wait_readable()
