@@ -238,7 +238,8 @@ class Lessor:
         timer = self._find(lease_id)
         if timer is None:
             raise LeaseNotFoundError(lease_id)
-        return int(timer.expiry - now)
+        # Rounded first, because with floats, (now + 60) - now can be a little less than 60.
+        return int(round(timer.expiry - now, 6))
 
     def overdue(self, now: float) -> list[int]:
         """Return the leases that have expired and are not revoked yet.  A follower doesn't know any."""

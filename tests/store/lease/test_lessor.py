@@ -128,6 +128,13 @@ def test_the_remaining_time_is_in_whole_seconds_and_may_be_zero_or_less(leader: 
         leader.lessor.remaining(2, 0.0)
 
 
+def test_a_lease_has_its_whole_ttl_while_the_clock_stands_still(leader: Member) -> None:
+    now = 32720.2
+    assert now + 60 - now < 60  # because floats are less exact from 2**15 on
+    leader.grant(1, 60, now)
+    assert leader.lessor.remaining(1, now) == 60
+
+
 def test_a_follower_keeps_leases_forever() -> None:
     member = Member()
     member.grant(1, 10, 0.0)
