@@ -53,7 +53,7 @@ class Sizes:
     grown: int = 1_000_000  # "growth": keys
     deleted: int = 100_000  # "growth": keys that are deleted with one request
     missed: int = 200_000  # "catch-up": writes while the member is down
-    kills: int = 20  # "failover"
+    kills: int = 7  # "failover"
     settle_seconds: float = 2.0
 
 

@@ -16,8 +16,8 @@ from benchmarks.calls import GET_KEYS, READS, WARMUP_SHARE, WRITES, run_calls
 from benchmarks.generator import Flag
 from benchmarks.servers import Server
 
-PAIRS = 16
-"""With four pairs, a snapshot in one or two runs has changed the result by a tenth, in both directions."""
+PAIRS = 8
+"""With four pairs, a snapshot in one or two runs changes the result by a tenth, in both directions."""
 
 RUN_SHARE = 0.1
 """The calls of one run, as a share of those in the parts "put" and "get"."""
