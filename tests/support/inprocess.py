@@ -46,6 +46,10 @@ class Etcd(Calls):
         while not condition():
             await trio.lowlevel.checkpoint()
 
+    async def until_logged(self, message: str) -> None:
+        """Let others run until the server has logged ``message``."""
+        await self.until(lambda: bool(self.sink.events(message)))
+
     async def pass_time(self, seconds: float) -> None:
         """Move the clock and let everybody do what is due."""
         self.clock.advance(seconds)

@@ -56,10 +56,10 @@ async def picture(etcd: Etcd) -> object:
 
 async def test_a_snapshot_is_taken_under_load_and_a_restart_begins_with_it() -> None:
     disk = MemoryDisk()
-    async with running(disk=disk, snapshot_count=50) as etcd:
+    async with running(disk=disk, snapshot_count=50, log_level="info") as etcd:
         for _ in range(6):
             await write(etcd, 100)
-            await etcd.until(lambda: bool(snapshots(disk)))
+            await etcd.until_logged("saved snapshot")
         lease = await etcd.grant(600)
         await etcd.put(b"leased", lease=lease)
         expected = await picture(etcd)
@@ -172,7 +172,7 @@ async def test_a_defragmentation_does_not_wait_for_the_retry_of_a_snapshot() -> 
     async with running(clock=ManualClock(), disk=disk, snapshot_count=50) as etcd:
         disk.fail("create")
         await write(etcd, 120)
-        await etcd.until(lambda: bool(etcd.sink.events("failed to write a snapshot; will try again")))
+        await etcd.until_logged("failed to write a snapshot; will try again")
         await etcd.call("Maintenance/Defragment", DefragmentRequest())
         assert snapshots(memory)
 
@@ -264,10 +264,11 @@ async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pyt
     async with running(clock=clock, disk=disk, snapshot_count=50) as etcd, trio.open_nursery() as nursery:
         while not chunks.count:
             await etcd.put(b"k", bytes(100))
-        nursery.start_soon(
-            etcd.server.components.replication.snapshotter.take
-        )  # waits, as a received one would
-        await etcd.pass_time(0.008)
+        writer = etcd.server.components.replication.snapshotter
+        nursery.start_soon(writer.take)  # waits, as a received one would
+        await trio.testing.wait_all_tasks_blocked()
+        assert writer.writing.statistics().tasks_waiting
+        await etcd.pass_time(snapshotter.MAX_REST_SECONDS)  # ends the rest that had already begun
         await etcd.until(lambda: bool(snapshots(disk)))
         nursery.cancel_scope.cancel()
 
@@ -308,7 +309,7 @@ async def test_a_snapshot_that_fails_harms_nothing_and_is_tried_again(operation:
         disk.fail(operation)  # type: ignore[arg-type]
         for _ in range(2):
             await write(etcd, 60)
-        await etcd.until(lambda: bool(etcd.sink.events("failed to write a snapshot; will try again")))
+        await etcd.until_logged("failed to write a snapshot; will try again")
         await etcd.put(b"k", b"after")
         if operation != "sync_directory":
             assert snapshots(memory) == []

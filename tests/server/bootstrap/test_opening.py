@@ -15,12 +15,10 @@ from tests.support.inprocess import running
 async def test_the_environment_is_told_when_the_state_was_loaded() -> None:
     """The garbage collector must not look at a large state, because that takes long."""
     disk = MemoryDisk()
-    async with running(disk=disk, snapshot_count=5) as etcd:
+    async with running(disk=disk, snapshot_count=5, log_level="info") as etcd:
         for _ in range(20):
             await etcd.put(b"k", b"v")
-        await etcd.until(
-            lambda: any(name.endswith(".snap") for name in disk.crash().list_directory("/data/member/snap"))
-        )
+        await etcd.until_logged("saved snapshot")  # its file exists earlier, but a start would not use it
     machine = StateMachine()
     revisions: list[int] = []
     environment = attrs.evolve(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import itertools
 import tracemalloc
 from collections.abc import Callable
@@ -143,6 +144,7 @@ def test_the_memory_of_excerpts_is_bounded(make_world: Callable, changes: int, v
         for number in range(20 if changes else 400):
             responses = answers(world, b"a", b"b%d" % number, 1)
             assert list(itertools.chain(*revisions(responses))) == written
+        gc.collect()  # so that only the excerpts are freed between the two readings
         held, _ = tracemalloc.get_traced_memory()
         world.hub.excerpts.clear()
         assert held - tracemalloc.get_traced_memory()[0] <= limit
