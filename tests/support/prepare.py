@@ -76,7 +76,9 @@ def python_with(requirements: Sequence[str]) -> Path:
     with installing():
         if not done.exists():
             venv.create(folder, clear=True, symlinks=True)
-            _run([sys.executable, "-m", "pip", "--python", python, "install", "--quiet", *requirements], ROOT)
+            # Most modules of these packages are never imported, so compiling them would only take time.
+            install = [sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile"]
+            _run([*install, *requirements], ROOT)
             done.touch()
     return python
 
