@@ -154,6 +154,8 @@ async def test_alarms_survive_a_restart_from_the_log_and_from_a_snapshot() -> No
             await etcd.until(
                 lambda: any(name.endswith(".snap") for name in disk.list_directory("/data/member/snap"))
             )
+            async with etcd.server.components.replication.snapshotter.writing:
+                pass  # a start uses the file only after the log has recorded it
             assert await alarm(etcd, AlarmRequest.GET, NONE) == [(7, NOSPACE), (7, CORRUPT), (7, 77)]
             assert await etcd.refused("KV/Put", PutRequest(key=b"k")) == BROKEN
             assert list((await status(etcd)).errors) == [

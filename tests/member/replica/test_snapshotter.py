@@ -64,8 +64,10 @@ async def test_a_snapshot_is_taken_under_load_and_a_restart_begins_with_it() -> 
         await etcd.put(b"leased", lease=lease)
         expected = await picture(etcd)
         assert 1 <= len(await settled_files(etcd, disk)) <= 2
-    async with running(disk=disk.crash(), snapshot_count=50) as etcd:
+    after = disk.crash()
+    async with running(disk=after, snapshot_count=50) as etcd:
         assert await picture(etcd) == expected
+        await settled_files(etcd, after)  # during a snapshot, a thread would write the revocation
         await etcd.pass_time(602)
         assert (await etcd.get(b"leased")).count == 0
 
