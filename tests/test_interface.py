@@ -71,6 +71,16 @@ def test_each_module_and_its_exported_names_are_at_their_old_paths(released) -> 
     assert gone == []
 
 
+def is_harmless(breakage: griffe.Breakage) -> bool:
+    if breakage.kind is griffe.BreakageKind.CLASS_REMOVED_BASE:
+        # griffe compares base classes by their paths, and does not know that their modules have moved.
+        kept = {base.canonical_path for base in breakage.obj.bases}
+        old = [base.canonical_path.rpartition(".") for base in breakage.old_value]
+        return all(f"{current_path(module) or module}.{name}" in kept for module, _, name in old)
+    # griffe reports each change of an attribute's expression, also in `self.x = …` of a constructor.
+    return breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
+
+
 def breakages(old, new, names) -> list[str]:
     """Return what griffe finds in the public ``names`` of two versions of a module."""
     pair = []
@@ -81,9 +91,7 @@ def breakages(old, new, names) -> list[str]:
             if name in module.members:
                 public.members[name] = module[name].final_target if module[name].is_alias else module[name]
         pair.append(public)
-    # griffe reports each change of an attribute's expression, also in `self.x = …` of a constructor.
-    harmless = griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
-    found = [each.explain() for each in griffe.find_breaking_changes(*pair) if each.kind is not harmless]
+    found = [each.explain() for each in griffe.find_breaking_changes(*pair) if not is_harmless(each)]
     return [re.sub(r"\x1b\[\d+m", "", text) for text in found]  # without colours
 
 
@@ -128,6 +136,14 @@ def test_a_breaking_change_is_found(change: str) -> None:
         griffe.temporary_visited_module(change) as new,
     ):
         assert breakages(old, new, ["f"])
+
+
+def test_a_removed_base_class_is_found() -> None:
+    with (
+        griffe.temporary_visited_module("class A: ...\nclass B(A): ...") as old,
+        griffe.temporary_visited_module("class A: ...\nclass B: ...") as new,
+    ):
+        assert breakages(old, new, ["B"])
 
 
 @pytest.mark.full
