@@ -48,7 +48,14 @@ class Etcd(Calls):
 
     async def until_logged(self, message: str) -> None:
         """Let others run until the server has logged ``message``."""
-        await self.until(lambda: bool(self.sink.events(message)))
+        seen = 0
+        while True:
+            # Parsing the log in every turn would take the GIL from the threads that the server waits for.
+            while len(self.sink.lines) == seen:
+                await trio.lowlevel.checkpoint()
+            seen = len(self.sink.lines)
+            if self.sink.events(message):
+                return
 
     async def pass_time(self, seconds: float) -> None:
         """Move the clock and let everybody do what is due."""
