@@ -43,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         sys.exit(problem)
     if _is_command() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # see the top of rusd/__init__.py
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see _restart()
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see _restart() and scripts/launcher.c
     _open_standard_streams()
     argv = list(sys.argv if arguments is None else arguments)
     first, *rest = argv[1:] or [""]

@@ -8,6 +8,11 @@ Run it with the Python of ``.venv``, because a compiled wheel works only with th
 
 from __future__ import annotations
 
+import signal
+
+if __name__ == "__main__" and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # so that Ctrl-C during the imports prints no traceback
+
 import hashlib
 import os
 import shutil
@@ -133,4 +138,9 @@ def check_compiler() -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    try:
+        if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
+            signal.signal(signal.SIGINT, signal.default_int_handler)  # a build has to remove its files
+        main(sys.argv[1:])
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -37,6 +38,11 @@ int main(int argc, char **argv) {
         unsetenv("PYTHONHOME");
         unsetenv("PYTHONPATH");
     }
+    /* Ctrl-C waits until the command's main() unblocks it, because a starting Python would print a traceback. */
+    sigset_t interrupt;
+    sigemptyset(&interrupt);
+    sigaddset(&interrupt, SIGINT);
+    sigprocmask(SIG_BLOCK, &interrupt, NULL);
     execv(python, arguments);
     fprintf(stderr, "%s: cannot run %s: %s\n", argv[0], python, strerror(errno));
     fprintf(stderr, "This command needs the rest of rusd's archive. Make a symbolic link to it, and not a copy.\n");

@@ -483,7 +483,7 @@ class Config:
     compaction_batch_limit: int = flag(
         INT,
         1000,
-        "how many revisions a compaction removes in one batch",
+        "how many revisions a compaction examines in one batch",
         zero_is_default=True,
         was_experimental=True,
     )

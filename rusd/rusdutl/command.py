@@ -11,6 +11,7 @@ import io
 import json
 import os
 import re
+import signal
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NoReturn
@@ -31,6 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is not None:
         return _run(arguments)
     with quiet_endings():
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see scripts/launcher.c
         return _run(sys.argv[1:])
 
 

@@ -280,6 +280,29 @@ def test_an_interruption_at_the_start_of_a_command_ends_it_too(
     assert not (checkout / ".venv").exists()
 
 
+@pytest.mark.parametrize(
+    ("command", "module"),
+    [("environment.py", "fcntl"), ("compiled.py", "hashlib"), ("compiled.py build", "compileall")],
+)
+def test_ctrl_c_during_an_import_prints_nothing(
+    command: str, module: str, checkout: Path, tmp_path: Path
+) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        "import signal, sys\n"
+        f"sys.addaudithook(lambda event, args: event == 'import' and args[0] == {module!r}"
+        " and signal.raise_signal(signal.SIGINT))\n"
+    )
+    done = subprocess.run(
+        [sys.executable, *command.split()],
+        cwd=checkout / "scripts",
+        env={"PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        check=False,
+    )
+    assert done.stderr == b""
+    assert done.returncode in (130, -signal.SIGINT)
+
+
 def test_python_can_be_named_by_a_path_with_spaces(
     checkout: Path, programs: Path, installing: dict[str, str], tmp_path: Path
 ) -> None:
