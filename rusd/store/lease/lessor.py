@@ -307,7 +307,7 @@ class Lessor:
             if timer is None or timer.checkpoint_at > now:
                 break
             timer.checkpoint_at = math.inf  # until the checkpoint is applied
-            left = math.ceil(timer.expiry - now)
+            left = math.ceil(round(timer.expiry - now, 6))  # without the error of floats
             # An expired lease needs no checkpoint, nor does one that has just been renewed.
             if 0 < left < self._leases.ttl(timer.lease_id):
                 due.append((timer.lease_id, left))

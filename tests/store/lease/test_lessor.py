@@ -272,6 +272,13 @@ def test_a_long_lease_is_checkpointed_every_five_minutes_until_little_is_left() 
     assert recorded == [(300.0, 1, 700), (600.0, 1, 400), (900.0, 1, 100)]
 
 
+def test_the_rounding_of_floats_adds_no_second_to_a_checkpoint() -> None:
+    member = Member(checkpoints=True)
+    member.lessor.promote(0.0, 1.0)
+    member.grant(1, 1000, 24.4)
+    assert member.lessor.due_checkpoints(24.4 + 300) == [(1, 700)]
+
+
 def test_a_lease_with_all_its_time_needs_no_checkpoint() -> None:
     member = Member(checkpoints=True)
     member.lessor.promote(0.0, 1.0)
