@@ -75,8 +75,8 @@ def is_harmless(breakage: griffe.Breakage) -> bool:
     if breakage.kind is griffe.BreakageKind.CLASS_REMOVED_BASE:
         # griffe compares base classes by their paths, and does not know that their modules have moved.
         kept = {base.canonical_path for base in breakage.obj.bases}
-        old = [base.canonical_path.rpartition(".") for base in breakage.old_value]
-        return all(f"{current_path(module) or module}.{name}" in kept for module, _, name in old)
+        old = [base.canonical_path for base in breakage.old_value]
+        return all((current_path(path) or path) in kept for path in old)
     # griffe reports each change of an attribute's expression, also in `self.x = …` of a constructor.
     return breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
 

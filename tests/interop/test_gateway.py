@@ -33,7 +33,8 @@ socket.onmessage = (message) => window.lines.push(JSON.parse(message.data).resul
 
 def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
     port = str(server.host_and_port[1])
-    variables = {"TOOZ_TEST_HTTP_URL": server.url, "TOOZ_TEST_ETCD_PORT": port, "PYTEST_ADDOPTS": ""}
+    variables = {"TOOZ_TEST_HTTP_URL": server.url, "TOOZ_TEST_ETCD_PORT": port}
+    variables["PYTEST_ADDOPTS"] = ""  # the options of this pytest may need plugins that the other one lacks
     done = subprocess.run(
         [python_with(ETCD3GW), "-m", "pytest", "-q", "-p", "no:cacheprovider", "--pyargs", "etcd3gw.tests"],
         env=os.environ | variables,

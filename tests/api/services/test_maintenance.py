@@ -143,9 +143,9 @@ async def test_a_member_over_its_quota_raises_the_alarm_and_recovers_as_etcd_doe
 
 async def test_alarms_survive_a_restart_from_the_log_and_from_a_snapshot() -> None:
     disk = MemoryDisk()
-    for _ in range(3):
+    for start in range(3):
         async with running(disk=disk, snapshot_count=5, log_level="info") as etcd:
-            if not await alarm(etcd, AlarmRequest.GET, NONE):
+            if start == 0:
                 await alarm(etcd, AlarmRequest.ACTIVATE, CORRUPT)
                 await alarm(etcd, AlarmRequest.ACTIVATE, NOSPACE)
                 await alarm(etcd, AlarmRequest.ACTIVATE, 77)  # an unknown type

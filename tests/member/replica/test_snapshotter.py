@@ -266,10 +266,10 @@ async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pyt
     async with running(clock=clock, disk=disk, snapshot_count=50) as etcd, trio.open_nursery() as nursery:
         while not chunks.count:
             await etcd.put(b"k", bytes(100))
-        writer = etcd.server.components.replication.snapshotter
-        nursery.start_soon(writer.take)  # waits, as a received one would
+        taker = etcd.server.components.replication.snapshotter
+        nursery.start_soon(taker.take)  # waits, as a received one would
         await trio.testing.wait_all_tasks_blocked()
-        assert writer.writing.statistics().tasks_waiting
+        assert taker.writing.statistics().tasks_waiting
         await etcd.pass_time(snapshotter.MAX_REST_SECONDS)  # ends the rest that had already begun
         await etcd.until(lambda: bool(snapshots(disk)))
         nursery.cancel_scope.cancel()
