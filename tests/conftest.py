@@ -11,7 +11,9 @@ from hypothesis import HealthCheck, settings
 
 pytest_plugins = ["tests.support.hangs", "tests.support.tools"]
 
-FULL_FOLDERS = [Path(__file__).parent / name for name in ("crash", "differential", "floods", "interop")]
+FULL_FOLDERS = tuple(
+    f"{Path(__file__).parent / name}/" for name in ("crash", "differential", "floods", "interop")
+)
 """All tests in these folders have the mark ``full``."""
 
 # A shell starts background jobs with SIGINT ignored, and so would be all programs that the tests start and
@@ -33,7 +35,7 @@ settings.load_profile("any speed")
 
 
 def pytest_itemcollected(item):
-    if any(map(item.path.is_relative_to, FULL_FOLDERS)):
+    if str(item.path).startswith(FULL_FOLDERS):
         item.add_marker("full")
 
 

@@ -386,6 +386,7 @@ def test_a_refused_start_leaves_the_ready_file_of_the_running_server_alone(tmp_p
         assert json.loads(server.ready_file.read_text()) == server.ready
 
 
+@pytest.mark.full
 def test_the_ready_file_of_a_process_that_is_gone_is_removed(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         server.kill()
@@ -468,6 +469,7 @@ def test_a_second_start_finds_the_same_member(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.full
 def test_the_log_of_writes_can_have_a_directory_of_its_own(tmp_path: Path) -> None:
     wal_dir = tmp_path / "wal"
     with running(tmp_path, f"--wal-dir={wal_dir}") as server:
@@ -494,6 +496,7 @@ def test_without_fsync_it_warns(tmp_path: Path) -> None:
         assert any("fsync" in line["msg"] for line in warnings if line["level"] == "warn")
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="only Linux limits another process")
 async def test_a_log_that_cannot_be_written_ends_it_at_once_and_loses_nothing(tmp_path: Path) -> None:
     acknowledged = 0
@@ -589,6 +592,7 @@ def test_signals_change_the_log_level(tmp_path: Path) -> None:
         assert len(server.log("request stats")) == 1
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "of_version",
     [

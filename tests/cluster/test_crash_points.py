@@ -146,6 +146,7 @@ async def test_the_leader_sleeps_for_the_leases_of_a_follower_and_keeps_leading(
         assert leader.replica.term == term
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("point", ["raftBeforeSave", "raftAfterSave", "raftBeforeAdvance"])
 async def test_an_idle_leader_that_sleeps_is_replaced(autojump_clock, point):
     points = gofail("a", "b", "c")

@@ -27,6 +27,7 @@ def test_a_cluster_survives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert len(run.history.answers) > 50
 
 
+@pytest.mark.full
 def test_a_seed_always_gives_the_same_run(monkeypatch: pytest.MonkeyPatch) -> None:
     first, again = (survive(1, SHORT_SECONDS, monkeypatch) for _ in range(2))
     assert first.history.answers == again.history.answers

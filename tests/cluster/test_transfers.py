@@ -79,6 +79,7 @@ async def test_a_member_that_was_away_for_long_catches_up_while_writes_go_on(
         assert installed(absent) == 1
 
 
+@pytest.mark.full
 async def test_a_member_that_returns_need_not_wait_for_the_next_heartbeat(autojump_clock: MockClock) -> None:
     async with forgetful_cluster("a", "b", "c", heartbeat_interval=5000, election_timeout=50_000) as cluster:
         _, absent = await leave_behind(cluster)  # ends soon after a heartbeat

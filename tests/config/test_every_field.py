@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,7 @@ def reads(tree: ast.AST, owners: set[str]) -> Iterator[str]:
         yield from reads(child, owners)
 
 
+@cache
 def used_attributes() -> set[str]:
     """Everything of a ``Config`` that the server reads, with the fields behind its properties."""
     used = {
@@ -47,9 +49,6 @@ def used_attributes() -> set[str]:
         if isinstance(node, ast.FunctionDef) and node.name in used:
             used.update(reads(node, {"self"}))
     return used
-
-
-USED = used_attributes()
 
 
 def other_value(name: str) -> str:
@@ -85,7 +84,7 @@ def is_refused(name: str, refuse: Refuse) -> bool:
 def test_a_setting_is_used_or_refused_or_says_that_it_has_no_effect(name: str, refuse: Refuse) -> None:
     flag = FLAGS[name]
     marked = bool(flag.refused or flag.no_effect)
-    if flag.attribute in USED:
+    if flag.attribute in used_attributes():
         assert not marked, f"--{name} is used: remove the mark from its declaration in rusd/config/config.py"
     else:
         assert marked or is_refused(name, refuse), f"nothing uses --{name}: use it, or mark it"

@@ -243,6 +243,7 @@ def test_a_chosen_token_is_not_shown_to_others(tmp_path: Path) -> None:
         assert "s3cret" not in server.log_path.read_text()
 
 
+@pytest.mark.full
 def test_an_address_that_cannot_be_used_ends_the_start() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"

@@ -43,6 +43,7 @@ def test_an_order_loses_an_update():
     assert finding.hints == ["a overwrites b's update of n, which it has not read"]
 
 
+@pytest.mark.full
 def test_applied_finds_a_repeated_write():
     finding = finding_of(counter(retrying_increment))
     assert (finding.headline, finding.faults) == ("Two increments gave 3", ["applied"])
@@ -109,6 +110,7 @@ def locked_counter(is_fenced):
     return work
 
 
+@pytest.mark.full
 def test_expire_finds_a_lock_without_fencing():
     def test(is_fenced):
         def run(etcd):
@@ -173,6 +175,7 @@ def test_break_watch_finds_a_watch_that_begins_anew():
     assert finding_of(waiting_for_ready(wait, ["break-watch"])).faults == ["break-watch"]
 
 
+@pytest.mark.full
 def test_compact_finds_a_watch_that_goes_on_after_the_gap():
     def wait(address):
         value, revision = read(address, "ready")
@@ -213,6 +216,7 @@ def polling_lock(has_lease):
     return lambda etcd: etcd.explore(work, work, faults=["crash"], processes=True, **QUICK)
 
 
+@pytest.mark.full
 def test_crash_finds_a_lock_without_a_lease():
     finding = finding_of(polling_lock(has_lease=False))
     assert (finding.headline, finding.faults) == ("b waits for ever", ["crash"])
@@ -220,6 +224,7 @@ def test_crash_finds_a_lock_without_a_lease():
     assert "more times" in str(finding)
 
 
+@pytest.mark.full
 def test_the_leases_of_a_crashed_actor_run_out_before_anything_counts_as_a_hang():
     assert passes(polling_lock(has_lease=True))
 

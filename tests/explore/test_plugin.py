@@ -63,6 +63,7 @@ def project(tmp_path):
     return folder
 
 
+@pytest.mark.full
 def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project):
     run = run_pytest(project, "--etcd-report=story.html")
     assert "3 failed, 3 passed" in run.output, run.output

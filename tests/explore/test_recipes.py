@@ -27,6 +27,7 @@ def options(request):
     return {"runs": request.param, "async_library": "trio"}
 
 
+@pytest.mark.full
 def test_a_fenced_lock_loses_no_increment(recipe, options):
     fenced_lock, session = recipe("fenced_lock"), recipe("session")
 
@@ -48,6 +49,7 @@ def test_a_fenced_lock_loses_no_increment(recipe, options):
     run_test(test, remember=False)
 
 
+@pytest.mark.full
 def test_every_candidate_of_an_election_gets_its_turn(recipe, options):
     leader_election = recipe("leader_election")
 
@@ -62,6 +64,7 @@ def test_every_candidate_of_an_election_gets_its_turn(recipe, options):
     run_test(test, remember=False)
 
 
+@pytest.mark.full
 def test_the_rate_limit_allows_no_more_than_its_slots(recipe, options):
     rate_limit = recipe("rate_limit")
 

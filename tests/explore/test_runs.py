@@ -123,6 +123,7 @@ def test_an_actor_that_computes_or_sleeps_for_longer_than_the_patience_does_not_
     assert explore(lambda etcd: etcd.explore(slow, depth=0, patience=0.05)).complete
 
 
+@pytest.mark.full
 def test_an_actor_that_polls_with_sleeps_waits_for_ever():
     def poll(address):
         while not get(address, "k"):
@@ -392,6 +393,7 @@ def test_no_garbage_is_collected_while_the_stacks_of_threads_are_read(monkeypatc
     assert gc.isenabled()
 
 
+@pytest.mark.full
 def test_a_finding_from_a_sample_is_shrunk():
     faults = []
 
@@ -425,6 +427,7 @@ def test_the_tokens_of_an_earlier_release_replay(actor, token, total):
     assert finding_of(counter(actor), replay=token).headline == f"Two increments gave {total}"
 
 
+@pytest.mark.full
 def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     origins = []
@@ -454,6 +457,7 @@ def test_a_report_has_a_lane_for_each_actor_and_escapes_their_text(tmp_path):
     assert "&lt;script&gt;" in page and "<script>" not in page
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="needs /proc")
 def test_no_descriptor_thread_or_child_is_left():
     def leftovers():

@@ -76,6 +76,7 @@ def follower(after_error):
     return serve
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("after_error", "faults", "expected"),
     [
@@ -111,6 +112,7 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
         )
 
 
+@pytest.mark.full
 def test_a_gap_before_the_first_watch_needs_no_other_fault():
     def serve(address):
         while True:
@@ -126,6 +128,7 @@ def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
 
 
+@pytest.mark.full
 def test_the_search_goes_on_while_a_suspicion_is_confirmed():
     runs = []
 
@@ -224,6 +227,7 @@ def test_a_client_must_log_in_again(logs_in_again, expected):
     assert verdicts(result_of(write, faults="token", auth=True)) == expected
 
 
+@pytest.mark.full
 def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
     lost = result_of(blind_increment, blind_increment, values=["n"], faults=[])
     assert verdicts(lost) == [("lost-update", False)]
@@ -234,6 +238,7 @@ def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
     assert verdicts(result_of(increment, increment, values=["n"], faults="applied")) == []
 
 
+@pytest.mark.full
 def test_a_check_that_passes_turns_harm_to_the_data_into_a_warning():
     def test(strict):
         def run(etcd):
@@ -278,6 +283,7 @@ def test_an_allowed_rule_does_not_hide_the_check():
         run_test(test, remember=False)
 
 
+@pytest.mark.full
 def test_a_warning_does_not_hide_a_failure_in_the_same_place():
     def serve(address):
         with suppress(EtcdError):
@@ -371,6 +377,7 @@ def test_no_update_is_lost_if_all_write_the_value_that_they_have_read(value, rul
     assert [each.kind for each in result_of(write, write, values=["k"], faults=[]).findings] == rules
 
 
+@pytest.mark.full
 def test_a_second_row_with_the_same_bug_points_to_its_story():
     result = result_of(services=[follower("typo")], faults="break-watch,compact")
     assert (len(result.failures), [row.sign for row in result.rows()]) == (1, ["✗", "✗"])

@@ -124,7 +124,7 @@ calls = st.one_of(
 )
 
 
-@pytest.mark.parametrize("examples", [60, pytest.param(300, marks=pytest.mark.full)])
+@pytest.mark.parametrize("examples", [20, pytest.param(300, marks=pytest.mark.full)])
 def test_any_accepted_request_applies_to_any_state(examples: int) -> None:
     @settings(max_examples=examples, derandomize=True, database=None, suppress_health_check=list(HealthCheck))
     @given(
@@ -238,9 +238,8 @@ RANGE = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"k")).Serializ
 DELETE = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"k")).SerializeToString()
 
 
-@pytest.mark.parametrize(
-    "innermost", [PUT, *(pytest.param(each, marks=pytest.mark.full) for each in (RANGE, DELETE, b""))]
-)
+@pytest.mark.full
+@pytest.mark.parametrize("innermost", [PUT, RANGE, DELETE, b""])
 @pytest.mark.parametrize("branch", [0, 1])
 def test_transactions_of_any_depth_are_refused_or_apply(branch: int, innermost: bytes) -> None:
     for depth in range(1, 140):

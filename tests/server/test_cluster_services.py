@@ -90,6 +90,7 @@ async def test_a_lease_runs_out_for_all_members(autojump_clock: Any) -> None:
         assert await follower.value(b"k") is None
 
 
+@pytest.mark.full
 async def test_a_new_leader_gives_each_lease_its_full_time_again(autojump_clock: Any) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader = await cluster.leader()

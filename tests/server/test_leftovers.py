@@ -129,6 +129,7 @@ STATES: dict[str, tuple[bytes, bytes]] = {
 @pytest.fixture(autouse=True)
 def no_collector() -> Iterator[None]:
     gc.collect()
+    gc.freeze()  # so that left() need not look at what earlier tests have made
     gc.disable()
     yield
     gc.enable()
@@ -136,7 +137,8 @@ def no_collector() -> Iterator[None]:
 
 def left() -> Counter[str]:
     """Count the objects and file descriptors that must not remain."""
-    found = Counter(type(kept).__name__ for kept in gc.get_objects() if issubclass(type(kept), KEPT))
+    kinds = Counter(map(type, gc.get_objects()))
+    found = Counter({kind.__qualname__: number for kind, number in kinds.items() if issubclass(kind, KEPT)})
     found["descriptors"] = len(os.listdir("/proc/self/fd"))
     return found
 

@@ -109,11 +109,9 @@ REQUESTS = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("short_lists")
-@pytest.mark.parametrize(
-    "name",
-    [name if name == "transaction" else pytest.param(name, marks=pytest.mark.full) for name in REQUESTS],
-)
+@pytest.mark.parametrize("name", REQUESTS)
 async def test_readers_see_the_revision_before_until_all_of_a_large_entry_is_there(name: str) -> None:
     hooks = MidApply()
     disk = MemoryDisk()

@@ -98,6 +98,7 @@ def progress_is_asked_for_while_events_wait(settings: Settings) -> None:
     assert watcher.is_up_to_date
 
 
+@pytest.mark.full
 def test_progress_comes_behind_the_events_it_tells_of() -> None:
     survives(progress_is_asked_for_while_events_wait)
     fails(progress_is_asked_for_while_events_wait, ProgressAheadOfEvents, properties.WATCH)
@@ -141,6 +142,7 @@ def a_stream_is_starved(settings: Settings) -> None:
     stage.until(lambda: watcher.is_up_to_date)
 
 
+@pytest.mark.full
 def test_a_starved_stream_loses_no_events() -> None:
     survives(a_stream_is_starved)
     fails(a_stream_is_starved, DropsEventsOfSlowStreams, properties.WATCH)
@@ -341,6 +343,7 @@ def a_leader_is_paused(settings: Settings) -> None:
         assert stage.world.coverage["linearizable reads"] > 5
 
 
+@pytest.mark.full
 def test_a_leader_that_was_paused_answers_no_stale_reads() -> None:
     survives(a_leader_is_paused)
 

@@ -54,6 +54,7 @@ def test_clusters_are_safe_and_recover(profile: str, nodes: int, seeds: range) -
     run(seeds, profile, nodes)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("nodes", "seeds"), [(1, range(8)), (2, range(8)), (4, range(3))])
 def test_clusters_of_other_sizes_are_safe_and_recover(nodes: int, seeds: range) -> None:
     run(seeds, "rough", nodes)
@@ -119,6 +120,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert facts(simulate(3)) == facts(simulate(3))
 
 
+@pytest.mark.full
 def test_a_run_does_not_depend_on_how_this_process_hashes_text() -> None:
     """A seed that fails in one process must fail in the next."""
     script = (

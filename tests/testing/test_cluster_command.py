@@ -34,6 +34,7 @@ def client_of(cluster: Running, member: int) -> Client:
     return Client(cluster.ready["members"][member]["client_urls"][0].removeprefix("http://"))
 
 
+@pytest.mark.full
 def test_members_are_killed_paused_and_cut_off(cluster: Running, api: Api) -> None:
     old = api("/leader", {})[1]["result"]
     assert api("/kill", {"member": old}) == (200, {})
@@ -95,6 +96,7 @@ def test_a_wrong_member_is_told_the_right_ones(api: Api) -> None:
     assert api("/members/x/calls") == (404, "there is no member x; there are: 0, 1, 2")
 
 
+@pytest.mark.full
 def test_a_signal_removes_the_certificates(tmp_path: Path) -> None:
     cluster = Running(tmp_path, "cluster", "--members=1", "--tls", "--auth", "--log-level=error")
     try:

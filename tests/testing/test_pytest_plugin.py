@@ -103,6 +103,7 @@ def test_cluster_by_the_other_name(etcd_cluster):
     assert "exceeded backend quota; raising alarm" in result.output
 
 
+@pytest.mark.full
 def test_a_shared_server_is_restored_and_released_after_each_test(project: Path) -> None:
     (project / "pytest.ini").write_text("[pytest]\netcd_restore = true\netcd_restore_exclude = own/")
     test = """
@@ -192,6 +193,7 @@ def test_the_server_is_empty(etcd, number):
     assert "error" not in result.output
 
 
+@pytest.mark.full
 def test_an_error_that_no_call_met_fails_its_test_alone(project: Path) -> None:
     test = """
 import pytest

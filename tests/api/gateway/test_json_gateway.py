@@ -75,6 +75,7 @@ async def test_a_first_request_to_a_stopping_server_is_refused(nursery: trio.Nur
             pass
 
 
+@pytest.mark.full
 async def test_answers_are_taken_before_the_server_has_read_all_requests(nursery: trio.Nursery) -> None:
     """It stops reading requests while too many answers wait."""
     padding = b"\x7a\xff\x3f" + bytes(8191)  # an unknown field

@@ -354,6 +354,7 @@ async def test_a_lease_belongs_to_those_who_may_write_its_keys() -> None:
                 await renewals.receive()
 
 
+@pytest.mark.full
 async def test_a_stream_outlasts_the_json_web_tokens_of_many_other_clients(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("s" * 32)

@@ -65,6 +65,7 @@ async def test_a_snapshot_has_everything() -> None:
     assert [member.id for member in machine.members.all()] == [member.ID]
 
 
+@pytest.mark.full
 async def test_a_snapshot_is_of_one_revision_while_others_write_and_compact() -> None:
     async with running(hooks=Scaled(turn_records=1)) as etcd:
         for number in range(1500):

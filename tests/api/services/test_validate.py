@@ -292,6 +292,7 @@ operations = st.recursive(
 )
 
 
+@pytest.mark.full
 @given(st.lists(operations, max_size=3))
 def test_duplicates_are_those_that_a_comparison_of_all_pairs_finds(branch: list[RequestOp]) -> None:
     try:

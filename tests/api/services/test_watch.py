@@ -85,6 +85,7 @@ async def test_events_leave_with_the_answer_that_caused_them() -> None:
         assert not await stream.is_silent()
 
 
+@pytest.mark.full
 async def test_a_watch_replays_history_and_goes_on_live() -> None:
     async with running() as etcd:
         for number in range(1500):
@@ -309,6 +310,7 @@ async def test_a_slow_watcher_loses_nothing_and_holds_nobody_up() -> None:
         assert await values(slow, 200) == expected
 
 
+@pytest.mark.full
 async def test_a_client_that_asks_faster_than_it_reads_gets_every_answer() -> None:
     async with running() as etcd, etcd.open("Watch/Watch") as stream:
         async with trio.open_nursery() as nursery:
@@ -498,6 +500,7 @@ class Draining:
             self.told()
 
 
+@pytest.mark.full
 async def test_streams_that_read_history_get_the_same_number_of_turns(services: list[WatchService]) -> None:
     one_turn_in_each_pass = Scaled(pump_microseconds=1, catch_up_steps=100, batch_revisions=10)
     async with running(hooks=one_turn_in_each_pass) as etcd:

@@ -205,6 +205,7 @@ def test_a_proposal_that_waits_for_a_leader_too_long_is_given_up_for_good(make: 
     assert alone.lead().machine.applied == []
 
 
+@pytest.mark.full
 def test_only_so_much_waits_for_a_leader(make: Make) -> None:
     replica = make()
     for _ in range(forwarding.MAX_HELD_PROPOSALS):

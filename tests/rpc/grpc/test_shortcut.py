@@ -119,6 +119,7 @@ def test_a_deadline_and_a_stopping_server_end_a_stream_without_a_task(pair: Any,
     assert pair.streams[endless].status[0] == Code.UNAVAILABLE
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("half_close", [True, False])
 def test_resetting_each_stream_after_its_answer_is_no_flood(
     pair: Any, message: Message, half_close: bool

@@ -147,6 +147,7 @@ def test_any_bytes_at_all(make_endpoint: Any, role: Role, data: bytes, places: l
         assert replay(make_endpoint, role, cut(start + data, places), budget=1) == whole
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("role", list(Role))
 @given(sequence=st.lists(random_frames, max_size=25), places=cuts)
 @settings(max_examples=300)

@@ -156,6 +156,7 @@ async def test_replaced_certificates_are_used_at_once(serve: Any, service: Any, 
     assert "failed to load new certificates; using the previous ones" in running.sink.messages()
 
 
+@pytest.mark.full
 async def test_replacing_certificates_makes_no_request_fail(
     serve: Any, service: Any, authority: Authority, tmp_path: Path
 ) -> None:

@@ -349,6 +349,7 @@ def test_a_second_crash_during_the_repair_loses_nothing(every: int) -> None:
             check(second.crash(), "")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("name", "kept"), [("restored-a", f"{KEPT}.2"), ("stopped", KEPT)])
 def test_a_crash_in_a_later_conversion_loses_nothing_of_either(name: str, kept: str) -> None:
     used = disk_with(files_of("stopped"))

@@ -140,6 +140,7 @@ def test_what_protobuf_encodes_is_decoded_without_it(message: Message) -> None:
     assert DECODERS[type(message)](data).encoded is data
 
 
+@pytest.mark.full
 @given(st.lists(txns | messages, min_size=2, max_size=3), st.sampled_from([b"\x12", b"\x1a"]))
 def test_transactions_are_merged_as_by_protobuf(parts: list[Message | bytes], branch: bytes) -> None:
     encoded = [part if isinstance(part, bytes) else part.SerializeToString() for part in parts]

@@ -17,6 +17,7 @@ from tests.support.requests import decoded
 FAST = settings(max_examples=150, suppress_health_check=list(HealthCheck))
 
 
+@pytest.mark.full
 @given(data=st.data())
 @FAST
 def test_any_accepted_request_applies_to_any_reachable_state(
@@ -28,6 +29,7 @@ def test_any_accepted_request_applies_to_any_reachable_state(
         machine.machine.check()
 
 
+@pytest.mark.full
 @given(data=st.data())
 @FAST
 def test_equal_logs_make_equal_states(requests: Any, make: Callable[..., Any], data: st.DataObject) -> None:

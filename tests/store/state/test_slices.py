@@ -135,6 +135,7 @@ def dumped(machine: StateMachine) -> tuple[bytes, list[bytes]]:
     return header, chunks
 
 
+@pytest.mark.full
 @given(data=st.data())
 @settings(max_examples=150, suppress_health_check=list(HealthCheck))
 def test_sliced_and_unsliced_histories_are_the_same(requests: Any, data: st.DataObject) -> None:

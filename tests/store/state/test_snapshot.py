@@ -43,6 +43,7 @@ def test_a_loaded_state_is_the_one_that_was_cut(
     assert loaded.hash() == hashed
 
 
+@pytest.mark.full
 @given(data=st.data())
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 def test_a_loaded_state_goes_on_like_the_one_that_was_cut(

@@ -35,6 +35,7 @@ def test_ten_thousand_idle_watchers_of_one_stream_take_some_megabytes(world) -> 
     assert bytes_each(make) < 1000
 
 
+@pytest.mark.full
 def test_ten_thousand_idle_streams_with_a_watcher_each_take_some_megabytes(world) -> None:
     hub: WatchHub = world.hub
 
@@ -69,6 +70,7 @@ def test_a_write_that_concerns_nobody_leaves_nothing_behind(world) -> None:
     assert client.wakes == wakes
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("range_end", [b"", b"\0", b"~"])
 def test_a_stream_reports_at_least_the_memory_of_its_watchers(world, range_end: bytes) -> None:
     client = world.client()

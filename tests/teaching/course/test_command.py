@@ -129,6 +129,7 @@ def test_a_message_whose_copy_arrives_is_not_said_to_be_lost(course: Course) -> 
     assert "keeps copies" in output and "matchIndex=2 (never arrives)" not in output
 
 
+@pytest.mark.full
 def test_a_story_about_long_logs_stays_short(course: Course) -> None:
     write(29)
     output = course("check raft.py --stage 5")[1]
@@ -254,7 +255,8 @@ def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: st
     assert "another result" not in " ".join(output.split())
 
 
-@pytest.mark.parametrize("mistake", [7, 26, full(28), full(31)])
+@pytest.mark.full
+@pytest.mark.parametrize("mistake", [7, 26, 28, 31])
 def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> None:
     write(mistake)
     output = course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage} --page story.html")[1]

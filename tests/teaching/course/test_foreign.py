@@ -56,6 +56,7 @@ def verdicts(program, stage, seeds) -> list[object]:
     return [each and each.promise for each in broken]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("stages", [[3, 6], pytest.param(range(7), marks=pytest.mark.long)], ids=str)
 def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
     with speaking(mistakes.source(), tmp_path) as program:

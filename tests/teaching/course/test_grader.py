@@ -49,6 +49,7 @@ def test_the_solution_is_short() -> None:
     assert len(mistakes.source().splitlines()) <= 400
 
 
+@pytest.mark.full
 def test_each_mistake_fails_in_its_stage() -> None:
     for number, mistake in enumerate(mistakes.MISTAKES, 1):
         program, stage = Program("raft.py", mistakes.source(number)), STAGES[mistake.stage - 1]
@@ -81,6 +82,7 @@ def test_a_raft_that_is_organised_in_another_way_passes(features: str, seeds: in
     assert first_failure(variants.source(features.split()), seeds, stages) is None
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seeds", [2, ALL_SEEDS])
 @pytest.mark.parametrize("file", INDEPENDENT, ids=lambda file: file.name)
 def test_a_raft_that_a_model_wrote_from_the_text_alone_passes(file: Path, seeds: int | None) -> None:
@@ -106,6 +108,7 @@ def test_figure_2_alone_is_not_enough_for_the_later_stages(stage: int, promise: 
     assert case and case.broken and case.broken.promise is promise
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("heartbeat", [1, 2])
 def test_more_heartbeats_do_not_make_up_for_going_back_by_one(heartbeat: int) -> None:
     hasty = {"self.ticks_left = HEARTBEAT_TICKS": f"self.ticks_left = {heartbeat}"}
@@ -123,6 +126,7 @@ def test_a_raft_that_does_nothing_fails(stage: Stage) -> None:
     assert len(case.steps) == 1
 
 
+@pytest.mark.full
 def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
     number = next(number for number in NUMBERS if mistakes.MISTAKES[number - 1].stage == 4)
     program = Program("raft.py", mistakes.source(number))

@@ -303,6 +303,7 @@ async def test_a_snapshot_is_lost_when_its_sender_is_killed(autojump_clock) -> N
     assert [event["kind"] for event in events] == ["send", "drop"]
 
 
+@pytest.mark.full
 async def test_a_member_that_has_missed_much_gets_a_snapshot(autojump_clock) -> None:
     async with running_lab() as (lab, page):
         victim = next(number for number in page.members if number != page.leader())
