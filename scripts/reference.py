@@ -44,6 +44,44 @@ internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs
 links to its source, where the docstring has the details and the errors.
 """
 
+PREFACES = {
+    "rusd.testing": """\
+Under pytest, you get the servers from [fixtures](testing.md). `etcd` is an `Etcd` for one test,
+`etcd_session` is an `Etcd` that all tests share, and `etcd_cluster` is a `Cluster` of three members.
+
+`Etcd` and `Cluster` take the same [options](testing.md#settings). With `frozen_time=True`, leases get older
+only when the test calls `advance`. `tls=True` makes the server use TLS, and `auth=True` enables access
+control. `settings` are fields of `rusd.Config`, for example `max_request_bytes=1000`.
+""",
+    "rusd.raft": """\
+The package does no I/O, and has no clock. *The caller* is the code that uses a `Node`: it passes in messages
+and clock ticks, and does the writing and sending that each `Ready` asks for. An *append* is an AppendEntries
+message, with which a leader sends log entries to a peer. Data is *durable* once it is synced to disk.
+
+"§5.1" and "figure 2" refer to the [Raft paper](https://raft.github.io/raft.pdf). "Thesis 6.4" refers to a
+section of [Ongaro's dissertation](https://github.com/ongardie/dissertation). For an introduction, read
+[Learning Raft from this code](raft.md).
+""",
+}
+"""Text that follows the summary of a module."""
+
+FIRST = ("Etcd", "Member", "Cluster")
+"""The classes that come first in their module, because most readers look for them."""
+
+MADE_BY_RUSD = "Address Client ClientStream Held Logger Member Outage Server Timeline"
+"""The classes whose constructor is not shown, because a user gets their objects from rusd."""
+
+USED_BY_RUSD = {
+    "Checkpoint": "without",
+    "Client": "end dispose",
+    "Cluster": "data",
+    "Member": "control copy_disk crashes data faults follows hand_over known_voters launch lease_clock "
+    "plan_crash restart_with start start_soon stop wait_serving",
+    "MemoryTransport": "forget",
+    "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
+}
+"""By class, the methods and attributes that are only named, because a user does not need them."""
+
 ETCDPB = """\
 ## `etcdpb`
 
@@ -75,9 +113,10 @@ def page() -> str:
     described: dict[str, str] = {}
     for path, names in PUBLIC.items():
         module = modules[path]
-        lines += [f"## `{path}`\n", f"{summary(module)}\n"]
+        lines += [f"## `{path}`\n", f"{summary(module)}\n", PREFACES.get(path, "")]
         classes = []
-        for name in public_names(module, names):
+        own = public_names(module, names)
+        for name in sorted(own, key=lambda name: FIRST.index(name) if name in FIRST else len(FIRST)):
             member = module[name].final_target if module[name].is_alias else module[name]
             if member.path in shown:
                 lines.append(f"- `{name}`: the same as `{shown[member.path]}`.")
@@ -104,12 +143,16 @@ def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> It
         return
     base = next((base for base in owner.mro() if base.name in listed), None)
     if base:
-        yield f"It also has all methods and attributes of `{base.name}`.\n"
+        yield f"A subclass of `{base.name}`.\n"
     inherited = base.all_members.keys() - owner.members.keys() if base else set()
     shared: dict[str, list[str]] = {}
+    unneeded = []
     for name, found in owner.all_members.items():
         member = found.final_target if found.is_alias else found
         if name.startswith("_") or not member.docstring or name in inherited:
+            continue
+        if name in USED_BY_RUSD.get(owner.name, "").split():
+            unneeded.append(f"`{name}`")
             continue
         first = described.setdefault(member.path, owner.name)
         if first == owner.name:
@@ -119,6 +162,8 @@ def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> It
     for first, names in shared.items():
         yield f"\nIt also has these methods and attributes, which are described under `{first}`:"
         yield f"{', '.join(names)}."
+    if unneeded:
+        yield f"\nUsed by rusd itself, and not needed in your code: {', '.join(unneeded)}."
 
 
 def item(name: str, member: Any) -> str:
@@ -132,6 +177,8 @@ def item(name: str, member: Any) -> str:
 
 def signature(member: Any) -> str:
     """Return the parameters of a function or a constructor in brackets, without their types."""
+    if member.name in MADE_BY_RUSD.split():
+        return ""
     if member.is_class and "__init__" in member.members:
         member = member["__init__"]
     if member.is_class and any(str(one.value).startswith(("attrs.", "frozen")) for one in member.decorators):
@@ -156,6 +203,7 @@ def summary(member: Any) -> str:
     text = " ".join(member.docstring.value.partition("\n\n")[0].split()) if member.docstring else ""
     text = re.sub(r":\w+:`(?:~[\w.]*\.)?([^`<]+?)(?: <[^>]+>)?`", r"`\1`", text).replace("``", "`")
     text = re.sub("::$", ".", text)
+    text = re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](\1\2)", text)
     return f"*(async)* {text}" if "async" in member.labels else text
 
 

@@ -36,11 +36,11 @@ def with_name(config: Config) -> Config:
 
 
 def with_default_host(config: Config, host: str) -> Config:
-    """Return ``config`` with localhost in the default advertised URLs replaced by ``host``, the address of
-    this machine.  This happens only if the server listens on 0.0.0.0.
+    """Replace localhost by ``host``, the address of this machine, in the advertised URLs, and return the new
+    configuration.  This changes only URLs that have their default value, and only if the server listens on
+    0.0.0.0.
 
-    As in etcd, this is done for advertised URLs that have their default value while the server listens
-    on 0.0.0.0, because that means that other machines should reach it.
+    etcd does the same, because listening on 0.0.0.0 means that other machines should reach the server.
     """
     changes: dict[str, Any] = {}
     for advertise, listen in _PAIRS:
@@ -106,10 +106,9 @@ def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
 
 
 def mismatch(config: Config, own: Sequence[Url], difference: str) -> UsageError:
-    """Return the error which says that this member advertises other peer URLs than ``--initial-cluster``
-    lists for it.
-
-    ``own`` are the listed URLs.  ``difference`` shows in what they differ, after names were resolved.
+    """Return the :class:`UsageError` for a member whose peer URLs differ between two flags.  ``own`` are its
+    URLs in ``--initial-cluster``, and ``config`` has those of ``--initial-advertise-peer-urls``.
+    ``difference`` is a text for the message, which says how they differ after host names were resolved.
     """
     advertised = config.initial_advertise_peer_urls
     missing = [url for url in own if url not in advertised]

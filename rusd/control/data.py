@@ -101,7 +101,9 @@ PRESETS: Mapping[str, Exclusion] = {
 
 @attrs.frozen(repr=False, eq=False)
 class Checkpoint:
-    """A copy of keys and leases, for ``restore``.  It can be used many times, and with any server."""
+    """A copy of keys and leases, which ``etcd.checkpoint()`` returns.  You can pass it to ``restore`` many
+    times, and on any server.
+    """
 
     keys: Mapping[bytes, tuple[bytes, int]]
     """The value and the lease of each key."""
@@ -109,15 +111,17 @@ class Checkpoint:
     """The granted TTL of each lease, in seconds."""
     exclusion: Exclusion
     spared: frozenset[int] = frozenset()
-    """The leases of the keys that were excluded.  A restore does not change these leases, even if their keys
-    were deleted in the meantime.
+    """The ids of the leases that were left out because of the arguments ``exclude`` and ``preset`` of
+    ``checkpoint``.  A restore does not change these leases, even if their keys were deleted in the meantime.
     """
 
     def __repr__(self) -> str:
         return f"<checkpoint of {len(self.keys)} keys and {len(self.leases)} leases>"
 
     def without(self, exclusion: Exclusion) -> Checkpoint:
-        """Return a copy of this checkpoint without the keys and leases that ``exclusion`` excludes."""
+        """Return a copy of this checkpoint that leaves out the keys and leases which ``exclusion`` selects.
+        ``restore`` uses this to apply its arguments ``exclude`` and ``preset``.
+        """
         keys = {key: saved for key, saved in self.keys.items() if not exclusion.covers(key)}
         needed = {lease for _, lease in keys.values()}
         alone = set(self.leases) if exclusion.other_leases else {lease for _, lease in self.keys.values()}

@@ -126,8 +126,9 @@ class Entry:
 
 
 class Timeline:
-    """A list of what has happened on a server or in a cluster.  ``str()`` gives one line for each
-    :class:`Entry`.
+    """A list of what has happened on a server or in a cluster, which you get as ``etcd.timeline``.  Each
+    entry is a call, a watch event, the end of a lease, or an action of the test.  ``str()`` gives one line
+    for each entry.
 
     The latest ``most_entries`` are kept, or fewer if their messages have more than ``most_bytes`` together.
     Any thread may read it.

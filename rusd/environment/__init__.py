@@ -87,7 +87,8 @@ class Hooks:
         """
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
-        """Return the function that answers the calls of ``method``.  By default, this is its own handler.
+        """Return the function that answers the calls of the gRPC method ``method``.  The default is
+        ``method.handler``, the server's normal implementation.
 
         ``method`` is a :class:`rusd.rpc.grpc.Method`.  Called once for each method when a server is built.
         A wrapper can act before and after each call.
@@ -96,8 +97,8 @@ class Hooks:
         return handler
 
     async def extend_listener(self, listener: Listener, url: Any, transport: Transport) -> Listener:
-        """Return the listener that accepts connections at the first client URL. Override this to wrap the
-        server's own ``listener``, which is the default.
+        """Return the listener for the server's first client URL.  The default is ``listener``, which the
+        server has opened for that URL.  Override this to return a wrapper around it.
 
         ``url`` is a :class:`rusd.config.Url`.  The server closes the result when it ends.
         """
@@ -113,7 +114,10 @@ class Hooks:
         return None
 
     def choose_node(self, node_class: type[Any]) -> type[Any]:
-        """Return the class of the member's :class:`rusd.raft.Node`.  A subclass can break a rule."""
+        """Return the class from which the server makes its :class:`rusd.raft.Node`.  The default is
+        ``node_class``.  To see what goes wrong without one of Raft's rules, return a subclass that overrides
+        the method of that rule.
+        """
         return node_class
 
     def choose_sizes(self, sizes: Any) -> Any:
@@ -148,35 +152,7 @@ def _unknown_wait() -> None:
 
 @attrs.frozen
 class Environment:
-    """The clock, disk, network and other things from the outside world that one server uses.
-
-    ``lease_clock`` decides when leases expire.  It is ``clock`` unless a test controls the time of leases.
-
-    ``after_slice`` is called after each slice of work that is too long for one turn of the event loop.  The
-    ``rusd`` command runs its garbage collector there, so that each run has few new objects to look at.
-
-    ``after_load`` is called as soon as the state was loaded from the data directory.  The ``rusd`` command
-    exempts it from garbage collection there, because looking at a million keys takes 150 ms.
-
-    ``release_memory`` is called in a thread after a defragmentation.  The ``rusd`` command returns the free
-    memory of its process to the system there.
-
-    ``processor_wait`` returns for how many seconds the calling thread has been ready to run so far, but has
-    had no processor.  It returns None if that is unknown.  The server itself does not call it.
-
-    ``log_write_wait`` is for how many seconds the event loop waits for the thread that writes and syncs the
-    log, before it goes on with other work.  With None, the event loop writes small batches itself, which
-    suits only a ``disk`` that can't hang, such as one in memory.
-
-    ``command_line`` is shown at ``/debug/vars`` to every client, so it must not have secrets.  It is empty
-    for a server inside another program.
-
-    ``arguments`` is for the embedding program's own command line.  rusd never reads or shows it.
-
-    ``crash_point`` is called with the name of each crash point that the server reaches, also in threads
-    (:mod:`rusd.control.crash_points`).  In the event loop, it may return a number of seconds.  Then the work
-    that has reached the point sleeps for so long, and all other work goes on.
-    """
+    """The clock, disk, network and other things from the outside world that one server uses."""
 
     clock: Clock
     disk: Disk
@@ -186,21 +162,54 @@ class Environment:
     hooks: Hooks = attrs.field(factory=Hooks)
     threads: Threads = attrs.field(factory=WorkerThreads)
     after_slice: Callable[[], None] = _nothing
+    """A function that the server calls after each slice of long work.  The server splits such work into
+    slices, so that it does not block the event loop.
+
+    The ``rusd`` command runs its garbage collector there, so that each run has few new objects to look at.
+    """
     after_load: Callable[[], None] = _nothing
+    """A function that the server calls as soon as it has loaded its state from the data directory.
+
+    The ``rusd`` command exempts that state from garbage collection there, because looking at a million keys
+    takes 150 ms.
+    """
     processor_wait: Callable[[], float | None] = _unknown_wait
+    """A function that returns how many seconds the calling thread has spent waiting for a free processor so
+    far, or None if that is unknown.  The server itself does not call it.
+    """
     resolver: Resolver = attrs.field(factory=SystemResolver)
     lease_clock: Clock = attrs.field(default=attrs.Factory(lambda self: self.clock, takes_self=True))
+    """The clock by which leases expire.  It is ``clock`` unless a test controls the time of leases."""
     command_line: Sequence[str] = ()
+    """The command line that every client can read at ``/debug/vars``, so it must not have secrets.  It is
+    empty for a server inside another program.
+    """
     arguments: Sequence[str] = ()
+    """The command line of the program that embeds the server.  rusd never reads or shows it."""
     service_records: ServiceRecords = attrs.field(factory=DnsServiceRecords)
     crash_point: Callable[[str], float | None] | None = None
+    """A function that the server calls with the name of each crash point that it reaches.  A *crash point* is
+    a named place in rusd's code, where a test can make the server die or sleep
+    (docs/testing/crash-points.md).
+
+    It is also called in threads (:mod:`rusd.control.crash_points`).  In the event loop, it may return a
+    number of seconds.  Then the work that has reached the point sleeps for so long, and all other work goes
+    on.
+    """
     release_memory: Callable[[], None] | None = None
+    """A function that the server calls in a thread after a defragmentation.
+
+    The ``rusd`` command returns the free memory of its process to the system there.
+    """
     log_write_wait: float | None = None
+    """How many seconds the event loop waits for the thread that writes and syncs the write-ahead log, before
+    it goes on with other work.  With None, the event loop writes small batches itself.  Use None only with a
+    ``disk`` that can't hang, such as one in memory.
+    """
 
     def reach(self, point: str) -> float | None:
-        """Report that the server has reached the crash point ``point``, by calling ``crash_point`` if it is
-        set.  Code that runs for each request calls ``crash_point`` directly instead.
-        """
+        """Report that the server has reached ``point``: call ``crash_point(point)``, if that is set."""
+        # Code that runs for each request calls crash_point directly instead.
         return None if self.crash_point is None else self.crash_point(point)
 
 

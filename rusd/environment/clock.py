@@ -18,7 +18,9 @@ class Clock(Protocol):
         """Return the seconds since the Unix epoch.  Use this for log lines and ids, never for deadlines."""
 
     async def sleep_until(self, deadline: float) -> None:
-        """Wait until :meth:`monotonic` has reached ``deadline``.  This is always a Trio checkpoint."""
+        """Wait until :meth:`monotonic` has reached ``deadline``.  Even if the deadline has passed, this lets
+        other tasks run and can be cancelled.  (Trio calls that a checkpoint.)
+        """
 
 
 class RealClock:

@@ -179,8 +179,9 @@ class RealDisk:
             os.close(fd)
 
     def shared_free_bytes(self, path: str, other: str) -> float:
-        """Return the free bytes of the disk on which the directories ``path`` and ``other`` are.  Return
-        infinity if they are on different disks, or if the disk reports no size.
+        """Return the number of free bytes for which the directories ``path`` and ``other`` compete, because
+        they are on the same disk.  Infinity means that there is no such limit: they are on different disks,
+        or the disk reports no size.
         """
         space = os.statvfs(path)
         if not space.f_blocks or os.stat(path).st_dev != os.stat(other).st_dev:  # ramfs reports no size

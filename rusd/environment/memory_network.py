@@ -274,7 +274,10 @@ class MemoryTransport:
         return Machine(self, name)
 
     def part(self, links: Iterable[tuple[str, str]]) -> None:
-        """Cut ``links``, which are pairs of sender and receiver, and restore all others."""
+        """Partition the network: cut the given ``links``, and restore all others.  A link is a pair of
+        machine names, and has one direction.  For example, ``part([("a", "b")])`` holds back the bytes from a
+        to b, but not those from b to a.
+        """
         self._cut = frozenset(links)
         for pipe in self._pipes:
             pipe.hold(held=pipe.link in self._cut)
@@ -337,7 +340,7 @@ class MemoryTransport:
         return MemoryChannel(back, there, join_address(host, port) if port else host)
 
     def forget(self, listener: MemoryListener) -> None:
-        """Free the address of ``listener``, which is closed."""
+        """Free the address of ``listener``.  A listener calls this when it is closed."""
         self._listeners.pop(listener.address, None)
 
     def _find(self, host: str, port: int) -> MemoryListener | None:

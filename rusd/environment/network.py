@@ -25,7 +25,9 @@ _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT, errno.EADDRNOTAVAIL, errn
 
 
 class Channel(Protocol):
-    """One end of a connection, which sends and receives a stream of bytes.  It has one owner.
+    """One end of a connection, which sends and receives a stream of bytes.
+
+    A channel is not meant to be shared: one object owns it, and uses it alone.
 
     The two ``try_`` methods never wait, and the two ``wait_`` methods never transfer a byte.  All of them
     raise :class:`OSError` once the connection is broken.
@@ -186,8 +188,10 @@ class SocketChannel:
 
 
 class SocketListener:
-    """A listening socket.  If ``host`` is given, :attr:`address` shows it instead of the socket's own host.
-    Log lines always show the socket's own host.
+    """A listening socket.  If you pass ``host``, :attr:`address` reports it in place of the IP address to
+    which ``sock`` is bound.  :attr:`name`, which is for log lines, always has the bound address.
+
+    For example, a listener for ``0.0.0.0`` is bound to ``::``, so that it accepts both IPv4 and IPv6.
     """
 
     def __init__(self, sock: socket.socket, host: str = "") -> None:

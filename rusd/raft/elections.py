@@ -179,7 +179,7 @@ class Elections(Reads):
     # -- roles ----------------------------------------------------------------------
 
     def become_follower(self, term: int, leader: int) -> None:
-        """Become a follower of ``leader`` in ``term`` (§5.1).  ``leader`` is 0 if it is not known.
+        """Become a follower of ``leader`` in ``term`` (§5.1).  ``leader`` is ``NOBODY`` if it is not known.
 
         A higher term alone does not restart the election timeout (figure 2, "Followers").
         Otherwise a candidate that cannot win, because its log is too short, could prevent
@@ -282,7 +282,9 @@ class Elections(Reads):
         self.forget_reads()
 
     def committed_changed(self) -> None:
-        """Step down if the removal of this leader has just been committed (thesis 4.2.2)."""
+        """React to a new commit index.  If this replica leads, and its own removal from the cluster is now
+        committed, it steps down (thesis 4.2.2).
+        """
         super().committed_changed()
         position, configuration = self._configurations[-1]
         if self.role is Role.LEADER and position <= self.commit_index and self.id not in configuration.voters:
@@ -317,7 +319,7 @@ class Elections(Reads):
         self._count_vote(message.from_, granted=not message.reject)
 
     def count_own_vote(self) -> None:
-        """Count the vote of this candidate for itself, if that vote is durable now."""
+        """Count this candidate's vote for itself.  Do nothing if that vote is not yet synced to disk."""
         durable = (self._durable_term, self._durable_vote) == (self.term, self.id)
         if self.role is Role.CANDIDATE and durable:
             self._count_vote(self.id, granted=True)

@@ -211,10 +211,10 @@ class Log:
         self.base_term = term
 
     def trim(self, through: int) -> bool:
-        """Drop old entries if the log exceeds its limits.  Return whether ``base_index`` has moved.
+        """Drop old entries from memory if the log exceeds its limits.  ``through`` is the last index that may
+        be dropped.  Return whether any entry was dropped, which moves ``base_index``.
 
-        ``through`` is the last index that may be dropped.  Entries that are not durable
-        always stay.
+        Entries that are not durable always stay.
 
         When entries are deleted from the front of a list, Python has to move all other
         entries.  So it is better to drop many entries at once, and to do this rarely:

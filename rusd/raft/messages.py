@@ -294,29 +294,10 @@ _READY_FIELDS: Final = (
 
 
 class Ready:
-    """The work that the caller has to do.
+    """The work that ``Node.ready()`` hands to the caller: what to write to disk, which messages to send, and
+    which entries to apply.
 
     The docstring of :mod:`rusd.raft.node` shows a loop that does this work.
-
-    ``must_sync``
-        Whether there is something to write to disk.  If so, write ``snapshot``,
-        ``hard_state`` and ``entries`` in this order, sync, and call
-        ``persisted(*ready.mark)``.  If not, these three are empty, and ``persisted()`` must
-        not be called.  ``snapshot`` is only the position of a snapshot, whose content is
-        already on disk.
-    ``messages``
-        Messages to send at once, without waiting for the disk.
-    ``messages_after_persist``
-        Messages to send after the sync, because they promise something that must be on disk
-        first, for example a vote.
-    ``committed``
-        Entries to apply, in this order.  They are durable on this replica.  Each entry is
-        returned only once.
-    ``reads``
-        Linearizable reads that have been confirmed.
-    ``mark``
-        The term and the index of the last log entry.  These are the arguments for
-        ``persisted()``.
     """
 
     __slots__ = _READY_FIELDS
@@ -336,12 +317,27 @@ class Ready:
         self.hard_state = hard_state
         self.entries = entries
         self.messages = messages
+        """Messages to send at once, without waiting for the disk."""
         self.messages_after_persist = messages_after_persist
+        """Messages to send after the sync, because they promise something that must be on disk first, for
+        example a vote.
+        """
         self.committed = committed
+        """Entries to apply, in this order.  They are durable on this replica.  Each entry is returned only
+        once.
+        """
         self.reads = reads
+        """Linearizable reads that have been confirmed."""
         self.snapshot = snapshot
         self.must_sync = hard_state is not None
+        """Whether there is something to write to disk.  If so, write ``snapshot``, ``hard_state`` and
+        ``entries`` in this order, sync, and call ``node.persisted(*ready.mark)``.  If not, these three are
+        empty, and ``persisted()`` must not be called.
+
+        ``snapshot`` is only the position of a snapshot, whose content is already on disk.
+        """
         self.mark = mark
+        """The term and the index of the last log entry.  These are the arguments for ``Node.persisted()``."""
 
     def __repr__(self) -> str:
         fields = {name: getattr(self, name) for name in _READY_FIELDS}

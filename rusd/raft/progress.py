@@ -30,7 +30,12 @@ from rusd.raft.messages import Entry
 
 
 class Flow(Enum):
-    """The state that decides what a leader sends to a peer.  The module's docstring explains the states."""
+    """What a leader sends to a peer.  In the state ``PROBE``, it sends one append at a time, to find out how
+    far their logs match.  In ``REPLICATE``, it sends appends without waiting for the answers.  In
+    ``SNAPSHOT``, it sends no appends, because the peer is getting a snapshot.
+
+    The module's docstring says when the state changes.
+    """
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -151,10 +156,10 @@ class Progress:
 
     def rejected(self, index: int, agreed: int) -> None:
         """Record that the peer has rejected an append, because it has no matching entry at ``index``.
+        ``agreed`` is the highest index at which the two logs may still match.
 
-        The logs match at most up to ``agreed``, so the next append begins after this index.
-        An old rejection can arrive after the peer has already accepted later entries.  It is
-        ignored.
+        The next append begins after ``agreed``.  An old rejection can arrive after the peer has already
+        accepted later entries.  It is ignored.
         """
         if self.flow is Flow.SNAPSHOT or index <= self.match:
             return

@@ -42,9 +42,8 @@ class Replication(Membership):
     # -- the leader's rules -------------------------------------------------------
 
     def own_match(self) -> int:
-        """Return the index up to which the leader counts itself towards the majority (thesis 10.2.1).
-
-        The leader counts itself only for entries that are durable on its own disk.
+        """Return the last index that is durable on the leader's own disk (thesis 10.2.1).  When the leader
+        counts how many replicas have an entry, it includes itself only up to this index.
         """
         return self.log.persisted_index
 
@@ -247,7 +246,8 @@ class Replication(Membership):
             progress.log_kept_after = None
 
     def trim_log(self, through: int) -> None:
-        """Drop entries up to ``through`` if the log exceeds its limits, except entries that peers need.
+        """Drop old entries from memory if the log exceeds its limits, but keep those that peers still need.
+        ``through`` is the last index that may be dropped.
 
         The entries that slow peers need are kept only up to a second, higher limit, which is
         ``kept_entries`` and ``kept_bytes`` of :class:`ReplicationLimits`.  Above it they are

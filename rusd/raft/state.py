@@ -187,10 +187,10 @@ class State:
         self._reads: list[ReadState] = []
         self._snapshot: Snapshot | None = None
         self.expects_entries = False
-        """Set by the caller if more entries will come soon.  A leader then sends no extra message to announce
-        a new commit index, but sends this index with the next entries or heartbeat.
+        """A flag that the caller sets if it will soon propose more entries.  The leader then saves a message:
+        it announces a new commit index with the next entries or heartbeat, instead of at once.
 
-        This saves messages if the next entries come soon.  It is safe, because followers only apply later.
+        This is safe, because followers only apply later.
         """
 
     def _invariants(self, configuration: Configuration) -> list[tuple[bool, str]]:

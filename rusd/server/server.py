@@ -100,13 +100,13 @@ async def serve(
     log: Logger | None = None,
     memory: Disk | None = None,
 ) -> AsyncIterator[Server]:
-    """Run a server for the duration of an ``async with`` block, under Trio.
+    """Run a server for the duration of an ``async with`` block, under Trio.  If ``config.data_dir`` is
+    ``:memory:``, the server keeps its data on the :class:`~rusd.environment.Disk` that you pass as
+    ``memory``, by default on a new one in memory.
 
     The block begins when the server answers clients.  A member of a cluster needs a leader for that, so it
     waits until a majority is running.  At the end of the block, all connections are closed at once.  Call
     :meth:`Server.drain` before, if clients should be able to finish.  No acknowledged write is lost.
-
-    With the ``data_dir`` ``:memory:``, the data are on the disk ``memory``, by default a new one.
 
     Raises :class:`StartError` if the server can't start.  While it runs, an exception group can come out
     of the block: with :class:`~rusd.member.storage.WalFailedError` if the log can't be written any more, or

@@ -16,16 +16,17 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
 class Address:
-    """The address that ``address_for`` has made for the client ``name``.  In a cluster, ``url``, ``host`` and
-    ``port`` are those of member 0.
+    """A separate address of the server for one client, which ``etcd.address_for(name)`` and
+    ``cluster.address_for(name)`` return.  In a cluster, ``url``, ``host`` and ``port`` lead to member 0.
     """
 
     def __init__(self, name: str, urls: Sequence[str], env: Mapping[str, str]) -> None:
         self.name = name
         """The name of the client.  Pass it as ``client`` to select this client's calls."""
         self.urls = list(urls)
-        """The client's URLs.  In a cluster, there is one for each member.  On a single server, the argument
-        ``endpoints`` of ``address_for`` sets their number.
+        """The URLs at which this client reaches etcd.  A cluster has one for each member.  A single server
+        has one, or three with ``address_for(name, endpoints=3)``, so that it looks like a cluster to the
+        client.
         """
         self.endpoints = [urlsplit(url).netloc for url in urls]
         """The same addresses as :attr:`urls`, without ``http://`` or ``https://``."""
@@ -50,8 +51,8 @@ class Address:
 
 
 class Held:
-    """Calls or watch events that the server holds back until :meth:`release`, or until the end of a ``with``
-    block.
+    """Calls or watch events that the server holds back.  ``etcd.hold()`` and ``etcd.hold_events()`` return
+    this object.  Call :meth:`release` to let them go, or use the object in a ``with`` block.
     """
 
     def __init__(self, loop: EventLoop, hold: Hold | EventHold) -> None:
@@ -75,8 +76,8 @@ class Held:
             raise error.with_traceback(None) from None
 
     def release(self, timeout: float = WAIT_SECONDS) -> None:
-        """Release all held calls and events.  When this returns, the server has carried out the calls in
-        order, except for those that wait for a lock.
+        """Release all held calls and events, and wait until the server has carried out the calls in order.
+        This does not wait for a call of etcd's Lock or Election service that is queued behind another client.
 
         Raises :class:`TimeoutError` with the calls that are left as soon as one takes longer than ``timeout``
         seconds, for example on a paused member.  They stay released.
@@ -101,7 +102,9 @@ class Held:
 
 
 class Outage:
-    """An outage that lasts until :meth:`end`, or until the end of a ``with`` block."""
+    """A time in which the server is unavailable.  ``etcd.outage()`` returns this object.  Call :meth:`end` to
+    end the outage, or use the object in a ``with`` block.
+    """
 
     def __init__(self, loop: EventLoop, end: Callable[[], Awaitable[None]]) -> None:
         self._loop = loop

@@ -84,7 +84,9 @@ class WithCredentials:
 
     @property
     def cert_file(self) -> str | None:
-        """With ``tls=True``, the path of a certificate for clients.  ``client_cert_auth=True`` demands it."""
+        """With ``tls=True``, the path of a certificate for clients.  Clients need it only if you also pass
+        the setting ``client_cert_auth=True``.
+        """
         return self._credentials.path("client.crt")
 
     @property

@@ -39,7 +39,9 @@ class Explorable(FaultyServer, WithData):
         port: int = 0,
         verbose: bool = False,
     ) -> Run:
-        """Run ``actors`` until they end.  The test is repeated for other orders of their calls, and faults.
+        """Search for races and retry bugs in ``actors``, which are the functions or commands under test.
+        This call runs them until they end.  The explorer then repeats the whole test many times, with their
+        calls in other orders and with faults.  The options are in docs/explore/details.md#options.
 
         An actor is a function or a coroutine function, which gets an address as from :meth:`address_for`, or
         a command.  ``services`` never end, and run until the test does.  Their names are a, b, and so on.

@@ -44,17 +44,16 @@ class FaultDisk:
         self._faults: list[_Fault] = []
 
     def fail(self, operation: Operation | None, nth: int = 1, error: OSError | None = None) -> None:
-        """Make one operation raise ``error`` instead of doing its work.  With ``nth=2``, the second
-        ``operation`` from now fails.  The default error is EIO.
-
-        Without an ``operation``, all of them count.
+        """Make one operation raise ``error``, by default EIO, instead of doing its work.  For example,
+        ``fail("sync", 2)`` lets the next sync pass, and fails the second.  ``operation`` is "write", "sync",
+        "truncate", "create", "rename", "remove", "sync_directory", or None for any of them.
         """
         self._faults.append(_Fault(operation, nth, error or disk_error(errno.EIO), 0))
 
     def stop_after(self, operation: Operation | None, nth: int = 1, *, written: int = 0) -> None:
-        """Make the ``nth`` ``operation`` from now fail, and every operation after it too.
-
-        If it is a write, its first ``written`` bytes still reach the disk, which is called a torn write.
+        """Make one operation fail as :meth:`fail` does, and then stop the disk, so that all later operations
+        fail too.  If that operation is a write, its first ``written`` bytes still reach the disk, which is
+        called a torn write.
         """
         self._faults.append(_Fault(operation, nth, None, written))
 

@@ -59,7 +59,9 @@ class Faulty:
 
     @property
     def timeline(self) -> Timeline:
-        """One line for each call, event, end of a lease and action of the test: ``print(etcd.timeline)``.
+        """The :class:`~rusd.testing.Timeline`, which records what has happened: calls of clients, watch
+        events, leases that have ended, and the test's own actions.  ``print(etcd.timeline)`` shows one line
+        for each.
 
         ``timeline.text(values=True)`` also shows the values.  The members of a cluster share one timeline.
         """
@@ -90,8 +92,9 @@ class Faulty:
         skip: int = 0,
     ) -> list[SeenCall]:
         """Return the :attr:`calls` that the arguments select.  For example, ``calls_matching("KV/Put",
-        key="a")`` selects the Puts of the key a, and ``skip=2`` leaves out the first two of them.  The
-        methods for faults select calls with the same arguments.
+        key="a")`` selects the Puts of the key a, and ``skip=2`` leaves out the first two of them.
+        :meth:`fail`, :meth:`delay`, :meth:`drop_answer` and :meth:`hold` select calls with the same arguments
+        (docs/testing/details.md#selecting-calls).
         """
         return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
 
@@ -107,11 +110,11 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Make the next ``times`` selected calls fail with one of etcd's errors.  ``times=None`` fails all of
-        them.
+        """Make the next ``times`` selected calls fail.  ``times=None`` fails all of them.  ``error`` is the
+        text of one of etcd's errors, for example "request timed out".  With ``applied=True``, the server
+        carries the calls out before they fail.
 
-        ``error`` is the error's text, for example "request timed out".  With ``applied``, the server carries
-        the calls out before they fail.  That happens to real clients too, when the answer gets lost.
+        Real clients also see a call fail that was carried out, when its answer gets lost.
 
         If fewer calls come, the test fails at its end.
         """
@@ -187,6 +190,7 @@ class Faulty:
 
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
         """Make the server unavailable to ``client``, or to all clients, until the end of a ``with`` block.
+        ``kind`` is "refused", "no leader" or "silent" (docs/testing.md#the-server-is-unavailable).
 
         "refused"    connections are closed, and new ones are refused
         "no leader"  streams end and calls fail with this error

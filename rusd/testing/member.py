@@ -62,8 +62,8 @@ class RecentLines:
 
 
 class Member(FaultyServer, WithData, WithCredentials, Machine):
-    """A server that a test controls.  You get one from :class:`~rusd.testing.Etcd` or
-    :class:`~rusd.testing.Cluster`.
+    """A server that a test controls.  An :class:`~rusd.testing.Etcd` is a ``Member``, and so is each server
+    of a :class:`~rusd.testing.Cluster`, for example ``cluster[0]``.
 
     All methods can be called from any thread, also from that of another event loop.  They block it for about
     a millisecond.
@@ -89,7 +89,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         self._is_in_cluster = shared_faults is not None
         self._clock = RealClock() if pause is None else PausableClock(pause)
         self.lease_clock = LeaseClock(self._clock, frozen=frozen_time)
-        """The clock by which leases expire on this member.  Change it only in the event loop."""
+        """The clock by which leases expire on this member.  It is not thread-safe, so only code in the
+        server's event loop may change it.  A test calls :meth:`advance` instead.
+        """
         self._hooks = ControlHooks(self._faults)
         self._disk: MemoryDisk | None = None
         self._log = RecentLines()
@@ -171,19 +173,19 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def crashes(self) -> Crashes:
-        """The object that makes this member crash or sleep at named points in its code."""
+        """The :class:`Crashes` of this member, which make it crash or sleep at named points in its code."""
         return self._crashes
 
     @property
     def control(self) -> Control:
-        """The object that controls the running server.  After a restart, it controls the new server."""
+        """The :class:`Control` of the running server.  After a restart, it controls the new server."""
         if not self.is_serving and not self._restarting.locked():
             raise RuntimeError("the server is not running")
         return self._control
 
     @property
     def components(self) -> Components:
-        """The parts of the latest server."""
+        """The parts of the latest server.  Like ``Server.components``, they can change in any release."""
         if self.server is None:
             raise RuntimeError("the server is not running")
         return self.server.components
@@ -216,7 +218,8 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         return self.is_serving and self._replica.is_leader
 
     def known_voters(self) -> tuple[int, list[members.Member]]:
-        """Return the index of the last applied log entry, and the members that had a vote at that index.
+        """Return the index of the last applied log entry, and the voting members of the cluster at that
+        index.  Learners are left out.
 
         A server that has ended gives its last values, and one that has never served knows no voters.
         """

@@ -13,8 +13,8 @@ T = TypeVar("T")
 
 
 class InlineThreads:
-    """A fake :class:`~rusd.environment.Threads` that makes its calls in the event loop, so that it works with
-    Trio's mock clock.
+    """A fake :class:`~rusd.environment.Threads` that starts no threads, but runs each function directly in
+    the event loop.  Use it with Trio's mock clock.
 
     The mock clock jumps ahead when no task can run.  With a real thread it would do so during the call.
 

@@ -21,8 +21,10 @@ class WithData(Faulty):
 
     @property
     def data(self) -> Data:
-        """Async versions of the methods for keys and leases, for code that runs in the server's
-        event loop.
+        """Async versions of :meth:`put`, :meth:`get`, :meth:`items`, :meth:`checkpoint` and :meth:`restore`.
+
+        They are for rusd's own code, which runs in the server's event loop.  A test runs in another thread,
+        so it calls the ordinary methods.
         """
         return Data(self._find_backend, self._faults)
 
@@ -44,10 +46,9 @@ class WithData(Faulty):
         return self._loop.run(self.data.items, prefix)
 
     def checkpoint(self, exclude: Iterable[Text] = (), *, preset: str | None = None) -> Checkpoint:
-        """Return a copy of all keys and leases, for :meth:`restore`.
-
-        A restore leaves keys with a prefix in ``exclude`` alone, and their leases.  The ``preset``
-        "kubernetes" excludes what a running API server needs.
+        """Return a copy of all keys and leases, for :meth:`restore`.  ``exclude`` is a list of prefixes: a
+        restore leaves these keys and their leases alone.  ``preset="kubernetes"`` excludes what a running API
+        server of Kubernetes needs.
         """
         return self._loop.run(self.data.checkpoint, exclude, preset)
 
@@ -61,13 +62,14 @@ class WithData(Faulty):
         timeout: float = 10.0,
     ) -> int:
         """Reset the keys and leases to their state at ``checkpoint``.  Return how many of them had changed.
+        If your program is still writing, ``until_quiet=0.3`` repeats the reset until nothing has changed for
+        0.3 seconds (docs/testing/details.md#checkpoints-and-restores).
 
         All keys change in one new revision, so watchers and caches follow.  Leases get their full TTL, and
         :meth:`fill_quota` ends.  ``exclude`` and ``preset`` add to those of the checkpoint.  Calls that
         :meth:`delay` keeps waiting are carried out before, so they are undone too.
 
-        With ``until_quiet``, this is repeated until nothing has changed for so many seconds.  Raises
-        :class:`TimeoutError` if clients still write after ``timeout`` seconds.
+        With ``until_quiet``, raises :class:`TimeoutError` if clients still write after ``timeout`` seconds.
         """
         restore = partial(
             self.data.restore, exclude=exclude, preset=preset, until_quiet=until_quiet, timeout=timeout

@@ -73,7 +73,10 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         verbose: bool = False,
     ) -> None:
         self.kind: str = failure.kind
-        """The name of the rule that the program has broken, for example "check", "hang" or "no-recovery"."""
+        """The kind of bug, as the name of one of the explorer's rules (docs/explore/rules.md).  For example,
+        "hang" means that actors wait for ever, and "check" means that your own check of the result has
+        failed.
+        """
         self.is_warning = failure.is_warning
         """Whether this finding is only a warning, which does not make the search fail."""
         self.headline = printable(failure.headline)
@@ -103,7 +106,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
 
     @property
     def title(self) -> str:
-        """The headline of the finding.  For most rules, it begins with the name of the rule."""
+        """A one-line description of the finding.  For most rules, it begins with the name of the rule."""
         name = "" if self.kind in OWN_WORDS else f"{self.kind}: "
         return (
             f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"

@@ -40,17 +40,18 @@ def run_test(
     remember: bool = True,
     **settings: Any,
 ) -> Coverage:
-    """Call ``test(etcd)`` with a new :class:`~rusd.testing.Etcd` for each schedule, and return the coverage.
+    """Run the explorer without pytest: call ``test(etcd)`` once for each schedule, each time with a new
+    :class:`~rusd.testing.Etcd`.  Raise a :class:`Finding` for a bug, and otherwise return a
+    :class:`Coverage`, which says what was tried.  With ``remember``, a failing schedule is saved in the
+    folder ``.rusd-explore``, and the next search tries it first.
 
     The test calls :meth:`~rusd.testing.Etcd.explore` and then checks the result, as it would under pytest.
     ``settings`` are those of the servers.
 
     ``replay`` is the token of a finding, by default from the variable ``RUSD_REPLAY``.  ``report`` is the
     path of an HTML page to write.  With ``etcd_binary``, a finding is replayed on that real etcd.
-    With ``remember``, a finding is kept in the folder ``.rusd-explore``, and is tried first the next time.
 
-    The coverage lists the ``warnings``.  Raises :class:`Finding` for a failure, or :class:`ExploreError` if
-    nothing could be explored.
+    The coverage lists the ``warnings``.  Raises :class:`ExploreError` if nothing could be explored.
     """
     token = replay or os.environ.get("RUSD_REPLAY")
     name = f"{getattr(test, '__module__', '')}.{getattr(test, '__qualname__', '')}"

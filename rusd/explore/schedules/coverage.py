@@ -22,8 +22,9 @@ class Coverage:
     """A summary of the schedules that a search has tried.  ``str()`` gives it as a sentence."""
 
     depth: int
-    """The most departures that a schedule may have.  A *departure* is a point where a run differs from the
-    default run, because another actor goes next or a fault happens.
+    """The most departures that a schedule may have.  By default, the explorer causes no fault, and serves one
+    actor until it ends or has to wait.  A *departure* is any other choice: another actor goes next, or a
+    fault happens (docs/explore/details.md#how-it-searches).
     """
     runs: int = 0
     """How many schedules were run."""
@@ -32,10 +33,12 @@ class Coverage:
     that don't affect each other.
     """
     unrepeated: int = 0
-    """How many runs could not follow their schedule, because the program made other calls than before."""
+    """How many runs did not test their schedule, because the program made other calls than in the earlier run
+    from which the schedule was planned.
+    """
     inconclusive: int = 0
-    """How many runs neither passed nor failed, because a failure did not repeat, a client timed out, or the
-    run was too long.
+    """How many runs gave no clear result, because a failure did not happen again when it was replayed, a
+    client timed out, or the run was too long.  These runs don't count as :attr:`unrepeated`.
     """
     full_depth: int = -1
     """The search has tried all schedules with up to this number of departures."""
@@ -46,7 +49,7 @@ class Coverage:
     orders of calls.
     """
     doubt: str = ""
-    """The headline of the first failure that the explorer saw but could not confirm, or ""."""
+    """A one-line description of the first failure that the explorer saw but could not confirm, or ""."""
     failed: int = 0
     """How many runs have failed."""
     undecided: list[Undecided] = attrs.Factory(list)
@@ -54,9 +57,13 @@ class Coverage:
     ``token`` that you can pass as ``replay`` to run its schedule again.
     """
     untested: tuple[str, ...] = ()
-    """The faults that the search was meant to try, but for which no run has clearly passed or failed."""
+    """The names of the faults that are still untested, because none of the runs with that fault gave a clear
+    result.
+    """
     deviation: str = ""
-    """The first call at which the program behaved differently than in an earlier run."""
+    """An example of what went differently in the :attr:`unrepeated` runs: a description of the first call
+    that was missing or unexpected, or "".
+    """
     stopped_by: str = ""
     """What ended the search early, for example "the first failure".  It is "" if the search has finished, or
     has reached its limit of runs.
@@ -66,7 +73,9 @@ class Coverage:
 
     @property
     def is_exact(self) -> bool:
-        """Whether every run has followed its schedule, and has clearly passed or failed."""
+        """Whether every run has followed its schedule and given a clear result, and there are no
+        :attr:`sleepers`.
+        """
         return not self.unrepeated and not self.inconclusive and not self.sleepers
 
     @property

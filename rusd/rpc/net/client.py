@@ -225,7 +225,10 @@ class Client:
         return self.engine.http2.sender.queued_bytes + left
 
     def end(self, code: ErrorCode, reason: str) -> None:
-        """End the connection, because the server has not done something in time."""
+        """Close the connection.  Open calls fail with an error that contains ``reason``.
+
+        The :class:`Watchdog` calls this when the server misses a deadline, for example to answer a ping.
+        """
         self.engine.lost(f"connection error: {reason}")
         if self.link is not None:
             self.link.close()
