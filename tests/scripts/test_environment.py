@@ -282,13 +282,14 @@ def test_an_interruption_at_the_start_of_a_command_ends_it_too(
 
 @pytest.mark.parametrize(
     ("command", "module"),
-    [("environment.py", "fcntl"), ("compiled.py", "hashlib"), ("compiled.py build", "compileall")],
+    [("environment.py", "hashlib"), ("compiled.py", "hashlib"), ("compiled.py build", "compileall")],
 )
 def test_ctrl_c_during_an_import_prints_nothing(
     command: str, module: str, checkout: Path, tmp_path: Path
 ) -> None:
     (tmp_path / "sitecustomize.py").write_text(
         "import signal, sys\n"
+        f"if {module!r} in sys.modules: sys.exit('already imported')\n"
         f"sys.addaudithook(lambda event, args: event == 'import' and args[0] == {module!r}"
         " and signal.raise_signal(signal.SIGINT))\n"
     )

@@ -8,7 +8,8 @@ import sys
 
 import pytest
 
-from scripts import archive
+from scripts import archive, compiled
+from tests.support.tools import program
 
 pytestmark = [
     pytest.mark.full,
@@ -24,6 +25,7 @@ os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 
 @pytest.mark.parametrize("command", ["etcd", "etcdutl"])
 def test_ctrl_c_while_python_starts_ends_the_command_quietly(command, tmp_path) -> None:
+    program(compiled.c_compiler())
     archive.add_commands(tmp_path / "bin")
     python = tmp_path / archive.PYTHON
     python.parent.mkdir(parents=True)

@@ -47,7 +47,9 @@ class Etcd(Calls):
             await trio.lowlevel.checkpoint()
 
     async def until_logged(self, message: str) -> None:
-        """Let others run until the server has logged ``message``.  Most need ``log_level="info"``."""
+        """Let others run until the server has logged ``message``.  Most messages are logged only with
+        ``log_level="info"``.
+        """
         seen = 0
         while True:
             # Parsing the log in every turn would take the GIL from the threads that the server waits for.

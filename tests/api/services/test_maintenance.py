@@ -143,15 +143,16 @@ async def test_a_member_over_its_quota_raises_the_alarm_and_recovers_as_etcd_doe
 
 async def test_alarms_survive_a_restart_from_the_log_and_from_a_snapshot() -> None:
     disk = MemoryDisk()
-    for start in range(3):
-        async with running(disk=disk, snapshot_count=5, log_level="info") as etcd:
-            if start == 0:
+    for start, snapshot_count in (("new", 1000), ("from the log", 5), ("from a snapshot", 1000)):
+        async with running(disk=disk, snapshot_count=snapshot_count, log_level="info") as etcd:
+            if start == "new":
                 await alarm(etcd, AlarmRequest.ACTIVATE, CORRUPT)
                 await alarm(etcd, AlarmRequest.ACTIVATE, NOSPACE)
                 await alarm(etcd, AlarmRequest.ACTIVATE, 77)  # an unknown type
             for _ in range(20):
                 await alarm(etcd, AlarmRequest.GET, NONE)
-            await etcd.until_logged("saved snapshot")
+            if start == "from the log":
+                await etcd.until_logged("saved snapshot")
             assert await alarm(etcd, AlarmRequest.GET, NONE) == [(7, NOSPACE), (7, CORRUPT), (7, 77)]
             assert await etcd.refused("KV/Put", PutRequest(key=b"k")) == BROKEN
             assert list((await status(etcd)).errors) == [
