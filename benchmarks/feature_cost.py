@@ -17,7 +17,7 @@ from benchmarks.generator import Flag
 from benchmarks.servers import Server
 
 PAIRS = 8
-"""So many, because with four pairs, a snapshot in one or two runs changes the result by a tenth."""
+"""Four pairs are too few, because a snapshot in one or two runs then changes the result by a tenth."""
 
 RUN_SHARE = 0.1
 """The calls of one run, as a share of those in the parts "put" and "get"."""

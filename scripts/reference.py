@@ -85,8 +85,8 @@ USED_BY_RUSD = {
 ETCDPB = """\
 ## `etcdpb`
 
-etcd's messages, generated from its `.proto` files. A module with services, such as `rpc_pb2`, has a
-second module, such as `rpc_grpc`. This contains the classes for the gRPC library purerpc: for example
+etcd's messages, generated from its `.proto` files. For each `*_pb2` module that defines services,
+the matching `*_grpc` module has the classes for the gRPC library purerpc. For example, `rpc_grpc` has
 `KVStub` for clients, and `KVServicer` for servers.
 """
 

@@ -36,9 +36,9 @@ def with_name(config: Config) -> Config:
 
 
 def with_default_host(config: Config, host: str) -> Config:
-    """Replace localhost by ``host``, the address of this machine, in the advertised URLs, and return the new
-    configuration.  This changes only URLs that have their default value, and only if the server listens on
-    0.0.0.0.
+    """Return a configuration that advertises ``host``, the address of this machine.  If the server listens on
+    0.0.0.0, it then advertises that URL with ``host`` in place of 0.0.0.0.  Advertised URLs that you have
+    chosen stay as they are.
 
     etcd does the same, because listening on 0.0.0.0 means that other machines should reach the server.
     """
@@ -106,9 +106,10 @@ def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
 
 
 def mismatch(config: Config, own: Sequence[Url], difference: str) -> UsageError:
-    """Return the :class:`UsageError` for a member whose peer URLs differ between two flags.  ``own`` are its
-    URLs in ``--initial-cluster``, and ``config`` has those of ``--initial-advertise-peer-urls``.
-    ``difference`` is a text for the message, which says how they differ after host names were resolved.
+    """Return the :class:`UsageError` which says that ``--initial-cluster`` and
+    ``--initial-advertise-peer-urls`` give this member different URLs.  ``own`` are the URLs from the first
+    flag, and ``config`` has the second flag.  ``difference`` is a text for the message, which says how they
+    differ after host names were resolved.
     """
     advertised = config.initial_advertise_peer_urls
     missing = [url for url in own if url not in advertised]

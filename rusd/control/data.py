@@ -112,7 +112,8 @@ class Checkpoint:
     exclusion: Exclusion
     spared: frozenset[int] = frozenset()
     """The ids of the leases that were left out because of the arguments ``exclude`` and ``preset`` of
-    ``checkpoint``.  A restore does not change these leases, even if their keys were deleted in the meantime.
+    ``checkpoint``.  ``restore`` never touches these leases, even if no excluded key is attached to them any
+    more.
     """
 
     def __repr__(self) -> str:

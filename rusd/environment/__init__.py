@@ -73,7 +73,7 @@ class LogSink(Protocol):
 
 
 class Hooks:
-    """Points at which a test can step in.  The methods do nothing: override them in a subclass.
+    """Points at which a test can step in.  The methods change nothing: override them in a subclass.
 
     The arguments of type ``Any`` come from packages above this one, which it must not import.
     """
@@ -87,8 +87,8 @@ class Hooks:
         """
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
-        """Return the function that answers the calls of the gRPC method ``method``.  The default is
-        ``method.handler``, the server's normal implementation.
+        """Return the function that answers the calls of the gRPC method ``method``.  Unless you override it,
+        this returns ``method.handler``, the server's normal implementation.
 
         ``method`` is a :class:`rusd.rpc.grpc.Method`.  Called once for each method when a server is built.
         A wrapper can act before and after each call.
@@ -97,8 +97,8 @@ class Hooks:
         return handler
 
     async def extend_listener(self, listener: Listener, url: Any, transport: Transport) -> Listener:
-        """Return the listener for the server's first client URL.  The default is ``listener``, which the
-        server has opened for that URL.  Override this to return a wrapper around it.
+        """Return the listener for the server's first client URL.  ``listener`` is the one that the server has
+        opened.  This method returns it unchanged; override it to return a wrapper.
 
         ``url`` is a :class:`rusd.config.Url`.  The server closes the result when it ends.
         """
@@ -114,21 +114,21 @@ class Hooks:
         return None
 
     def choose_node(self, node_class: type[Any]) -> type[Any]:
-        """Return the class from which the server makes its :class:`rusd.raft.Node`.  The default is
-        ``node_class``.  To see what goes wrong without one of Raft's rules, return a subclass that overrides
-        the method of that rule.
+        """Return the class from which the server makes its :class:`rusd.raft.Node`.  Unless you override it,
+        this returns ``node_class``.  To see what goes wrong without one of Raft's rules, return a subclass
+        that overrides the method of that rule.
         """
         return node_class
 
     def choose_sizes(self, sizes: Any) -> Any:
-        """Return how much work the server does in one step, for example how many records it compacts.  The
-        default is ``sizes``.
+        """Return the limits for each slice of long work, such as the number of records in a slice.  ``sizes``
+        has the usual limits, and this method returns them unchanged.
         """
         return sizes
 
     def wrap_peers(self, replica: Any, peers: Any) -> Any:
-        """Return the object through which ``replica`` sends messages to the other members.  By default, this
-        is ``peers``, the real network.
+        """Return the object through which ``replica`` sends messages to the other members.  Unless you
+        override it, this returns ``peers``, the real network.
 
         The types are ``Replica`` and ``peers.Peers`` of :mod:`rusd.member.replica`.
         """
@@ -175,17 +175,17 @@ class Environment:
     """
     processor_wait: Callable[[], float | None] = _unknown_wait
     """A function that returns how many seconds the calling thread has spent waiting for a free processor so
-    far, or None if that is unknown.  The server itself does not call it.
+    far, or None if that is unknown.  The server ignores this field.
     """
     resolver: Resolver = attrs.field(factory=SystemResolver)
     lease_clock: Clock = attrs.field(default=attrs.Factory(lambda self: self.clock, takes_self=True))
     """The clock by which leases expire.  It is ``clock`` unless a test controls the time of leases."""
     command_line: Sequence[str] = ()
-    """The command line that every client can read at ``/debug/vars``, so it must not have secrets.  It is
-    empty for a server inside another program.
+    """The command line that the server shows at ``/debug/vars``.  Every client can read it there, so it must
+    not have secrets.  It is empty for a server inside another program.
     """
     arguments: Sequence[str] = ()
-    """The command line of the program that embeds the server.  rusd never reads or shows it."""
+    """A place for your own program's command line.  rusd ignores it, and never shows it to clients."""
     service_records: ServiceRecords = attrs.field(factory=DnsServiceRecords)
     crash_point: Callable[[str], float | None] | None = None
     """A function that the server calls with the name of each crash point that it reaches.  A *crash point* is
@@ -203,8 +203,8 @@ class Environment:
     """
     log_write_wait: float | None = None
     """How many seconds the event loop waits for the thread that writes and syncs the write-ahead log, before
-    it goes on with other work.  With None, the event loop writes small batches itself.  Use None only with a
-    ``disk`` that can't hang, such as one in memory.
+    it goes on with other work.  With None, small writes to the log are done directly in the event loop, and
+    not in the thread.  Use None only with a ``disk`` that can't hang, such as one in memory.
     """
 
     def reach(self, point: str) -> float | None:

@@ -37,8 +37,8 @@ class Disk(Protocol):
 
     @property
     def wants_space_prepared(self) -> bool:
-        """Whether the server should fill its log file with zeros in advance.  This helps on disks where a
-        sync is slower after the file has grown.
+        """Whether the server should fill its write-ahead log with zeros in advance.  This helps on disks
+        where a sync is slower after the file has grown.
         """
 
     def make_directory(self, path: str) -> None:
@@ -179,9 +179,8 @@ class RealDisk:
             os.close(fd)
 
     def shared_free_bytes(self, path: str, other: str) -> float:
-        """Return the number of free bytes for which the directories ``path`` and ``other`` compete, because
-        they are on the same disk.  Infinity means that there is no such limit: they are on different disks,
-        or the disk reports no size.
+        """If the directories ``path`` and ``other`` are on the same disk, return its number of free bytes.
+        Return infinity if they are on different disks, or if the disk reports no size.
         """
         space = os.statvfs(path)
         if not space.f_blocks or os.stat(path).st_dev != os.stat(other).st_dev:  # ramfs reports no size

@@ -268,8 +268,8 @@ class MemoryTransport:
         self._cut_changed = trio.lowlevel.ParkingLot()
 
     def machine(self, name: str) -> Machine:
-        """Return an object through which the machine ``name`` uses the network.  Code that uses the network
-        directly counts as a machine with the name ``""``.
+        """Return the transport of a simulated machine called ``name``.  Connections that are made through
+        this ``MemoryTransport`` itself come from a machine called ``""``.
         """
         return Machine(self, name)
 

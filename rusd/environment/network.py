@@ -188,8 +188,8 @@ class SocketChannel:
 
 
 class SocketListener:
-    """A listening socket.  If you pass ``host``, :attr:`address` reports it in place of the IP address to
-    which ``sock`` is bound.  :attr:`name`, which is for log lines, always has the bound address.
+    """A listening socket.  The attribute :attr:`address` shows ``host`` if you pass one, and otherwise the
+    socket's IP address.  The attribute :attr:`name` is for log lines, and always shows the IP address.
 
     For example, a listener for ``0.0.0.0`` is bound to ``::``, so that it accepts both IPv4 and IPv6.
     """

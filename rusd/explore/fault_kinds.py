@@ -106,7 +106,7 @@ _ROWS = (
 KINDS = {row.name: row for row in _ROWS}
 
 FAULTS = tuple(row.name for row in _ROWS if row.is_default)
-"""The names of the faults that run by default."""
+"""The names of the faults that the explorer causes by default."""
 
 FORMS = {
     form: row for row in _ROWS for form in (row.name, *(f"{row.name}.{variant}" for variant in row.variants))

@@ -344,7 +344,7 @@ class Node(Elections):
 
     @property
     def pending_snapshot(self) -> Snapshot | None:
-        """The snapshot that the next ``Ready`` with ``must_sync`` will return, if any."""
+        """A snapshot from the leader that the caller has not yet got in a ``Ready``, if there is one."""
         return self._snapshot
 
     def pending_reads(self) -> int:

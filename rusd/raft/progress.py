@@ -95,7 +95,8 @@ class Progress:
         self._max_bytes = max_bytes
 
     def needs_log_after(self, base_index: int) -> int | None:
-        """Return the index after which the leader should keep its log for this peer, or None.
+        """Tell which entries the leader should keep for this peer: those with a higher index than the result.
+        None means that it need not keep any.
 
         ``base_index`` is the index after which the leader's log in memory begins.
 

@@ -81,7 +81,7 @@ class Reads(Replication):
         return quorum.has_majority(self.configuration.voters, self._round_acks)
 
     def wants_read_round(self) -> bool:
-        """Return whether reads are waiting, and a new round can start now."""
+        """Return whether reads are waiting, and a new round of heartbeats to confirm them can start now."""
         return bool(self._gathering) and not self._confirming and self.may_serve_reads()
 
     def begin_read_round(self) -> None:

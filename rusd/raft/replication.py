@@ -149,11 +149,12 @@ class Replication(Membership):
         )
 
     def broadcast_heartbeat(self, read_round: int) -> None:
-        """Send a heartbeat to all peers (§5.2).
+        """Send a heartbeat to all peers (§5.2).  ``read_round`` is a number that the peers send back, so that
+        the leader knows which reads their answers confirm.
 
         When a peer receives a heartbeat, it does not check whether its log matches the
         leader's.  So the leader lets the peer commit only entries that the peer has already
-        acknowledged.  ``read_round`` is explained in :mod:`rusd.raft.reads`.
+        acknowledged.  :mod:`rusd.raft.reads` explains the rounds.
         """
         for peer, progress in self._progress.items():
             self.send(

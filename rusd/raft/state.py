@@ -187,8 +187,8 @@ class State:
         self._reads: list[ReadState] = []
         self._snapshot: Snapshot | None = None
         self.expects_entries = False
-        """A flag that the caller sets if it will soon propose more entries.  The leader then saves a message:
-        it announces a new commit index with the next entries or heartbeat, instead of at once.
+        """A flag that the caller sets if it will soon propose more entries.  The leader then sends one
+        message fewer: it announces a new commit index with the next entries or heartbeat, instead of at once.
 
         This is safe, because followers only apply later.
         """

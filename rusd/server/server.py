@@ -101,8 +101,7 @@ async def serve(
     memory: Disk | None = None,
 ) -> AsyncIterator[Server]:
     """Run a server for the duration of an ``async with`` block, under Trio.  If ``config.data_dir`` is
-    ``:memory:``, the server keeps its data on the :class:`~rusd.environment.Disk` that you pass as
-    ``memory``, by default on a new one in memory.
+    ``:memory:``, the data goes to a new ``MemoryDisk``.  To use a disk of your own, pass it as ``memory``.
 
     The block begins when the server answers clients.  A member of a cluster needs a leader for that, so it
     waits until a majority is running.  At the end of the block, all connections are closed at once.  Call

@@ -250,7 +250,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         self._loop.call(partial(member.crashes.sleep_at, point, seconds, skip, times, set_paused))
 
     def wait_for_crash(self, index: int, timeout: float = START_SECONDS) -> str:
-        """Wait until a member has died at a point of :meth:`crash_at`, and return this point.
+        """Wait until a member has died at a point that you have set with :meth:`crash_at`, and return this
+        point.
 
         Raises :class:`TimeoutError` after ``timeout`` seconds, and :class:`ValueError` without such a plan.
         """

@@ -40,8 +40,9 @@ class Explorable(FaultyServer, WithData):
         verbose: bool = False,
     ) -> Run:
         """Search for races and retry bugs in ``actors``, which are the functions or commands under test.
-        This call runs them until they end.  The explorer then repeats the whole test many times, with their
-        calls in other orders and with faults.  The options are in docs/explore/details.md#options.
+        Each call of this method runs the actors once.  rusd repeats your whole test function many times, and
+        each time puts the actors' requests in another order, or causes other faults.  The options are in
+        docs/explore/details.md#options.
 
         An actor is a function or a coroutine function, which gets an address as from :meth:`address_for`, or
         a command.  ``services`` never end, and run until the test does.  Their names are a, b, and so on.

@@ -321,7 +321,8 @@ class FaultyServer(Faulty):
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> int:
-        """End each stream that has a selected watch, with one of etcd's errors.  Return how many were ended.
+        """End each stream that has a watch which matches ``key``, ``prefix`` and ``client``.  The client gets
+        ``error``, which is one of etcd's errors.  Return how many streams were ended.
 
         The other watches of these streams end too, and many clients have only one stream.  Only "required
         revision has been compacted" ends no stream: it compacts the history, cancels the selected watches as

@@ -21,12 +21,10 @@ class Machine:
         self.name = name
         self.standstill = standstill or Pause()
         self.server: rusd.Server | None = None
-        """The most recent ``Server`` that has begun to serve clients, or None.  Each restart creates a new
-        one.
-        """
+        """The ``Server`` object from this member's latest successful start, or None."""
         self.is_serving = False
         self.failure: Exception | None = None
-        """The exception that has ended the most recent server, or None."""
+        """The exception that has ended this member since its latest start, or None."""
         self.ended = trio.Event()
         self.ended.set()
         self._settled = trio.Event()

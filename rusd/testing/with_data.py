@@ -46,9 +46,9 @@ class WithData(Faulty):
         return self._loop.run(self.data.items, prefix)
 
     def checkpoint(self, exclude: Iterable[Text] = (), *, preset: str | None = None) -> Checkpoint:
-        """Return a copy of all keys and leases, for :meth:`restore`.  ``exclude`` is a list of prefixes: a
-        restore leaves these keys and their leases alone.  ``preset="kubernetes"`` excludes what a running API
-        server of Kubernetes needs.
+        """Return a copy of all keys and leases, for :meth:`restore`.  ``exclude`` is a list of prefixes.
+        ``restore`` does not touch the keys with these prefixes, or their leases.  ``preset="kubernetes"``
+        excludes what a running API server of Kubernetes needs.
         """
         return self._loop.run(self.data.checkpoint, exclude, preset)
 

@@ -22,9 +22,9 @@ class Coverage:
     """A summary of the schedules that a search has tried.  ``str()`` gives it as a sentence."""
 
     depth: int
-    """The most departures that a schedule may have.  By default, the explorer causes no fault, and serves one
-    actor until it ends or has to wait.  A *departure* is any other choice: another actor goes next, or a
-    fault happens (docs/explore/details.md#how-it-searches).
+    """The first schedule has no faults, and serves each actor until it ends or has to wait.  Each change to
+    that is a *departure*: another actor goes next, or a fault happens.  ``depth`` is the highest number of
+    departures in one schedule (docs/explore/details.md#how-it-searches).
     """
     runs: int = 0
     """How many schedules were run."""
@@ -33,15 +33,15 @@ class Coverage:
     that don't affect each other.
     """
     unrepeated: int = 0
-    """How many runs did not test their schedule, because the program made other calls than in the earlier run
-    from which the schedule was planned.
+    """Each schedule is built from the calls of an earlier run.  This counts the runs that could not follow
+    their schedule, because the program made different calls this time.
     """
     inconclusive: int = 0
     """How many runs gave no clear result, because a failure did not happen again when it was replayed, a
     client timed out, or the run was too long.  These runs don't count as :attr:`unrepeated`.
     """
     full_depth: int = -1
-    """The search has tried all schedules with up to this number of departures."""
+    """The highest number of departures for which every schedule was tried."""
     silent: tuple[str, ...] = ()
     """The actors that have made no call."""
     sleepers: tuple[str, ...] = ()

@@ -1,5 +1,5 @@
-"""The network code, which uses Trio to connect sockets with the handlers of calls.  Only its gRPC client is
-public.
+"""The network code, which reads calls from sockets and passes them to their handlers.  Only its gRPC client
+is public.
 
 ===============  ====================================================================
 server           serves a listener: accepting, telling protocols apart, draining
