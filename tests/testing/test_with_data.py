@@ -167,14 +167,18 @@ def test_a_full_quota_stops_only_clients_and_ends_with_a_restore(etcd: Any, clie
     client.put(b"a", b"2")
 
 
-def test_a_restore_can_be_larger_than_a_request(etcd: Any, client: Client) -> None:
-    for key in "abc":
-        etcd.put(key, bytes(1_000_000))
-    saved = etcd.checkpoint()
-    for key in "abc":
-        etcd.put(key, "")
-    assert etcd.restore(saved) == 3
-    assert etcd.items() == dict.fromkeys((b"a", b"b", b"c"), bytes(1_000_000))
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_restore_can_be_larger_than_a_request(kind: str) -> None:
+    # In a cluster on a busy machine, a megabyte can delay the heartbeats until there is an election.
+    value = bytes(10_000 if kind == "cluster" else 1_000_000)
+    with make(kind, max_request_bytes=len(value) * 3 // 2) as etcd:
+        for key in "abc":
+            etcd.put(key, value)
+        saved = etcd.checkpoint()
+        for key in "abc":
+            etcd.put(key, "")
+        assert etcd.restore(saved) == 3
+        assert etcd.items() == dict.fromkeys((b"a", b"b", b"c"), value)
 
 
 @pytest.mark.parametrize("kind", KINDS)
