@@ -238,8 +238,7 @@ class Lessor:
         timer = self._find(lease_id)
         if timer is None:
             raise LeaseNotFoundError(lease_id)
-        # Rounded first, because with floats, (now + 60) - now can be a little less than 60.
-        return int(round(timer.expiry - now, 6))
+        return int(_seconds_left(timer.expiry, now))
 
     def overdue(self, now: float) -> list[int]:
         """Return the leases that have expired and are not revoked yet.  A follower doesn't know any."""
@@ -307,7 +306,7 @@ class Lessor:
             if timer is None or timer.checkpoint_at > now:
                 break
             timer.checkpoint_at = math.inf  # until the checkpoint is applied
-            left = math.ceil(round(timer.expiry - now, 6))  # without the error of floats
+            left = math.ceil(_seconds_left(timer.expiry, now))
             # An expired lease needs no checkpoint, nor does one that has just been renewed.
             if 0 < left < self._leases.ttl(timer.lease_id):
                 due.append((timer.lease_id, left))
@@ -387,3 +386,8 @@ class Lessor:
             assert timer.expiry <= timer.due, "looked at before it expires"
             assert timer.queued <= timer.due, "looked at too late"
             assert (timer.lease_id, timer.queued) in entries, "never looked at"
+
+
+def _seconds_left(expiry: float, now: float) -> float:
+    """Return the time until ``expiry``.  It is rounded, because ``(now + 60) - now`` is not always 60."""
+    return round(expiry - now, 6)
