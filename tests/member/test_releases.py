@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import functools
+import itertools
 import shutil
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -16,15 +21,20 @@ from tests.support.client import Answer, Client, eventually
 from tests.support.members import Members, member_processes
 from tests.support.methods import METHODS
 from tests.support.processes import Server, StartError
-from tests.support.release import last_release, next_release
+from tests.support.release import RELEASES, next_release, released_program
 from tests.support.requests import nested_txn
 
 FEW_ENTRIES = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 
 
 @pytest.fixture(scope="module")
-def old(tmp_path_factory: pytest.TempPathFactory) -> str:
-    return last_release(tmp_path_factory.mktemp("release"))
+def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]:
+    return functools.cache(lambda release: released_program(release, tmp_path_factory.mktemp("release")))
+
+
+@pytest.fixture(params=RELEASES)
+def old(request: pytest.FixtureRequest, program_of: Callable[[str], str]) -> str:
+    return program_of(request.param)
 
 
 def call(server: Server, method: str, request: Message) -> Answer:
@@ -74,7 +84,7 @@ def grant(server: Server) -> Answer:
 
 
 @pytest.mark.full
-def test_this_release_and_the_last_replicate_to_each_other(tmp_path: Path, old: str) -> None:
+def test_this_release_and_an_older_one_replicate_to_each_other(tmp_path: Path, old: str) -> None:
     kinds = {"a": old, "b": "rusd", "c": old}
     with member_processes(tmp_path, "abc", *FEW_ENTRIES) as members:
         members.start(**kinds)
@@ -100,8 +110,69 @@ def test_this_release_and_the_last_replicate_to_each_other(tmp_path: Path, old: 
             assert len(call(server, "Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest()).message.leases) == 6
 
 
+Acknowledged = dict[str, list[tuple[bytes, int]]]
+"""For each member, the keys whose writes it has acknowledged, with their revisions."""
+
+
+@contextmanager
+def writing_to_each(members: Members) -> Iterator[Acknowledged]:
+    """Keep writing new keys through each member, also while it restarts."""
+    acknowledged: Acknowledged = {name: [] for name in members.servers}
+    stopped = threading.Event()
+
+    def keep_writing(name: str) -> None:
+        keys = (b"%s/%d" % (name.encode(), number) for number in itertools.count())
+        while not stopped.is_set():
+            server = members[name]  # each start has another port
+            with Client(server.target) as client:
+                while members[name] is server and not stopped.wait(0.01):  # leaves time for the starts
+                    key = next(keys)
+                    answer = client.call("KV/Put", rpc_pb2.PutRequest(key=key, value=key), timeout=2)
+                    if answer.ok:
+                        acknowledged[name].append((key, answer.message.header.revision))
+
+    with ThreadPoolExecutor(len(acknowledged)) as pool:
+        writers = [pool.submit(keep_writing, name) for name in acknowledged]
+        try:
+            yield acknowledged
+        finally:
+            stopped.set()
+    for writer in writers:
+        writer.result()
+
+
+def wait_for_writes(acknowledged: Acknowledged) -> None:
+    wanted = {name: len(keys) + 5 for name, keys in acknowledged.items()}
+    eventually(lambda: all(len(acknowledged[name]) >= wanted[name] for name in wanted), "writes everywhere")
+
+
 @pytest.mark.full
-def test_a_deeply_nested_txn_is_refused_until_all_members_are_upgraded(tmp_path: Path, old: str) -> None:
+def test_a_rolling_upgrade_under_writes_loses_nothing(tmp_path: Path, old: str) -> None:
+    with member_processes(tmp_path, "abc") as members:
+        members.start(a=old, b=old, c=old)
+        make_leader(members, "a")
+        with writing_to_each(members) as acknowledged:
+            wait_for_writes(acknowledged)
+            # With one new member and with two, each release leads once.  The last old one stops as leader.
+            for upgraded, leaders in (("b", "ab"), ("c", "ca"), ("a", "a")):
+                members.start(**{upgraded: "rusd"})
+                for leader in leaders:
+                    make_leader(members, leader)
+                    wait_for_writes(acknowledged)
+        agree(list(members.servers.values()))
+        for server in members.servers.values():
+            with Client(server.target) as client:
+                stored = client.get(b"\0", b"\0", serializable=True).kvs
+            assert all(kv.value == kv.key and kv.version == 1 for kv in stored)
+            assert {(kv.key, kv.mod_revision) for kv in stored} >= {*itertools.chain(*acknowledged.values())}
+
+
+@pytest.mark.full
+def test_a_deeply_nested_txn_is_refused_until_all_members_are_upgraded(
+    tmp_path: Path, program_of: Callable[[str], str]
+) -> None:
+    old = program_of(RELEASES[0])  # the later releases read format 2
+
     def txn(depth: int) -> Answer:
         with Client(members["a"].target) as client:
             return client.call_bytes(METHODS["KV/Txn"].path, nested_txn(depth), Empty)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.support.tools import missing, program
 
-RELEASES = ("f5bf907", "4e9f0d8")
+RELEASES = ("f5bf907", "4e9f0d8", "480ce26")
 """The released commits, oldest first."""
 
 _ROOT = Path(__file__).parents[2]
@@ -39,11 +39,11 @@ def released_source(release: str, directory: Path) -> Path:
     return source
 
 
-def last_release(directory: Path) -> str:
-    """Return the path of a program in ``directory`` that runs the first of :data:`RELEASES`."""
-    source = released_source(RELEASES[0], directory)
+def released_program(release: str, directory: Path) -> str:
+    """Return the path of a program in ``directory`` that runs the commit ``release``."""
+    source = released_source(release, directory)
     python = ["env", f"PYTHONPATH={source}", sys.executable, "-P"]
-    return _script(directory / "last-release", [*python, "-m", "rusd"])
+    return _script(directory / f"rusd-{release}", [*python, "-m", "rusd"])
 
 
 def next_release(directory: Path) -> str:

@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from etcdpb import auth_pb2, rpc_pb2
 from tests.support.client import Client, eventually
 from tests.support.members import Members, member_processes
-from tests.support.release import last_release
+from tests.support.release import RELEASES, released_program
 
 ARCHIVE = Path(__file__).parent / "format-1.zip"
 LOGIN = rpc_pb2.AuthenticateRequest(name="root", password="root")
@@ -92,7 +92,7 @@ def fill(members: Members, client: Client) -> list[dict[str, Any]]:
 def main() -> None:
     flags = (f"--snapshot-count={SNAPSHOT_COUNT}", "--bcrypt-cost=4")
     with tempfile.TemporaryDirectory() as folder, member_processes(Path(folder), "abc", *flags) as members:
-        members.start(**dict.fromkeys("abc", last_release(Path(folder))))
+        members.start(**dict.fromkeys("abc", released_program(RELEASES[0], Path(folder))))
         with Client(members["a"].target) as client:
             answers = fill(members, client)
         for server in members.servers.values():
