@@ -7,6 +7,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.control.crash_points import CrashPoints
+from tests.support import http
 from tests.support.cluster import running_cluster
 
 SECONDS = 4.0
@@ -204,3 +205,36 @@ async def test_a_member_that_sleeps_with_a_received_snapshot_serves_and_catches_
         assert await took(behind.status) < 1
         await put(leader)
         await cluster.agree()
+
+
+PROBES = {  # what etcd 3.7.4 answers while a sync hangs
+    "/livez": 200,
+    "/readyz": 503,
+    "/readyz?exclude=linearizable_read": 200,
+    "/readyz/linearizable_read": 503,
+    "/readyz/serializable_read": 200,
+    "/readyz/data_corruption": 200,
+    "/readyz/non_learner": 200,
+    "/health": 503,
+    "/health?serializable=true": 200,
+}
+
+
+@pytest.mark.parametrize("point", ["raftBeforeLeaderSend", "raftBeforeSave", "raftAfterSave"])
+async def test_a_lone_member_that_cannot_write_fails_the_probes_that_read(autojump_clock, point):
+    points, statuses = gofail("a"), {}
+
+    async def probe(path):
+        statuses[path] = (await http.ask(machine.environment, machine.server.client_urls[0], path)).status
+
+    async with running_cluster("a", points=points) as cluster, trio.open_nursery() as nursery:
+        machine = cluster["a"]
+        points["a"].enable({point: '1*sleep("10s")'})
+        nursery.start_soon(machine.refused, "KV/Put", rpc_pb2.PutRequest(key=b"k"))
+        await trio.sleep(0.3)
+        async with trio.open_nursery() as probes:
+            for path in PROBES:
+                probes.start_soon(probe, path)
+        assert statuses == PROBES
+        assert await took(probe, "/readyz") > 1
+        assert statuses["/readyz"] == 200

@@ -13,7 +13,7 @@ from urllib.parse import parse_qs
 
 from rusd.api.responses import NOSNIFF, TEXT, method_not_allowed, not_found
 from rusd.api.services.errors import from_state
-from rusd.member.replica import Replica, ReplicaError
+from rusd.member.replica import Replica, ReplicaError, RequestTimeoutError
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state import CORRUPT, NOSPACE, StateMachine, alarm_name
 
@@ -68,6 +68,8 @@ class Health:
         if not reason and not serializable:
             try:
                 await self._replica.wait_linearizable()
+            except RequestTimeoutError:  # in etcd, the check's own deadline comes first
+                reason = "RANGE ERROR:context deadline exceeded"
             except ReplicaError as error:
                 reason = f"RANGE ERROR:{_text(error)}"
         body = json.dumps(

@@ -330,7 +330,7 @@ class Core:
             self.applying_is_delayed or not self._no_other_member_is_ahead()
         ):
             return False
-        return node.is_sole_leader
+        return node.is_sole_leader and not self._reads.disk_hangs()
 
     def _no_other_member_is_ahead(self) -> bool:
         """Return whether this member has certainly applied at least as many entries as each other member.

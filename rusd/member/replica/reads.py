@@ -13,6 +13,9 @@ while.
 
 When there is a new leader, all reads without a read index fail with "leader changed".  The follower could
 ask the new leader instead, but etcd does not do so, and etcd's clients repeat the read themselves.
+
+While the member's disk hangs, no read index is requested, so reads wait or time out as in etcd.  They would
+be correct, but health checks read to find out whether a member works.
 """
 
 from __future__ import annotations
@@ -43,12 +46,15 @@ class PendingReads:
         self._node = node
         self._boot = boot
         self._last_number = 0
+        self._last_asked = 0  # the requests after this one wait for the disk
         self._new: list[Callback] = []  # reads for which no read index was requested yet
         self._callbacks: dict[int, list[Callback]] = {}  # the other reads, by the number of the request
         self.confirmed: deque[tuple[int, int]] = deque()
         """Requests that have a read index, as ``(read index, number of the request)``."""
         self._ticks: deque[tuple[float, int]] = deque()  # (time of a tick, newest request at that time)
         self._ticks_to_retry = RETRY_TICKS
+        self._writing_after = -1  # the last durable entry at the last tick, if later ones were not durable
+        self._hung_after = -1  # the same, if it was so at the last two ticks
         # For the metrics.  As in etcd, reads that fail together count once:
         self.failures = 0  # because the leader changed
         self.timeouts = 0
@@ -66,14 +72,20 @@ class PendingReads:
         """
         self._new.append(callback)
 
+    def disk_hangs(self) -> bool:
+        """Return whether a write of the log has lasted from one tick to the next, and is still not done."""
+        return self._node.log.persisted_index == self._hung_after
+
     def request(self) -> None:
-        """Request a read index for all new reads."""
-        if not self._new:
-            return
-        self._last_number = number = self._last_number + 1
-        self._callbacks[number], self._new = self._new, []
-        with contextlib.suppress(NoLeader):
-            self._node.read_index(self._context(number))
+        """Request a read index for all new reads, unless the disk hangs."""
+        if self._new:
+            self._last_number += 1
+            self._callbacks[self._last_number], self._new = self._new, []
+        while self._last_asked < self._last_number and not self.disk_hangs():
+            self._last_asked += 1
+            if self._last_asked in self._callbacks:
+                with contextlib.suppress(NoLeader):
+                    self._node.read_index(self._context(self._last_asked))
 
     def confirm(self, states: Iterable[ReadState]) -> None:
         """Record the read indexes that Raft has returned."""
@@ -102,6 +114,10 @@ class PendingReads:
         Fails the reads that have waited ``timeout`` seconds.  For the other reads, a follower may ask the
         leader again.
         """
+        log = self._node.log
+        writing_after = log.persisted_index if log.persisted_index < log.last_index else -1
+        self._hung_after = writing_after if writing_after == self._writing_after else -1
+        self._writing_after = writing_after
         self.request()
         self._expire(now, timeout)
         self._ask_again()
@@ -134,7 +150,7 @@ class PendingReads:
     def _ask_again(self) -> None:
         node = self._node
         self._ticks_to_retry -= 1
-        if self._ticks_to_retry > 0 or node.role is Role.LEADER:
+        if self._ticks_to_retry > 0 or node.role is Role.LEADER or self.disk_hangs():
             return
         self._ticks_to_retry = RETRY_TICKS
         confirmed = {number for _, number in self.confirmed}
@@ -159,5 +175,6 @@ class PendingReads:
             for number in late:
                 for callback in callbacks.pop(number):
                     callback(None, RequestTimeoutError())
+            self._last_asked = max(self._last_asked, newest)
         if not callbacks:
             ticks.clear()

@@ -88,7 +88,7 @@ async def test_a_server_that_cannot_read_says_why() -> None:
         assert "[-]linearizable_read failed: etcdserver: request timed out\n" in bodies[0]
         assert "[+]serializable_read ok\n" in bodies[0]
         assert bodies[0].endswith("\n\n")
-        assert bodies[1] == '{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}\n'
+        assert bodies[1] == '{"health":"false","reason":"RANGE ERROR:context deadline exceeded"}\n'
 
 
 async def _put_anyway(etcd: Etcd) -> None:

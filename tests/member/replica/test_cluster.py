@@ -219,6 +219,23 @@ def test_a_leader_whose_disk_hangs_takes_only_so_much_from_its_followers() -> No
     assert len(cluster.machines[2].applied) >= 10
 
 
+def test_reads_wait_for_a_disk_that_hangs_but_not_for_an_ordinary_sync(cluster: CoreCluster) -> None:
+    leader = cluster.cores[1]
+    cluster.put(1, b"k")
+    unwritten = leader.ready()
+    assert unwritten is not None
+    cluster.lost = lambda thing: thing.type is MessageType.APPEND_ENTRIES  # so that nothing is committed
+    reads = []
+    for _ in range(2):
+        cluster.tick(1)
+        reads.append(cluster.read(1))
+        cluster.settle()
+    assert reads == [[(None, None)], []]
+    leader.persisted(unwritten)
+    cluster.settle()
+    assert reads[1] == [(None, None)]
+
+
 def test_the_others_go_on_without_a_leader_whose_disk_hangs(cluster: CoreCluster) -> None:
     cluster.hung = 1
     waiting = cluster.put(1, b"lost")
