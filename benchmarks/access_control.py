@@ -14,7 +14,7 @@ from benchmarks.feature_cost import Side, compare_rates
 from benchmarks.generator import Flag
 from benchmarks.readings import Better, Reading
 from benchmarks.servers import Server, Subject
-from chaos.client import Silence
+from chaos.clients.client import Silence
 from etcdpb import auth_pb2, rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import real_environment

@@ -11,7 +11,7 @@ import attrs
 import trio
 
 from benchmarks.servers import BenchmarkError, Server, Subject
-from chaos.client import Silence
+from chaos.clients.client import Silence
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import real_environment

@@ -3,42 +3,27 @@
 ``docs/chaos.md`` explains how to use it.  It works with rusd and with any etcd binary,
 because it uses only processes, ports and etcd's API.
 
-Start reading with ``run``:
+Start reading with ``runs/run``.  Each row imports only from the rows under it:
 
-``run``
-    One complete run: start a cluster, send requests, play faults, let it recover.
-``cluster``, ``server``, ``etcd``
-    The members of the cluster, and how to find their programs.  :mod:`rusd.testing.process` runs them.
-``security``, ``certificates``
-    Mutual TLS and access control.
-``proxy``, ``links``, ``sender``
-    The network between the members.  All their traffic passes through proxies of this tool.
-``syscalls``
-    Slow and failing disks.
-``power``, ``file_calls``, ``damage``, ``clocks/``
-    Power cuts, damaged files and wrong clocks.
-``client``, ``session``, ``watching``
-    Clients and watchers that record what they send and receive.
-``workloads/``
-    What the clients do.
-``faults/``
-    What is done to the cluster, and when.
-``history``
-    The record of everything that has happened, in memory and as a file.
-``model``
-    A simple model of etcd's key-value store.
+``reports/``
+    The HTML page with the result, the film, and JUnit XML.
+``runs/``
+    One complete run: start a cluster, send requests, play faults, let it recover.  ``shrink`` searches for
+    the smallest set of faults that still fails.
 ``checkers/``
     The checks that compare the history with the model.
-``application``, ``wire``, ``calls``
+``faults/``, ``workloads/``
+    What is done to the cluster, and what the clients do.
+``members/``
+    The processes of the cluster, with their certificates and clocks.  :mod:`rusd.testing.process` runs them.
+``programs/``
     The program of a user that works with the cluster while faults happen, and the record of its calls.
-``usage``, ``repeats``
-    What these calls show: whether they met a fault, and which writes were sent again.
-``shrink``
-    The search for the smallest set of faults that still fails.
-``progress``, ``words``, ``last_words``
-    What a run prints.
-``report``, ``overview``, ``timeline``, ``drawing``, ``lives``, ``shown``, ``recording``
-    The HTML page with the result, and the film.
+``clients/``
+    Clients and watchers that record what they send and receive.
+``network/``, ``disks/``
+    The proxies between the members.  Slow and failing disks, power cuts and damaged files.
+``history``, ``model``
+    The record of everything that has happened, and a simple model of etcd's key-value store.
 
 To extend it:
 
@@ -49,3 +34,10 @@ To extend it:
 * A check is a function that takes the history of a run and returns the errors that it finds.  Add it to the
   list in ``checkers/judge.py``.
 """
+
+import sys
+
+from rusd.old_paths import OldPaths
+
+if __name__ == "chaos":  # in a checkout; rusd itself knows the old paths of rusd.chaos
+    sys.meta_path.insert(0, OldPaths(__name__))

@@ -28,16 +28,17 @@ from rusd.base.arguments import Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
 from rusd.teaching import viewer
 
-from . import history, recording, report
+from . import history
 from .checkers.judge import Verdict, judge
+from .checkers.repeats import find_doubts
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
 from .faults.schedule import format_selection, parse_selection
-from .progress import Progress
-from .repeats import find_doubts
-from .run import HISTORY, MEMBERS, NotStartedError, Settings, run
-from .server import NoServerError, find_server
-from .shrink import MOST_RUNS, Failure, Search, Trial, describe, find_failure
+from .members.server import NoServerError, find_server
+from .reports import recording, report
+from .runs.progress import Progress
+from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, run
+from .runs.shrink import MOST_RUNS, Failure, Search, Trial, describe, find_failure
 from .words import alike, counted, listed
 from .workloads import WORKLOADS
 

@@ -16,6 +16,39 @@ MOVED = {
     "rusd.background": "rusd.server.background",
     "rusd.bbolt": "rusd.etcd_files.bbolt",
     "rusd.bootstrap": "rusd.server.bootstrap",
+    "rusd.chaos.application": "rusd.chaos.programs.application",
+    "rusd.chaos.calls": "rusd.chaos.programs.calls",
+    "rusd.chaos.client": "rusd.chaos.clients.client",
+    "rusd.chaos.clocks": "rusd.chaos.members.clocks",
+    "rusd.chaos.cluster": "rusd.chaos.members.cluster",
+    "rusd.chaos.damage": "rusd.chaos.disks.damage",
+    "rusd.chaos.drawing": "rusd.chaos.reports.drawing",
+    "rusd.chaos.file_calls": "rusd.chaos.disks.file_calls",
+    "rusd.chaos.last_words": "rusd.chaos.members.last_words",
+    "rusd.chaos.links": "rusd.chaos.network.links",
+    "rusd.chaos.lives": "rusd.chaos.reports.lives",
+    "rusd.chaos.observe": "rusd.chaos.runs.observe",
+    "rusd.chaos.overview": "rusd.chaos.reports.overview",
+    "rusd.chaos.power": "rusd.chaos.disks.power",
+    "rusd.chaos.progress": "rusd.chaos.runs.progress",
+    "rusd.chaos.proxy": "rusd.chaos.network.proxy",
+    "rusd.chaos.recording": "rusd.chaos.reports.recording",
+    "rusd.chaos.repeats": "rusd.chaos.checkers.repeats",
+    "rusd.chaos.report": "rusd.chaos.reports.report",
+    "rusd.chaos.run": "rusd.chaos.runs.run",
+    "rusd.chaos.security": "rusd.chaos.members.security",
+    "rusd.chaos.sender": "rusd.chaos.network.sender",
+    "rusd.chaos.server": "rusd.chaos.members.server",
+    "rusd.chaos.session": "rusd.chaos.clients.session",
+    "rusd.chaos.shown": "rusd.chaos.reports.shown",
+    "rusd.chaos.shrink": "rusd.chaos.runs.shrink",
+    "rusd.chaos.stale_reads": "rusd.chaos.clients.stale_reads",
+    "rusd.chaos.syscalls": "rusd.chaos.disks.syscalls",
+    "rusd.chaos.timeline": "rusd.chaos.reports.timeline",
+    "rusd.chaos.translate": "rusd.chaos.clients.translate",
+    "rusd.chaos.usage": "rusd.chaos.checkers.usage",
+    "rusd.chaos.watching": "rusd.chaos.clients.watching",
+    "rusd.chaos.wire": "rusd.chaos.programs.wire",
     "rusd.compiling": "rusd.base.compiling",
     "rusd.control.http_proxy": "rusd.testing.proxy.http_proxy",
     "rusd.control.proxy": "rusd.testing.proxy.grpc_proxy",
@@ -100,11 +133,23 @@ def current_path(path: str) -> str | None:
 
 
 class OldPaths:
-    """A finder and loader for ``sys.meta_path`` that imports a moved module by its old path."""
+    """A finder and loader for ``sys.meta_path`` that imports a moved module by its old path.
+
+    With ``package``, it finds the modules of ``rusd.package`` under their paths without ``rusd.``.  That is
+    how a checkout imports ``chaos``.
+    """
+
+    def __init__(self, package: str = "") -> None:
+        self._start = f"{package or 'rusd'}."
+        self._omitted = "rusd." if package else ""
+
+    def _current(self, name: str) -> str | None:
+        current = current_path(self._omitted + name) if name.startswith(self._start) else None
+        return current and current.removeprefix(self._omitted)
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         """Return a spec if ``name`` is the old path of a module."""
-        current = current_path(name) if name.startswith("rusd.") else None
+        current = self._current(name)
         if current is None:
             return None
         from importlib.util import find_spec
@@ -117,4 +162,4 @@ class OldPaths:
 
     def exec_module(self, module: ModuleType) -> None:
         """Replace the placeholder, because an import returns what is in ``sys.modules`` afterwards."""
-        sys.modules[module.__name__] = import_module(current_path(module.__name__) or "")
+        sys.modules[module.__name__] = import_module(self._current(module.__name__) or "")

@@ -8,9 +8,9 @@ from collections import Counter
 import attrs
 
 from ..history import IMPOSSIBLE, End, Fault, History, Load, Run, Trouble
-from ..usage import Usage, describe_outcomes, why_untested
 from ..words import alike, counted
 from . import access, durability, election, hashes, lease, linearize, lock, log, replay, totals, watch
+from .usage import Usage, describe_outcomes, why_untested
 from .verdict import Violation
 
 

@@ -13,13 +13,13 @@ import trio
 
 from rusd.environment import Environment
 
-from ..client import Client, opened
-from ..cluster import Cluster
+from ..clients.client import Client, opened
+from ..clients.session import Session
+from ..clients.watching import Watcher
+from ..disks.syscalls import DiskGate
 from ..history import MISSED, Recorder, Status
+from ..members.cluster import Cluster
 from ..model import Compact
-from ..session import Session
-from ..syscalls import DiskGate
-from ..watching import Watcher
 
 FIRST_PROCESS = 1000
 """The number of the first client that belongs to a fault.  Clients of workloads start at 1."""

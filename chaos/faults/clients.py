@@ -7,8 +7,8 @@ import random
 import attrs
 import trio
 
-from ..links import Rule
-from ..proxy import APPLICATION
+from ..network.links import Rule
+from ..network.proxy import APPLICATION
 from ..words import counted
 from .base import Fault, Plan, Stage, again_and_again, missed_unless
 from .network import both

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 import attrs
 import trio
 
-from ..client import Client
+from ..clients.client import Client
 from ..model import Compact, Delete, Put
 from .base import Fault, Plan, Stage, missed_unless
 from .upkeep import defragment, fetch_snapshot

@@ -18,7 +18,7 @@ import trio
 
 from rusd.control.crash_points import PANIC_STATUS
 
-from ..client import CallError
+from ..clients.client import CallError
 from ..history import IMPOSSIBLE
 from ..model import Put, Range
 from ..words import counted

@@ -1,6 +1,6 @@
 """Faults of disks: slow, full or failing disks, and a database that has reached its quota.
 
-The first three need Linux, but not root (see :mod:`chaos.syscalls`).  The last one works
+The first three need Linux, but not root (see :mod:`chaos.disks.syscalls`).  The last one works
 everywhere.  etcd raises an alarm when the database reaches its quota, and rejects all
 writes until an operator makes room and clears the alarm.
 """
@@ -16,8 +16,8 @@ import trio
 
 from etcdpb import rpc_pb2
 
-from .. import syscalls
-from ..client import CallError
+from ..clients.client import CallError
+from ..disks import syscalls
 from ..history import IMPOSSIBLE, MISSED
 from ..model import Delete, Put, prefix_end
 from ..words import counted

@@ -12,8 +12,8 @@ import attrs
 import trio
 
 from ..history import Trouble
+from ..members.security import MEMBER, WRONG_CERTIFICATES
 from ..model import Put
-from ..security import MEMBER, WRONG_CERTIFICATES
 from .base import Fault, Plan, Stage
 from .processes import named
 

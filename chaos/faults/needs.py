@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from .. import syscalls
-from ..cluster import Equipment
-from ..server import Server, is_rusd
+from ..disks import syscalls
+from ..members.cluster import Equipment
+from ..members.server import Server, is_rusd
 
 _OF_DISKS = frozenset({"slow-disk", "full-disk", "bad-disk", "power-loss"})
 _INSIDE_RUSD = frozenset({"clock", "crash-point"})

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 import attrs
 import trio
 
-from ..links import Rule, Way
+from ..network.links import Rule, Way
 from ..words import counted
 from .base import Fault, Plan, Stage, again_and_again, missed_unless
 from .processes import named

@@ -14,7 +14,7 @@ import trio
 
 from etcdpb import rpc_pb2
 
-from ..client import CallError, Client
+from ..clients.client import CallError, Client
 from ..words import counted
 from .base import Fault, Plan, Stage
 

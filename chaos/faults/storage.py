@@ -7,11 +7,11 @@ import random
 import attrs
 import trio
 
-from ..client import CallError
-from ..damage import LOG, SNAPSHOT, SNAPSHOT_END, Damage, damage
+from ..clients.client import CallError
+from ..disks.damage import LOG, SNAPSHOT, SNAPSHOT_END, Damage, damage
+from ..disks.power import Loss
 from ..history import IMPOSSIBLE
 from ..model import Range
-from ..power import Loss
 from ..words import counted
 from .base import Fault, Plan, Stage
 from .processes import named, some

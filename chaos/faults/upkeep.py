@@ -11,8 +11,8 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.rpc.grpc import StatusError
 
-from ..client import CallError, Client
-from ..watching import Watcher
+from ..clients.client import CallError, Client
+from ..clients.watching import Watcher
 from ..words import counted
 from .base import Fault, Plan, Stage, again_and_again, missed_unless
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import itertools
 import random
 
+from ..clients.session import Session
 from ..history import ALLOWED, FORBIDDEN
+from ..members.security import Right
 from ..model import WHOLE, Allow, Compare, Delete, Deny, Put, Range, Request, Txn
-from ..security import Right
-from ..session import Session
 from .base import Workload
 from .keys import REGISTERS
 

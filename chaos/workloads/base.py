@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import attrs
 
-from ..security import Right
-from ..session import Session
+from ..clients.session import Session
+from ..members.security import Right
 
 Play = Callable[[Session, random.Random], Awaitable[None]]
 """Runs one client until it is cancelled.

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import random
 
+from ..clients.session import Session
+from ..members.security import Right
 from ..model import Answer, Compare, Delete, KeyValue, Put, Range, Txn, prefix_end
-from ..security import Right
-from ..session import Session
 from .base import Workload
 
 REGISTERS = ("register/a", "register/b", "register/c", "register/d")

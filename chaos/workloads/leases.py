@@ -7,9 +7,9 @@ import random
 
 import trio
 
+from ..clients.session import Session
+from ..members.security import Right
 from ..model import Answer, Compare, Grant, KeepAlive, Lock, Put, Range, Revoke, Txn, Unlock
-from ..security import Right
-from ..session import Session
 from .base import Workload
 
 LEASE_PREFIX = "leased/"

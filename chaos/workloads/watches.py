@@ -6,9 +6,9 @@ import random
 
 import trio
 
+from ..clients.session import Session
+from ..members.security import Right
 from ..model import DELETE, PUT, WHOLE, Range, prefix_end
-from ..security import Right
-from ..session import Session
 from .base import Workload
 
 RANGES = (

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 import trio
 
 import rusd
-from chaos.client import Address
+from chaos.clients.client import Address
 from rusd.environment import Environment
 from rusd.testing import InlineThreads, MemoryTransport, TrioClock, local_config, make_environment
 

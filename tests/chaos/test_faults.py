@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from chaos import run
-from chaos.cluster import Cluster, ClusterError, Equipment, running
+from chaos.disks.syscalls import DiskGate, available
 from chaos.faults import FAULTS, Plan, Stage
 from chaos.faults.disk import BadDisk
 from chaos.history import MISSED, RUNNING, STOPPED, Fault, Recorder, Trouble
-from chaos.server import Server
-from chaos.syscalls import DiskGate, available
+from chaos.members.cluster import Cluster, ClusterError, Equipment, running
+from chaos.members.server import Server
+from chaos.runs import run
 from rusd.environment import real_environment
 
 PATIENCE = 120.0

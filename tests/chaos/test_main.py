@@ -14,8 +14,8 @@ import pytest
 from chaos.__main__ import BROKEN, NOTHING, PASSED, choose, main, replay_command
 from chaos.faults import FAULTS
 from chaos.history import History, Trouble, to_line
+from chaos.members.server import NoServerError, find_server
 from chaos.model import Put, Range
-from chaos.server import NoServerError, find_server
 from tests.chaos.histories import Play, with_answer
 
 

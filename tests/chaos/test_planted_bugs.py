@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from chaos.__main__ import BROKEN, NOTHING, PASSED, main
-from chaos.syscalls import available
+from chaos.disks.syscalls import available
 from rusd.testing.process import this_rusd
-from tests.chaos.test_run import played
+from tests.chaos.runs.test_run import played
 
 OTHERS = "all,-power-loss,-bit-flip,-clock,-crash-point"
 BUGS = {

@@ -9,10 +9,10 @@ import trio
 from trio.testing import MockClock
 
 from chaos.checkers.judge import judge
+from chaos.clients.session import Session, pacing
+from chaos.clients.watching import Watcher
 from chaos.history import FAILED, FORBIDDEN, UNKNOWN
 from chaos.model import Answer, Grant, KeepAlive, Request
-from chaos.session import Session, pacing
-from chaos.watching import Watcher
 from chaos.workloads import WORKLOADS, Workload
 from tests.chaos.histories import Play
 

@@ -12,8 +12,8 @@ from contextlib import asynccontextmanager
 import attrs
 import trio
 
-from chaos.client import Silence
-from chaos.cluster import Cluster, Member
+from chaos.clients.client import Silence
+from chaos.members.cluster import Cluster, Member
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import real_environment

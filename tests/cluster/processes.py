@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from chaos.cluster import Cluster, Member
+from chaos.members.cluster import Cluster, Member
 from tests.cluster.load import Calls, Load
 
 NEAR = 2_000

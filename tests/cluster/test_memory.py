@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from chaos.cluster import Member, running
-from chaos.server import find_server
+from chaos.members.cluster import Member, running
+from chaos.members.server import find_server
 from tests.cluster.load import Calls, writing
 from tests.cluster.processes import caught_up, check_that_all_agree
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 from google.protobuf.message import Message
 
-from chaos.cluster import Member, running
-from chaos.server import find_server
+from chaos.members.cluster import Member, running
+from chaos.members.server import find_server
 from etcdpb import rpc_pb2
 from rusd.rpc.grpc import StatusError
 from tests.cluster.load import Calls, writing

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from chaos.sender import Head, read_head
+from chaos.network.sender import Head, read_head
 from rusd.base.logs import make_logger
 from rusd.member.peers.identity import MISMATCH_TEXT, REMOVED_TEXT
 from rusd.raft import Message, MessageType

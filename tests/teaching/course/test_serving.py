@@ -15,11 +15,11 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from chaos.checkers.judge import judge
-from chaos.client import Address, opened
+from chaos.clients.client import Address, opened
+from chaos.clients.session import Session, pacing
+from chaos.clients.watching import Watcher
 from chaos.history import OK, End, Fault, Recorder
 from chaos.model import WHOLE, Range
-from chaos.session import Session, pacing
-from chaos.watching import Watcher
 from chaos.workloads import WORKLOADS, Workload
 from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger

@@ -1,0 +1,115 @@
+"""Writes of the application that got no answer: whether the cluster executed them, and what came next.
+
+They are no errors.  But they are the usual reason why an application fails under faults, because a write
+that is simply sent again may be executed twice.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+
+import attrs
+
+from ..history import OK, UNKNOWN, Call, History, Traffic
+from ..model import PUT
+from ..words import listed
+from .log import build
+
+
+@attrs.frozen
+class Doubt:
+    """A write without an answer, followed by the ``calls`` that repeat it, up to the first answered one.
+
+    ``revisions`` are those at which the cluster has made their change.  ``following`` is the application's
+    next write, if there was no repetition.
+    """
+
+    calls: tuple[Call, ...]
+    revisions: tuple[int, ...]
+    following: Call | None = None
+
+    @property
+    def is_repeated(self) -> bool:
+        return len(self.calls) > 1
+
+    @property
+    def shown(self) -> tuple[Call, ...]:
+        """All calls that belong to it."""
+        return self.calls if self.following is None else (*self.calls, self.following)
+
+    def __str__(self) -> str:
+        first, *others = self.calls
+        text = f"The outcome of call {first.id} ({first.text}) was unknown to the application"
+        if not others:
+            return f"{text}, but the cluster made this change at revision {self.revisions[0]}."
+        again = f"call {others[0].id}" if len(others) == 1 else f"{len(others)} more calls"
+        text += f", and it repeated the call as {again}."
+        if len(self.revisions) > 1:
+            often = "twice" if len(self.revisions) == 2 else f"{len(self.revisions)} times"
+            text += f" The cluster made this change {often}, at revisions {listed(self.revisions)}."
+        return text
+
+
+def find_doubts(history: History) -> list[Doubt]:
+    """Return the unanswered writes that were repeated or executed.  Those executed most often are first."""
+    writes = sorted((call for call in history.of(Call) if call.digest), key=lambda call: call.invoked)
+    chains = _chains(writes)
+    if not chains:
+        return []
+    unexplained = _unexplained(history, {call.revision for call in writes})
+    doubts = []
+    # The latest chain chooses first, because a change can only come from a call that was sent before it.
+    for chain in reversed(chains):
+        revisions = [call.revision for call in chain if call.revision]
+        room = sum(call.outcome == UNKNOWN for call in chain)
+        found = {revision for put in chain[0].puts for revision in unexplained.by_put[put]}
+        for revision in sorted(found & unexplained.seen.keys()):
+            if room and unexplained.seen[revision] >= chain[0].invoked:
+                del unexplained.seen[revision]
+                revisions.append(revision)
+                room -= 1
+        if len(chain) > 1:
+            doubts.append(Doubt(tuple(chain), tuple(sorted(revisions))))
+        elif revisions:
+            following = next((call for call in writes if call.invoked >= chain[0].ended), None)
+            doubts.append(Doubt(tuple(chain), tuple(revisions), following))
+    return sorted(doubts, key=lambda one: (-min(2, len(one.revisions)), one.calls[0].invoked))
+
+
+def _chains(writes: list[Call]) -> list[list[Call]]:
+    """Return each write with an unknown outcome, followed by the equal ones up to an answered one."""
+    chains: list[list[Call]] = []
+    unanswered: dict[str, list[Call]] = {}
+    for call in writes:
+        if call.digest in unanswered:
+            unanswered[call.digest].append(call)
+            if call.outcome == OK:
+                del unanswered[call.digest]
+        elif call.outcome == UNKNOWN:
+            chains.append([call])
+            unanswered[call.digest] = chains[-1]
+    return chains
+
+
+@attrs.frozen
+class _Unexplained:
+    """The revisions that no answered call has created: when they were ``seen``, and what they have set."""
+
+    seen: dict[int, float]
+    by_put: defaultdict[tuple[str, str], list[int]]
+
+
+def _unexplained(history: History, explained: set[int]) -> _Unexplained:
+    log = build(history)
+    found = _Unexplained({}, defaultdict(list))
+    hidden = [one for one in history.of(Traffic) if one.hidden]
+    unseen_from = min((one.opened for one in hidden), default=math.inf)
+    for revision in log.changes.keys() - explained:
+        if log.seen[revision] >= unseen_from:
+            continue  # a call that was not recorded may have created it
+        found.seen[revision] = log.seen[revision]
+        for event in log.changes[revision]:
+            if event.kind == PUT:
+                found.by_put[event.kv.key, event.kv.value].append(revision)
+    return found

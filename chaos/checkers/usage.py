@@ -1,0 +1,74 @@
+"""What the application of a user has done with the cluster, and whether this has tested it."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import attrs
+
+from ..history import FAILED, OK, UNKNOWN, Call, History, Load, Traffic
+from ..words import counted
+
+
+@attrs.frozen
+class Usage:
+    """The ``outcomes`` of the application's calls, and the connections whose calls are ``hidden``."""
+
+    outcomes: Counter[str]
+    hidden: tuple[Traffic, ...]
+
+    @classmethod
+    def of(cls, history: History) -> Usage:
+        """Return the usage that ``history`` shows."""
+        hidden = tuple(one for one in history.of(Traffic) if one.hidden)
+        return cls(Counter(call.outcome for call in history.of(Call)), hidden)
+
+    def __str__(self) -> str:
+        texts = []
+        if self.outcomes:
+            texts.append(f"{counted(self.outcomes.total(), 'call')} ({describe_outcomes(self.outcomes)})")
+        if self.hidden:
+            why = ", ".join(sorted({one.hidden for one in self.hidden}))
+            sent, received = sum(one.sent for one in self.hidden), sum(one.received for one in self.hidden)
+            texts.append(
+                f"{counted(len(self.hidden), 'connection')} ({why})"
+                f" with {counted(sent, 'byte')} sent and {received} received"
+            )
+        return " and ".join(texts) or "no call"
+
+
+def describe_outcomes(outcomes: Counter[str]) -> str:
+    """Return how many requests have each outcome."""
+    return ", ".join(f"{outcomes[name]} {name}" for name in (OK, FAILED, UNKNOWN))
+
+
+def why_untested(history: History) -> str:
+    """Return why the success of the user's command would prove nothing, or an empty text.
+
+    The command has met a fault if there was one between its first and its last use of the cluster.
+    """
+    load = next((one for one in history.of(Load) if one.command), None)
+    if load is None:
+        return ""
+    connections = history.of(Traffic)
+    uses = [(call.invoked, call.ended) for call in history.of(Call)]
+    uses += [(one.opened, one.closed) for one in connections if one.hidden]
+    if not uses:
+        if connections:
+            return (
+                f"the command made no call, although it opened {counted(len(connections), 'connection')};"
+                " it must use ETCDCTL_ENDPOINTS, with the scheme that is given there"
+            )
+        return (
+            "the command made no call to the cluster; it must connect to the addresses in ETCDCTL_ENDPOINTS"
+        )
+    uses += [(one.opened, one.closed) for one in connections if one.refused]
+    first, last = min(begun for begun, _ in uses), max(ended for _, ended in uses)
+    if any(fault.begun <= last and fault.ended >= first for fault in history.faults):
+        return ""
+    if not load.planned:
+        return "the command met no fault, because none was planned; see --faults, --members and --duration"
+    return (
+        f"the command met no fault: it used the cluster only from {first - load.begun:.1f} s to"
+        f" {last - load.begun:.1f} s after its start, and there was none in that time; let it work for longer"
+    )

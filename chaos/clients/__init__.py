@@ -1,0 +1,1 @@
+"""Clients and watchers that record what they send and receive."""

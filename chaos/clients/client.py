@@ -1,0 +1,278 @@
+"""A client that knows whether a failed request may have been executed.
+
+If a request ends with an error, the server may have executed it, or may still execute it
+later.  Only two kinds of error rule this out: the request was never sent, or the server
+says that it has rejected the request.  These raise :class:`Failed`, and all others raise
+:class:`Unclear`.  The client never repeats a request by itself, because it might be
+executed twice.
+
+The connection is rusd's own client.  It works with any etcd, and reports whether a request
+was sent.
+
+If access control is enabled, the client logs in before its first request, and again after
+the server has refused its token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import attrs
+import trio
+from google.protobuf.message import DecodeError, Message
+
+from etcdpb import rpc_pb2
+from rusd.base.logs import make_logger
+from rusd.environment import Environment
+from rusd.rpc.grpc import Code, StatusError
+from rusd.rpc.net import Client as Connection
+from rusd.rpc.net import ClientStream, connect
+from rusd.rpc.net.client import DEFAULT_LIMITS
+from rusd.rpc.net.tls import TlsDialer
+
+from ..model import Answer, KeepAlive, Request
+from .translate import to_answer, to_message
+
+CONNECT_SECONDS = 1.0
+_LIMITS = attrs.evolve(DEFAULT_LIMITS, stream_window=64 * 1024)
+"""A small flow-control window, as most clients have.  The server soon notices a client that does not read."""
+CALL_SECONDS = 3.0
+LOGIN_SECONDS = 1.0
+
+# Errors that prove that a request was rejected.  UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED, UNKNOWN and
+# INTERNAL are not among them, because etcd also returns them for requests that are already in its log.
+_REFUSALS = frozenset(
+    {
+        Code.INVALID_ARGUMENT,
+        Code.NOT_FOUND,
+        Code.ALREADY_EXISTS,
+        Code.PERMISSION_DENIED,
+        Code.FAILED_PRECONDITION,
+        Code.OUT_OF_RANGE,
+        Code.UNIMPLEMENTED,
+        Code.UNAUTHENTICATED,
+    }
+)
+_ETCD = "etcdserver: "  # all errors of etcd itself begin like this; others come from the gRPC library
+_TOO_MANY = "etcdserver: too many requests"
+_LOGIN_LOST = "invalid auth token"
+
+
+class CallError(Exception):
+    """A request has failed, or its result is unknown.  The text gives the reason."""
+
+
+class Failed(CallError):  # noqa: N818 - an outcome's name
+    """The request was not executed and never will be."""
+
+
+class Unclear(CallError):  # noqa: N818 - an outcome's name
+    """The request may have been executed, or may still be."""
+
+
+def classify(error: StatusError) -> CallError:
+    """Return :class:`Failed` or :class:`Unclear` for the error status of a request.
+
+    RESOURCE_EXHAUSTED has two meanings.  "too many requests" is a rejection.  "database
+    space exceeded" is not, because etcd also returns it for a Put that it has executed and
+    that has exceeded the quota.
+    """
+    text = f"{error.code.name}: {error.message}"
+    refused = error.code in _REFUSALS and error.message.startswith(_ETCD)
+    if refused or (error.code is Code.RESOURCE_EXHAUSTED and error.message == _TOO_MANY):
+        return Failed(text)
+    return Unclear(text)
+
+
+class Silence:
+    """A log that drops all lines."""
+
+    def write(self, line: str) -> None:
+        """Drop ``line``."""
+
+
+@attrs.frozen
+class Address:
+    """The address at which a member listens for clients."""
+
+    host: str
+    port: int
+
+
+@attrs.frozen
+class Credentials:
+    """How a client proves who it is.
+
+    ``dialer`` opens TLS connections, and has the client's certificate.  ``user`` and
+    ``password`` are for logging in.  Without a ``user``, the client does not log in.
+    """
+
+    dialer: TlsDialer | None = None
+    user: str = ""
+    password: str = attrs.field(default="", repr=False)
+
+
+ANONYMOUS = Credentials()
+
+
+class Client:
+    """A connection to one of several servers, opened when it is needed.  Create it with :func:`opened`."""
+
+    def __init__(
+        self,
+        addresses: Sequence[Address],
+        first: int,
+        environment: Environment,
+        nursery: trio.Nursery,
+        credentials: Credentials,
+    ) -> None:
+        self.member = first % len(addresses)
+        self._credentials = credentials
+        self._token = ""
+        self._addresses = addresses
+        self._environment = environment
+        self._log = make_logger(Silence(), environment.clock)
+        self._nursery = nursery
+        self._connection: Connection | None = None
+        self._life = trio.CancelScope()
+
+    async def send(self, request: Request, timeout: float = CALL_SECONDS) -> Answer:
+        """Send ``request`` and return the answer.  ``timeout`` is in seconds.
+
+        Raises :class:`Failed` or :class:`Unclear`.
+        """
+        path, message, answer = to_message(request)
+        ends = not isinstance(request, KeepAlive)
+        return to_answer(await self.call(path, message, answer, timeout, ends=ends))
+
+    async def call(
+        self,
+        path: str,
+        message: Message,
+        answer: type[Message],
+        timeout: float = CALL_SECONDS,
+        *,
+        ends: bool = True,
+    ) -> Any:
+        """Call the gRPC method ``path`` with one message, and return the first message of the response.
+
+        ``answer`` is the type of the response.  ``ends`` is False for methods that take a
+        stream of requests: the stream then stays open until the answer is there.
+
+        Raises :class:`Failed` or :class:`Unclear`.  After :class:`Unclear`, the next call
+        uses a new connection.
+        """
+        async with await self.stream(path, timeout) as stream:
+            try:
+                await stream.send(message.SerializeToString())
+                if ends:
+                    stream.end()
+                payload = await stream.receive()
+                if ends and payload is not None:
+                    await stream.receive()  # the status
+            except StatusError as error:
+                self.note_end(error.message)
+                outcome = classify(error)
+                if isinstance(outcome, Unclear):
+                    self.disconnect()
+                raise outcome from error
+        if payload is None:
+            raise Unclear("the call succeeded, but had no answer")
+        try:
+            return answer.FromString(payload)
+        except DecodeError as error:
+            raise Unclear(f"the answer cannot be decoded: {error}") from error
+
+    async def stream(self, path: str, timeout: float | None = None) -> ClientStream:
+        """Start a streaming call.  Raises :class:`Failed`."""
+        connection = await self._connected()
+        try:
+            if self._credentials.user and not self._token:
+                self._token = await self._log_in(connection)
+            metadata = [("token", self._token.encode())] if self._token else []
+            return connection.stream(path, metadata, timeout)
+        except StatusError as error:
+            self.disconnect()
+            raise Failed(f"not sent: {error.message}") from error
+
+    def note_end(self, reason: str) -> None:
+        """Log in again before the next call, if a call has ended for a ``reason`` that requires this."""
+        if _LOGIN_LOST in reason:
+            self._token = ""
+
+    async def _log_in(self, connection: Connection) -> str:
+        """Return a new token, which is valid on all members.  Raises :class:`StatusError`."""
+        request = rpc_pb2.AuthenticateRequest(
+            name=self._credentials.user, password=self._credentials.password
+        )
+        answer = await connection.unary(
+            "/etcdserverpb.Auth/Authenticate", request.SerializeToString(), timeout=LOGIN_SECONDS
+        )
+        return rpc_pb2.AuthenticateResponse.FromString(answer).token
+
+    def move(self, member: int | None = None) -> None:
+        """Use ``member`` from now on, or the next member if none is given."""
+        self.disconnect()
+        self.member = (self.member + 1 if member is None else member) % len(self._addresses)
+
+    def disconnect(self) -> None:
+        """Close the connection.  Calls in progress raise :class:`Unclear`."""
+        self._life.cancel()
+        self._connection = None
+
+    async def _connected(self) -> Connection:
+        if self._connection is not None:
+            return self._connection
+        address = self._addresses[self.member]
+        life = self._life = trio.CancelScope()
+        try:
+            with trio.fail_after(CONNECT_SECONDS):
+                connection: Connection = await self._nursery.start(self._keep, address, life)
+        except (OSError, trio.TooSlowError) as error:
+            raise Failed(f"not sent: no connection to {address.host}:{address.port}: {error}") from error
+        self._connection = connection
+        return connection
+
+    async def _keep(
+        self,
+        address: Address,
+        life: trio.CancelScope,
+        task_status: trio.TaskStatus[Connection] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        with life:
+            async with connect(
+                self._environment,
+                address.host,
+                address.port,
+                self._log,
+                limits=_LIMITS,
+                dialer=self._credentials.dialer,
+            ) as connection:
+                task_status.started(connection)
+                await trio.sleep_forever()
+
+
+@asynccontextmanager
+async def opened(
+    addresses: Sequence[Address],
+    first: int,
+    environment: Environment,
+    credentials: Credentials = ANONYMOUS,
+) -> AsyncIterator[Client]:
+    """Provide a client of the servers at ``addresses``.  It uses the one with index ``first`` first.
+
+    Only one task may use the client.
+    """
+    failure: Exception | None = None
+    async with trio.open_nursery() as nursery:
+        try:
+            yield Client(addresses, first, environment, nursery, credentials)
+        except Exception as error:
+            # Raise it outside the nursery, which would wrap it in an exception group.  The caller knows
+            # nothing about this nursery.
+            failure = error
+        nursery.cancel_scope.cancel()
+    if failure is not None:
+        raise failure

@@ -1,0 +1,117 @@
+"""A client of a workload that records all its requests in the history."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+import trio
+
+from ..history import FAILED, OK, UNKNOWN, Operation, Recorder
+from ..model import WHOLE, Answer, Put, Request, shortened
+from .client import CALL_SECONDS, CallError, Client, Failed, Unclear
+from .watching import Watcher
+
+PATIENCE_SECONDS = 0.2
+"""How long a client waits after an error before its next request."""
+
+
+class Session:
+    """One client.  It sends one request at a time, and records each one.
+
+    With access control, ``root`` sends requests of the same client as the user root.
+    """
+
+    def __init__(
+        self,
+        process: int,
+        workload: str,
+        client: Client,
+        recorder: Recorder,
+        interval: Callable[[], float],
+        *,
+        root: Session | None = None,
+    ) -> None:
+        self.root = root or self
+        self.process = process
+        self._workload = workload
+        self._client = client
+        self._recorder = recorder
+        self._interval = interval
+        self._values = 0
+        self._watchers = 0
+
+    def unique(self) -> str:
+        """Return a value that no other request writes."""
+        self._values += 1
+        return f"{self.process}.{self._values}"
+
+    def watcher(self, key: str = WHOLE, end: str = WHOLE, **more: Any) -> Watcher:
+        """Return a new watcher of a range.
+
+        It uses the connection of this client, so the client can do nothing else while the
+        watcher runs.
+        """
+        self._watchers += 1
+        name = f"{self._workload} {self.process}.{self._watchers}"
+        return Watcher(name, self._recorder, self._client, key, end, **more)
+
+    def move(self) -> None:
+        """Use the next member from now on."""
+        self._client.move()
+
+    async def pace(self) -> None:
+        """Wait until it is time for the next request."""
+        await trio.sleep(self._interval())
+
+    async def do(self, request: Request, note: str = "", timeout: float = CALL_SECONDS) -> Answer | None:
+        """Send ``request``.  Return its answer, or None if it failed or its result is unknown.
+
+        After an unknown result, or if the member could not be reached, the next request
+        goes to the next member.  ``note`` is stored with the request in the history.
+        ``timeout`` is in seconds.
+        """
+        number, invoked, member = self._recorder.next_id(), self._recorder.now(), self._client.member
+        outcome, answer, error = UNKNOWN, None, "the run ended"
+        try:
+            answer = await self._client.send(request, timeout)
+            outcome, error = OK, ""
+        except CallError as failure:
+            outcome, error = (FAILED if isinstance(failure, Failed) else UNKNOWN), str(failure)
+            if isinstance(failure, Unclear) or error.startswith("not sent"):
+                self._client.move()
+        finally:
+            returned = None if outcome == UNKNOWN else self._recorder.now()
+            self._recorder.add(
+                Operation(
+                    id=number,
+                    process=self.process,
+                    member=member,
+                    workload=self._workload,
+                    request=_shortened(request),
+                    invoked=invoked,
+                    returned=returned,
+                    outcome=outcome,
+                    answer=answer,
+                    error=error,
+                    note=note,
+                )
+            )
+        if answer is None:
+            await trio.sleep(PATIENCE_SECONDS)
+        return answer
+
+
+def _shortened(request: Request) -> Request:
+    return attrs.evolve(request, value=shortened(request.value)) if isinstance(request, Put) else request
+
+
+def pacing(rng: random.Random, mean: float) -> Callable[[], float]:
+    """Return a function that returns random pauses with the given ``mean``, in seconds.
+
+    The pauses are random, so that the clients do not send their requests at the same
+    moment.
+    """
+    return lambda: rng.uniform(0.2, 1.8) * mean

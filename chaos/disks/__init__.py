@@ -1,0 +1,1 @@
+"""The disks of the members: slow and failing syncs, power cuts, and damaged files."""

@@ -1,0 +1,447 @@
+"""A cluster of real processes: their folders, ports and logs, and all ways to stop them.
+
+All methods can be called in any state of a member, because faults overlap.  For example,
+one fault may have killed a member that the next one wants to pause.  All processes are
+killed at the end of the ``async with`` block.
+"""
+
+from __future__ import annotations
+
+import random
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from functools import partial
+from pathlib import Path
+
+import attrs
+import trio
+
+from rusd import StartError
+from rusd.control.crash_points import PANIC_STATUS
+from rusd.testing.ports import free_port, free_ports
+from rusd.testing.process import Program, ServerProcess
+
+from ..clients.client import Address
+from ..disks.power import Loss, PageCache
+from ..disks.syscalls import DiskGate
+from ..history import PAUSED, RUNNING, STOPPED
+from ..network.links import Network
+from ..network.proxy import APPLICATION, Directory, Proxy, open_listeners
+from .clocks import Clocks
+from .last_words import find_cause
+from .security import MEMBER, Security
+from .server import founding_id
+
+START_SECONDS = 60.0
+"""How long a member may take to answer after its first start."""
+STOP_SECONDS = 15.0
+POLL_SECONDS = 0.02
+EXIT_POLL_SECONDS = 0.05
+LAST_WORDS_BYTES = 1024 * 1024
+
+ClusterError = StartError
+"""Raised if a member cannot be started."""
+
+
+OnChange = Callable[[int, str], None]
+"""Is called with the index of a member and the new state of its process (see :mod:`chaos.history`)."""
+
+
+@attrs.frozen
+class Equipment:
+    """What the members need from their start on, so that certain faults are possible.
+
+    With ``caches``, their unsynced data is known, which needs control of their disks.  ``clocks`` and
+    ``crash_points`` work only for rusd.
+    """
+
+    caches: bool = False
+    clocks: bool = False
+    crash_points: bool = False
+
+
+@attrs.define(eq=False)
+class Member(ServerProcess):
+    """One member and its process.  The other members reach it at ``proxy_port``."""
+
+    index: int
+    client_port: int
+    peer_port: int
+    proxy_port: int
+    folder: Path
+    name: str
+    scheme: str = "http"
+    id: int = 0
+    generation: int = 0
+    application_port: int = 0
+    """A port for the clients of the user's application, behind a proxy.  It is 0 if there is none."""
+    certificate: str = MEMBER
+    """The certificate that it is started with: see :mod:`chaos.members.security`."""
+    wanted: bool = False
+    """Whether it should be running.  If it should, but is not, it has exited without a fault."""
+    belongs: bool = True
+    """Whether it is listed in ``--initial-cluster`` of the members that are started from now on."""
+    may_panic: bool = False
+    """Whether a fault waits for it to die at a crash point."""
+    cache: PageCache | None = None
+    clocks: Clocks | None = None
+    gofail_port: int = 0
+    """These three are for the :class:`Equipment`."""
+    log_start: int = 0
+    """The offset in its log at which its latest process began."""
+
+    @property
+    def peer_url(self) -> str:
+        """The URL that the other members use."""
+        return f"{self.scheme}://127.0.0.1:{self.proxy_port}"
+
+    def last_words(self) -> str:
+        """Return the error with which its latest process has ended, or else the end of its log."""
+        with self.log_path.open("rb") as log:
+            start = log.seek(max(self.log_start, self.log_path.stat().st_size - LAST_WORDS_BYTES))
+            if start > self.log_start:
+                log.readline()
+            return find_cause(log.read().decode(errors="replace"))
+
+
+class Cluster:
+    """A cluster.  Create it with :func:`running`."""
+
+    def __init__(
+        self,
+        server: Program,
+        members: Sequence[Member],
+        proxy: Proxy,
+        token: str,
+        more: Sequence[str],
+        *,
+        security: Security,
+        on_change: OnChange,
+        equipment: Equipment | None = None,
+    ) -> None:
+        self._equipment = equipment or Equipment()
+        self._on_change = on_change
+        self._states: dict[int, str] = {}
+        self.server = server
+        self.security = security
+        self.members = list(members)
+        self.proxy = proxy
+        self.network = proxy.network
+        self._token = token
+        self._more = list(more)
+        self.detours: dict[int, Address] = {}
+        """For some members, another address that clients use instead, by the member's index."""
+        self.gates: dict[int, DiskGate] = {}
+        """The control of each member's disk, if :meth:`hold_gates` was called."""
+        self._gate_nursery: trio.Nursery | None = None
+        for member in members:
+            self._know(member, founding_id(member.peer_url, token))
+        proxy.directory.pids = self.pids
+
+    @property
+    def size(self) -> int:
+        return len(self.members)
+
+    @property
+    def addresses(self) -> list[Address]:
+        """The addresses at which the members listen for clients."""
+        return [
+            self.detours.get(member.index, Address("127.0.0.1", member.client_port))
+            for member in self.members
+        ]
+
+    @property
+    def application_urls(self) -> list[str]:
+        """The URLs for the clients of the user's application."""
+        return [f"{member.scheme}://127.0.0.1:{member.application_port}" for member in self.members]
+
+    def pids(self) -> dict[int, int]:
+        """Return the process id of each running member."""
+        return {member.index: member.pid for member in self.members if member.running}
+
+    # -- life and death -----------------------------------------------------------------
+
+    def launch(self, index: int, *, crash_points: str = "") -> None:
+        """Start a member, unless it is running.  Do not wait until it answers.
+
+        ``crash_points`` are set from its start on, and have the form of ``GOFAIL_FAILPOINTS``.
+        """
+        member = self.members[index]
+        member.wanted = True
+        if member.running:
+            return
+        self._notice_exit(member)
+        if (old_gate := self.gates.get(index)) is not None:
+            old_gate.close()
+        variables = self._equip(member, crash_points)
+        member.program = attrs.evolve(self.server, environment={**self.server.environment, **variables})
+        member.token, member.existing = self._token, member.generation > 0
+        member.initial_cluster = [f"{one.name}={one.peer_url}" for one in self.members if one.belongs]
+        member.advertised_client_port = member.application_port
+        gate = DiskGate(member.cache) if self._gate_nursery is not None else None
+        more = [*self._more, *self.security.flags(member.certificate)]
+        member.log_start = member.log_path.stat().st_size if member.log_path.exists() else 0
+        member.launch(more, None if gate is None else gate.prepare())
+        self._change(index, RUNNING)
+        if gate is not None and self._gate_nursery is not None:
+            self.gates[index] = gate
+            self._gate_nursery.start_soon(gate.serve)
+
+    def _equip(self, member: Member, crash_points: str) -> dict[str, str]:
+        """Give a member its :class:`Equipment`, and return the environment variables for that."""
+        variables: dict[str, str] = {}
+        if self._equipment.caches and self._gate_nursery is not None:
+            member.cache = member.cache or PageCache(member.data_dir)
+        if self._equipment.clocks:
+            member.clocks = member.clocks or Clocks(member.folder)
+            variables |= member.clocks.variables(self.server.environment)
+        if self._equipment.crash_points:
+            member.gofail_port = member.gofail_port or free_port()
+            variables |= {"GOFAIL_HTTP": f"127.0.0.1:{member.gofail_port}", "GOFAIL_FAILPOINTS": crash_points}
+        return variables
+
+    def hold_gates(self, nursery: trio.Nursery) -> None:
+        """Control the disks of all members that are started from now on, with tasks in ``nursery``."""
+        self._gate_nursery = nursery
+
+    async def kill(self, index: int) -> None:
+        """Send SIGKILL, and wait until the process has exited."""
+        await self._end(index, signal.SIGKILL)
+
+    async def terminate(self, index: int) -> None:
+        """Send SIGTERM, and wait until the process has exited.  Kill it if this takes too long."""
+        await self._end(index, signal.SIGTERM)
+
+    async def _end(self, index: int, number: signal.Signals) -> None:
+        member = self.members[index]
+        member.wanted = False
+        if not member.running:
+            return
+        member.send_signal(number)
+        # Without the shield, a cancelled fault would find the dying process running, and not start it again.
+        with trio.CancelScope(shield=number == signal.SIGKILL):
+            if not await _ends(member.process, STOP_SECONDS):
+                member.kill()
+        self._change(index, STOPPED)
+
+    def can_lose_power(self, index: int) -> bool:
+        """Return whether the unsynced data of a member is known."""
+        cache = self.members[index].cache
+        return cache is not None and not cache.obstacle
+
+    def cut_power(self, indexes: Sequence[int], rng: random.Random, survival: float) -> Loss:
+        """Kill members at the same moment.  Each unsynced change survives with the probability ``survival``.
+
+        This blocks, so that no other fault can start a member in between.
+        """
+        for index in indexes:
+            self.members[index].send_signal(signal.SIGKILL)
+        loss = Loss()
+        for index in indexes:
+            self._kill_now(index)
+            if cache := self.members[index].cache:
+                loss += cache.cut(rng, survival)
+        return loss
+
+    @contextmanager
+    def changing_files(self, index: int) -> Iterator[None]:
+        """Kill a member, so that a block without ``await`` can change its files.  They are durable then."""
+        self._kill_now(index)
+        yield
+        if cache := self.members[index].cache:
+            cache.write_back()
+
+    def _kill_now(self, index: int) -> None:
+        self.members[index].wanted = False
+        self.members[index].kill()
+        self._change(index, STOPPED)
+
+    def let_end(self, index: int) -> None:
+        """Allow the member to exit, until it is launched again."""
+        self.members[index].wanted = False
+
+    async def ends(self, index: int, seconds: float) -> bool:
+        """Return whether the current process of the member exits within ``seconds``."""
+        ended = await _ends(self.members[index].process, seconds)
+        if ended:
+            self._change(index, STOPPED)
+        return ended
+
+    def pause(self, index: int) -> None:
+        """Send SIGSTOP."""
+        member = self.members[index]
+        if member.running:
+            member.send_signal(signal.SIGSTOP)
+            self._change(index, PAUSED)
+
+    def resume(self, index: int) -> None:
+        """Send SIGCONT."""
+        member = self.members[index]
+        if member.running and member.paused:
+            member.send_signal(signal.SIGCONT)
+            self._change(index, RUNNING)
+
+    async def notice_exits(self) -> None:
+        """Report each exit of a member at once, whether a fault has caused it or not, until cancelled."""
+        while True:
+            await trio.sleep(EXIT_POLL_SECONDS)
+            for member in self.members:
+                self._notice_exit(member)
+
+    def _notice_exit(self, member: Member) -> None:
+        if member.process is not None and not member.running:
+            self._change(member.index, STOPPED)
+
+    def _change(self, index: int, state: str) -> None:
+        if self._states.get(index) != state:
+            self._states[index] = state
+            self._on_change(index, state)
+
+    def died(self) -> list[Member]:
+        """Return the members that have exited without a fault."""
+        return [
+            member
+            for member in self.members
+            if member.wanted
+            and not member.running
+            and not (member.may_panic and member.process and member.process.returncode == PANIC_STATUS)
+        ]
+
+    def id_of(self, index: int) -> int:
+        """Return the id that the cluster uses for the member."""
+        return self.members[index].id
+
+    def renew(self, index: int, member_id: int) -> None:
+        """Let a member start as a new one: with the id ``member_id``, another name and an empty folder.
+
+        Call this after the old one was removed from the cluster.
+        """
+        member = self.members[index]
+        member.generation += 1
+        member.name = f"n{index}.{member.generation}"
+        member.folder = member.folder.parent / member.name
+        if member.cache is not None:
+            member.cache.close()
+        member.cache = member.clocks = None
+        self._know(member, member_id)
+
+    def prepare(self) -> Member:
+        """Prepare an additional member.  Add its ``peer_url`` to the cluster, then call :meth:`joins`.
+
+        It has no proxy, so faults of the network do not affect it.
+        """
+        index = self.size
+        client_port, peer_port = free_ports(2)
+        folder = self.members[0].folder.parent / f"n{index}"
+        member = Member(
+            index,
+            client_port,
+            peer_port,
+            peer_port,
+            folder,
+            folder.name,
+            scheme=self.security.scheme,
+            generation=1,
+        )
+        member.belongs = False
+        self.members.append(member)
+        return member
+
+    def joins(self, index: int, member_id: int) -> None:
+        """Start a member that was added to the cluster with the id ``member_id``."""
+        self.members[index].belongs = True
+        self._know(self.members[index], member_id)
+        self.launch(index)
+
+    async def leaves(self, index: int) -> None:
+        """Stop a member that was removed from the cluster."""
+        self.members[index].belongs = False
+        await self.kill(index)
+
+    def _know(self, member: Member, member_id: int) -> None:
+        member.id = member_id
+        self.proxy.directory.ids[f"{member_id:x}"] = member.index
+
+    def stop_all(self) -> None:
+        """Kill all members."""
+        for member in self.members:
+            member.wanted = False
+            member.send_signal(signal.SIGKILL)
+        for member in self.members:
+            member.kill()
+            if member.cache is not None:
+                member.cache.close()
+
+
+@asynccontextmanager
+async def running(
+    server: Program,
+    size: int,
+    folder: Path,
+    *,
+    token: str = "chaos",
+    more: Sequence[str] = (),
+    gated: bool = False,
+    proxied: bool = True,
+    application: bool = False,
+    security: Security | None = None,
+    on_change: OnChange = lambda _member, _state: None,
+    equipment: Equipment | None = None,
+) -> AsyncIterator[Cluster]:
+    """Start a new cluster.  It may not answer yet.  Data and logs are in ``folder``.
+
+    If ``gated``, the tool controls the disks of the members (see :mod:`chaos.disks.syscalls`).
+    If not ``proxied``, the members communicate directly, which is faster, but faults of the
+    network are impossible.  For an ``application``, each member gets a second port for
+    clients, behind a proxy.  ``more`` are additional flags for every member.  ``security`` is for
+    a cluster with TLS or access control.
+    """
+    security = security or Security()
+    listeners = await open_listeners(size) if proxied else []
+    ports = free_ports(2 * size)
+    advertised = [port for _, port in listeners] or ports[1::2]
+    members = [
+        Member(
+            index,
+            ports[2 * index],
+            ports[2 * index + 1],
+            advertised[index],
+            folder / f"n{index}",
+            f"n{index}",
+            security.scheme,
+        )
+        for index in range(size)
+    ]
+    proxy = Proxy(Network(), Directory())
+    cluster = Cluster(
+        server, members, proxy, token, more, security=security, on_change=on_change, equipment=equipment
+    )
+    async with trio.open_nursery() as nursery:
+        for member, (listener, _) in zip(members, listeners, strict=False):  # not proxied: no listeners
+            await nursery.start(proxy.serve, member.index, listener, member.peer_port)
+        if application:
+            for member, (listener, port) in zip(members, await open_listeners(size), strict=True):
+                member.application_port = port
+                await nursery.start(
+                    partial(proxy.serve, member.index, listener, member.client_port, sender=APPLICATION)
+                )
+        if gated or (equipment is not None and equipment.caches):
+            cluster.hold_gates(nursery)
+        nursery.start_soon(cluster.notice_exits, name="notice exits")
+        try:
+            for member in members:
+                cluster.launch(member.index)
+            yield cluster
+        finally:
+            cluster.stop_all()
+            nursery.cancel_scope.cancel()
+
+
+async def _ends(process: subprocess.Popen[bytes] | None, seconds: float) -> bool:
+    """Wait until ``process`` has exited.  Return whether it did so within ``seconds``."""
+    with trio.move_on_after(seconds):
+        while process is not None and process.poll() is None:
+            await trio.sleep(POLL_SECONDS)
+    return process is None or process.poll() is not None

@@ -1,0 +1,290 @@
+"""The network between the members: a TCP proxy in front of each member's peer port.
+
+The members know only the addresses of the proxies, so all their traffic passes through this
+module.  On a connection between A and B, data from A to B follows the rules of the link
+A→B, and data from B to A those of the link B→A.  It does not matter which of them has
+opened the connection.  The rules are in :mod:`chaos.network.links`.
+
+The proxy cannot lose, duplicate or reorder messages, because TCP does not do this either.
+The simulation in ``tests/simulation`` can.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import struct
+from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol
+
+import attrs
+import trio
+
+from .links import Link, Network, Way
+from .sender import HEAD_BYTES, owner_of_port, read_head
+
+PIECE_BYTES = 64 * 1024
+AHEAD_BYTES = 1024 * 1024
+HEAD_SECONDS = 5.0
+APPLICATION = -1
+"""The sender of all connections to the ports that are for the application of a user."""
+
+
+@attrs.define
+class Directory:
+    """Identifies the members by their ids (in hexadecimal) and by their processes.
+
+    The ids become known over time.
+    """
+
+    ids: dict[str, int] = attrs.Factory(dict)
+    pids: Callable[[], Mapping[int, int]] = dict
+
+
+class Tap(Protocol):
+    """Sees one connection as the application does: requests when they leave it, answers when they arrive."""
+
+    def from_client(self, data: bytes) -> None: ...
+
+    def from_server(self, data: bytes) -> None: ...
+
+    def client_left(self) -> None:
+        """The application has closed its end."""
+
+    def close(self, *, refused: bool) -> None:
+        """The connection is over.  If it was ``refused``, nothing has reached the member."""
+
+
+@attrs.define(eq=False)
+class Connection:
+    """One connection through the proxy.
+
+    ``near`` is the side of the member that has opened it, ``far`` the side of the receiver.
+    If ``swallowing`` is true, the receiver is gone, and all data is dropped.
+    """
+
+    receiver: int
+    near: trio.SocketStream
+    far: trio.SocketStream | None = None
+    sender: int | None = None
+    scope: trio.CancelScope = attrs.Factory(trio.CancelScope)
+    swallowing: bool = False
+    tap: Tap | None = None
+    refused: bool = False
+
+
+class _ReadAhead:
+    """Reads from the application while its link is cut or slow, up to ``AHEAD_BYTES``.
+
+    The tap would otherwise learn too late when the application has sent a call, and when it has given up.
+    """
+
+    def __init__(self, stream: trio.SocketStream, tap: Tap) -> None:
+        self._stream = stream
+        self._tap = tap
+        self._buffer = bytearray()
+        self._has_ended = False
+        self._is_broken = False
+        self._changed = trio.lowlevel.ParkingLot()
+
+    async def fill(self) -> None:
+        """Read until the application closes its end."""
+        try:
+            while piece := await self._stream.receive_some(PIECE_BYTES):
+                self._tap.from_client(piece)
+                self._buffer += piece
+                self._changed.unpark_all()
+                while len(self._buffer) >= AHEAD_BYTES:
+                    await self._changed.park()
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            self._is_broken = True
+        self._tap.client_left()
+        self._has_ended = True
+        self._changed.unpark_all()
+
+    async def receive_some(self, most: int) -> bytes:
+        """Return the next bytes, as the stream itself would."""
+        while not self._buffer and not self._has_ended:
+            await self._changed.park()
+        if not self._buffer and self._is_broken:
+            raise trio.BrokenResourceError
+        piece = bytes(self._buffer[:most])
+        del self._buffer[:most]
+        self._changed.unpark_all()
+        return piece
+
+
+class Proxy:
+    """The proxies of all members, and the faults that affect existing connections."""
+
+    def __init__(self, network: Network, directory: Directory) -> None:
+        self.network = network
+        self.directory = directory
+        self._connections: set[Connection] = set()
+        self._open_tap: Callable[[int], Tap] | None = None
+
+    def observe(self, open_tap: Callable[[int], Tap]) -> None:
+        """Show each new connection of the application to a tap.  ``open_tap`` gets the member's index."""
+        self._open_tap = open_tap
+
+    def close_taps(self) -> None:
+        """Stop observing, also the connections that are still open."""
+        self._open_tap = None
+        for connection in self._connections:
+            if connection.tap is not None:
+                connection.tap.close(refused=False)
+
+    async def serve(
+        self,
+        receiver: int,
+        listener: trio.SocketListener,
+        target_port: int,
+        *,
+        sender: int | None = None,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Forward connections of ``listener`` to ``target_port`` of member ``receiver``, until cancelled.
+
+        All of them come from ``sender``.  If it is None, the first bytes of each connection
+        reveal its sender.
+        """
+
+        async def handle(stream: trio.SocketStream) -> None:
+            connection = Connection(receiver, stream, sender=sender)
+            if sender == APPLICATION and self._open_tap is not None:
+                connection.tap = self._open_tap(receiver)
+            self._connections.add(connection)
+            try:
+                with connection.scope:
+                    await self._carry(connection, target_port)
+            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+                pass  # one of the two ends has closed the connection
+            finally:
+                self._connections.discard(connection)
+                if connection.tap is not None:
+                    connection.tap.close(refused=connection.refused)
+                for leg in (connection.near, connection.far):
+                    if leg is not None:
+                        leg.socket.close()
+
+        async with trio.open_nursery() as nursery:
+            task_status.started()
+            await trio.serve_listeners(handle, [listener], handler_nursery=nursery)
+
+    # -- faults -------------------------------------------------------------------------
+
+    def reset(self, ways: Iterable[Way]) -> int:
+        """Reset all connections on the links ``ways``.  Return their number."""
+        return self.drop(self._between(ways))
+
+    def drop(self, connections: Iterable[Connection]) -> int:
+        """Reset those of ``connections`` that still exist, at both ends.  Return their number."""
+        broken = [one for one in connections if one in self._connections]
+        for connection in broken:
+            for leg in (connection.near, connection.far):
+                if leg is not None:
+                    _send_reset(leg)
+            connection.scope.cancel()
+        return len(broken)
+
+    def half_open(self, ways: Iterable[Way]) -> list[Connection]:
+        """Close the far end of all connections on the links ``ways``, without notice to the near end.
+
+        Returns the connections.  The caller must end them with :meth:`drop`, as TCP
+        keep-alive would do in a real network.
+        """
+        broken = self._between(ways)
+        for connection in broken:
+            connection.swallowing = True
+            if connection.far is not None:
+                _send_reset(connection.far)
+                connection.far.socket.close()
+        return broken
+
+    def _between(self, ways: Iterable[Way]) -> list[Connection]:
+        wanted = set(ways)
+        return [one for one in self._connections if (one.sender, one.receiver) in wanted]
+
+    # -- carrying --------------------------------------------------------------------------
+
+    async def _carry(self, connection: Connection, target_port: int) -> None:
+        head = b""
+        if connection.sender is None:
+            head = await self._identify(connection)
+            if not head:
+                return
+        there = self.network.link(connection.sender, connection.receiver)
+        back = self.network.link(connection.receiver, connection.sender)
+        async with trio.open_nursery() as nursery:
+            source: trio.SocketStream | _ReadAhead = connection.near
+            if connection.tap is not None:
+                source = _ReadAhead(connection.near, connection.tap)
+                nursery.start_soon(
+                    source.fill, name=f"read the application's calls to n{connection.receiver}"
+                )
+            await there.passage(len(head))
+            try:
+                connection.far = far = await trio.open_tcp_stream("127.0.0.1", target_port)
+                if head:
+                    await far.send_all(head)
+            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+                connection.refused = True
+                nursery.cancel_scope.cancel()
+                return
+            nursery.start_soon(self._pump, connection, source, far, there)
+            nursery.start_soon(self._pump, connection, far, connection.near, back)
+
+    async def _identify(self, connection: Connection) -> bytes:
+        """Read from the connection until its sender is known, or cannot be found.  Return the data."""
+        data = b""
+        with trio.move_on_after(HEAD_SECONDS):
+            while not (head := read_head(data)).complete and len(data) < HEAD_BYTES:
+                piece = await connection.near.receive_some(PIECE_BYTES)
+                if not piece:
+                    return data
+                data += piece
+        head = read_head(data)
+        connection.sender = self.directory.ids.get(head.sender)
+        if connection.sender is None:
+            port = connection.near.socket.getpeername()[1]
+            connection.sender = owner_of_port(port, self.directory.pids())
+        return data
+
+    async def _pump(
+        self,
+        connection: Connection,
+        source: trio.SocketStream | _ReadAhead,
+        sink: trio.SocketStream,
+        link: Link,
+    ) -> None:
+        try:
+            while piece := await source.receive_some(PIECE_BYTES):
+                await link.passage(len(piece))
+                if not connection.swallowing:
+                    if connection.tap is not None and sink is connection.near:
+                        connection.tap.from_server(piece)
+                    await sink.send_all(piece)
+            if not connection.swallowing:
+                await sink.send_eof()
+                return
+        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            if not connection.swallowing:
+                connection.scope.cancel()
+                return
+        if sink is not connection.near:
+            connection.scope.cancel()  # the near end has closed it as well
+
+
+def _send_reset(stream: trio.SocketStream) -> None:
+    """Make the following ``close()`` reset the connection."""
+    with contextlib.suppress(OSError, trio.ClosedResourceError):  # already closed
+        stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+
+async def open_listeners(count: int) -> list[tuple[trio.SocketListener, int]]:
+    """Open ``count`` listeners on free loopback ports.  Return them together with their ports."""
+    opened = []
+    for _ in range(count):
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        opened.append((listener, int(listener.socket.getsockname()[1])))
+    return opened

@@ -1,0 +1,117 @@
+"""The program of a user that works with the cluster while faults happen."""
+
+from __future__ import annotations
+
+import re
+import signal
+import subprocess
+from collections import deque
+from collections.abc import Callable, Mapping
+
+import trio
+
+from rusd.testing.commands import Family
+
+from ..history import Output, Recorder
+from ..words import counted, cut
+
+STOP_SECONDS = 5.0
+DRAIN_SECONDS = 1.0
+LINE_BYTES = 64 * 1024
+"""A longer line is passed on in pieces."""
+TERMINATED = "still ran at the end of the time"
+
+OnLine = Callable[[str, bool], None]
+"""Is called with each line of the command, and whether it is from standard error."""
+
+_ESCAPES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x08\x0b-\x1f\x7f]")
+
+
+async def play_application(
+    command: str, variables: Mapping[str, str], seconds: float, on_line: OnLine | None = None
+) -> str:
+    """Run a shell command with additional environment ``variables``, for at most ``seconds``.
+
+    Its output goes to ``on_line``, or else to the terminal.  Returns what went wrong, or an empty text if
+    the exit status was 0.
+    """
+    pipe = None if on_line is None else subprocess.PIPE
+    family = Family()
+    process = await trio.lowlevel.open_process(
+        command, shell=True, stdout=pipe, stderr=pipe, **family.options(variables)
+    )
+    family.adopt(process.pid)
+    status = None
+    async with trio.open_nursery() as readers:
+        for stream in (process.stdout, process.stderr):
+            if stream is not None and on_line is not None:
+                is_error = stream is process.stderr
+                readers.start_soon(_read_lines, stream, is_error, on_line, name="output of the command")
+        try:
+            with trio.move_on_after(seconds):
+                status = await process.wait()
+        finally:
+            with trio.CancelScope(shield=True):
+                await _stop(process, family)
+        # A process of another user may keep the pipes open.
+        readers.cancel_scope.deadline = trio.current_time() + DRAIN_SECONDS
+    if status is None:
+        return TERMINATED
+    if status < 0:
+        return f"was ended by signal {-status}"
+    return f"ended with exit status {status}" if status else ""
+
+
+async def _read_lines(stream: trio.abc.ReceiveStream, is_error: bool, on_line: OnLine) -> None:
+    rest = b""
+    try:
+        async with stream:
+            async for data in stream:
+                *lines, rest = (rest + data).split(b"\n")
+                if len(rest) >= LINE_BYTES:
+                    lines, rest = [*lines, rest], b""
+                for line in lines:
+                    on_line(line.decode(errors="replace"), is_error)
+    finally:
+        if rest:
+            on_line(rest.decode(errors="replace"), is_error)
+
+
+async def _stop(process: trio.Process, family: Family) -> None:
+    """Terminate everything that the command has started, and kill what remains."""
+    family.send(signal.SIGTERM)
+    with trio.move_on_after(STOP_SECONDS):
+        await process.wait()
+    await trio.to_thread.run_sync(family.kill)
+    with trio.move_on_after(STOP_SECONDS):
+        await process.wait()
+
+
+class Transcript:
+    """Records the first and the last ``most_lines`` lines of the command, cut to ``width`` characters."""
+
+    def __init__(self, recorder: Recorder, most_lines: int = 1000, width: int = 1000) -> None:
+        self._recorder = recorder
+        self._most_lines = most_lines
+        self._width = width
+        self._count = 0
+        self._last: deque[Output] = deque(maxlen=most_lines)
+
+    def add(self, line: str) -> None:
+        """Record ``line`` as a terminal would show it, but without colours."""
+        text = _ESCAPES.sub("", line.rstrip("\r").rpartition("\r")[2])
+        output = Output(self._recorder.now(), cut(text, self._width))
+        self._count += 1
+        if self._count <= self._most_lines:
+            self._recorder.add(output)
+        else:
+            self._last.append(output)
+
+    def close(self) -> None:
+        """Record the last lines."""
+        if (left_out := self._count - 2 * self._most_lines) > 0:
+            self._recorder.add(
+                Output(self._last[0].at, f"… {counted(left_out, 'more line')} in output.log …")
+            )
+        for output in self._last:
+            self._recorder.add(output)

@@ -1,0 +1,1 @@
+"""The files that show a result: the HTML page, the film, and JUnit XML."""

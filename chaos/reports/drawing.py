@@ -1,0 +1,160 @@
+"""What the pictures of the report share: a time axis, and rows for faults and members.
+
+All horizontal positions are percentages of the width, so the browser can scale a picture without scaling
+its text.  A label is shown only at widths where it fits (see :data:`STYLE`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Sequence
+from html import escape
+
+from ..history import History
+from .lives import lanes, reigns, states
+
+ROW, AXIS = 18, 18
+"""Heights in pixels."""
+LETTER = 6.6
+"""The usual width of a letter in pixels."""
+MOST_TICKS = 800
+MOST_ALARMS = 200
+
+_WIDTHS = [round(200 * 1.2**step) for step in range(44)]
+_STEPS = (86400, 21600, 3600, 600, 300, 60, 30, 10, 5, 1, 0.5, 0.1, 0.05)
+"""Seconds between two ticks.  Each is a multiple of the next."""
+
+STYLE = "".join(
+    f"@container (width < {width}px) {{ .from{step} {{ display: none; }} }}"
+    f"@container (width >= {width}px) {{ .below{step} {{ display: none; }} }}"
+    for step, width in enumerate(_WIDTHS)
+)
+"""Hides the class ``from3`` in a picture that is narrower than width number 3, and ``below3`` in others."""
+
+
+class Drawing:
+    """An SVG picture of ``end`` seconds, drawn from top to bottom.  It is at most ``widest`` pixels wide."""
+
+    def __init__(self, history: History, end: float, widest: int) -> None:
+        self.end = end
+        self.y = AXIS
+        self.parts: list[str] = []
+        self._history = history
+        self._widest = widest
+
+    def svg(self, alarms: Iterable[float]) -> str:
+        """Return the picture, in front of bands for the faults, and with a line at each of ``alarms``."""
+        height = self.y - AXIS
+        bands = [self._rect((one.begun, one.ended), AXIS, height, "band") for one in self._history.faults]
+        places = sorted({self._x(at) for at in alarms})[:MOST_ALARMS]
+        lines = [self._line(x, "alarm later") for x in places[1:]]
+        top = self._line(places[0], "alarm") if places else ""
+        return (
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="100%" height="{self.y + 4}">'
+            f"{self._axis()}{''.join([*bands, *lines, *self.parts])}{top}</svg>"
+        )
+
+    def faults(self) -> int:
+        """Add a row for faults, and more if some of them overlap.  Return the number of rows."""
+        rows = lanes(self._history.faults)
+        for row in rows:
+            for fault, following in zip(row, [*row[1:], None], strict=True):
+                title = f"{fault.name}, {fault.begun:.1f} s to {fault.ended:.1f} s: {fault.detail}"
+                self.bar((fault.begun, fault.ended), "fault", title)
+                until = self.end if following is None else following.begun
+                texts = [f"{fault.name}: {fault.detail}", fault.name, f"#{fault.number}"]
+                self.label((fault.begun, until), texts if fault.number else texts[:2])
+            self.y += ROW
+        return len(rows)
+
+    def members(self) -> list[int]:
+        """Add a row for each member, and return their indexes."""
+        leading = reigns(self._history)
+        lives = states(self._history, self.end)
+        for member, spans in lives.items():
+            for span in [*spans, *leading.get(member, ())]:
+                self.bar((span.begin, span.end), span.state, f"n{member}: {span.state} {span.detail}".strip())
+                if span.state == "leader":
+                    self.label((span.begin, span.end), [f"leader, {span.detail}", "leader"], "light")
+            self.y += ROW
+        return list(lives)
+
+    def bar(self, span: tuple[float, float], look: str, title: str, anchor: str = "") -> None:
+        """Add a bar to the current row."""
+        self.parts.append(self._rect(span, self.y + 1, ROW - 4, look, title, anchor=anchor))
+
+    def box(self, span: tuple[float, float], y: float, height: float, look: str, title: str) -> None:
+        """Add a rectangle."""
+        self.parts.append(self._rect(span, y, height, look, title))
+
+    def label(self, span: tuple[float, float], texts: Sequence[str], look: str = "") -> None:
+        """Add the first of ``texts`` that fits into ``span`` to the current row."""
+        begin, end = span
+        below = len(_WIDTHS)
+        for text in texts:
+            step = self._fits(len(text) * LETTER + 5, end - begin)
+            if step is not None and step < below:
+                classes = f"{look} from{step} below{below}".strip()
+                place = f'x="{self._x(begin)}%" dx="3" y="{self.y + 12}"'
+                self.parts.append(f'<text class="{classes}" {place}>{escape(text)}</text>')
+                below = step
+
+    def _fits(self, pixels: float, seconds: float) -> int | None:
+        """Return the number of the first width at which ``seconds`` are so many ``pixels`` wide."""
+        needed = pixels * self.end / seconds if seconds > 0 else math.inf
+        if needed > self._widest:
+            return None
+        return next((step for step, width in enumerate(_WIDTHS) if width >= needed), None)
+
+    def _axis(self) -> str:
+        ticks: dict[float, str] = {}
+        for seconds in (step for step in _STEPS if self.end / step <= MOST_TICKS):
+            for number in range(int(self.end / seconds) + 1):
+                at = round(number * seconds, 2)
+                text, x = f"{at:g} s", self._x(at)
+                pixels = len(text) * LETTER
+                # It needs room before the next tick, and before the right edge.
+                steps = self._fits(max(pixels + 12, 48), seconds), self._fits(pixels, self.end - at)
+                if at not in ticks and steps[0] is not None and steps[1] is not None:
+                    ticks[at] = (
+                        f'<g class="from{max(steps[0], steps[1])}">{self._line(x, "grid")}'
+                        f'<text x="{x}%" y="12">{text}</text></g>'
+                    )
+        return "".join(ticks.values())
+
+    def _line(self, x: float, look: str) -> str:
+        return f'<line class="{look}" x1="{x}%" x2="{x}%" y1="{AXIS - 3}" y2="{self.y}"/>'
+
+    def _rect(
+        self,
+        span: tuple[float, float],
+        y: float,
+        height: float,
+        look: str,
+        title: str = "",
+        *,
+        anchor: str = "",
+    ) -> str:
+        begin, end = span
+        width = max(0.0001, self._x(end - begin))
+        shape = (
+            f'<rect x="{self._x(begin)}%" y="{y:.1f}" width="{width}%" height="{height:.1f}" class="{look}"'
+        )
+        if anchor:
+            shape += f' id="{anchor}"'
+        return f"{shape}><title>{escape(title)}</title></rect>" if title else f"{shape}/>"
+
+    def _x(self, at: float) -> float:
+        return round(100 * at / self.end, 4)
+
+
+def picture(names: Iterable[tuple[float, str]], svg: str, look: str) -> str:
+    """Return ``svg`` beside a column of ``names``, each with the top of its row.  Only ``svg`` scrolls."""
+    texts, y = [], 0.0
+    for top, name in names:
+        texts.append(f'<div style="margin-top:{top - y:g}px">{escape(name)}</div>')
+        y = top + ROW
+    return (
+        f'<div class="picture {look}"><div class="names">{"".join(texts)}</div>'
+        f'<div class="window"><div class="rows">{svg}</div></div></div>'
+    )

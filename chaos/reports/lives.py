@@ -1,0 +1,81 @@
+"""What the pages of a report say about members and faults: who ran, who led, which faults came together."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+import attrs
+
+from ..history import RUNNING, Fault, History, Life, Status
+
+STATUS_SECONDS = 1.5
+"""A member is shown as the leader for this time after it has last said so."""
+
+
+@attrs.frozen
+class Span:
+    """A period of a member: one of the states in :mod:`chaos.history`, or "leader"."""
+
+    begin: float
+    end: float
+    state: str
+    detail: str = ""
+
+
+def states(history: History, end: float) -> dict[int, list[Span]]:
+    """Return when each member was running, paused and stopped, until the run's ``end``."""
+    changes: defaultdict[int, list[Life]] = defaultdict(list)
+    for life in history.of(Life):
+        changes[life.member].append(life)
+    for status in history.of(Status):  # a history without other information
+        if status.member not in changes:
+            changes[status.member].append(Life(status.member, 0.0, RUNNING))
+    spans: dict[int, list[Span]] = {}
+    for member, lives in sorted(changes.items()):
+        ends = [*(life.at for life in lives[1:]), end]
+        spans[member] = [
+            Span(life.at, until, life.state)
+            for life, until in zip(lives, ends, strict=True)
+            if until > life.at
+        ]
+    return spans
+
+
+def reigns(history: History) -> dict[int, list[Span]]:
+    """Return when each member has said that it is the leader."""
+    found: defaultdict[int, list[Span]] = defaultdict(list)
+    for status in history.of(Status):
+        if status.leader != status.member:
+            continue
+        own, term = found[status.member], f"term {status.term}"
+        if own and own[-1].detail == term and status.at - own[-1].end <= STATUS_SECONDS:
+            own[-1] = attrs.evolve(own[-1], end=status.at)
+        else:
+            own.append(Span(status.at, status.at, "leader", term))
+    return dict(found)
+
+
+def lanes(faults: Iterable[Fault]) -> list[list[Fault]]:
+    """Distribute faults over as few rows as possible, so that those in one row do not overlap."""
+    rows: list[list[Fault]] = []
+    for fault in sorted(faults, key=lambda one: one.begun):
+        for row in rows:
+            if row[-1].ended <= fault.begun:
+                row.append(fault)
+                break
+        else:
+            rows.append([fault])
+    return rows
+
+
+def circumstances(at: float, faults: Iterable[Fault]) -> str:
+    """Describe which faults were active at a time, or which one was the last before it."""
+    begun = [fault for fault in faults if fault.begun <= at]
+    active = [fault for fault in begun if fault.ended >= at]
+    if active:
+        return "during " + " and ".join(f"{fault.name} ({fault.detail})" for fault in active)
+    if not begun:
+        return "before the first fault"
+    last = max(begun, key=lambda fault: fault.ended)
+    return f"{at - last.ended:.1f} s after the end of {last.name} ({last.detail})"

@@ -1,0 +1,121 @@
+"""A run as a recording, which the page of :mod:`rusd.teaching.viewer` plays like a film.
+
+A history has no messages and no logs, because members don't tell.  The page shows who was up, who led, the
+faults, the cut links, the requests and the violations.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from ..checkers.judge import Verdict
+from ..checkers.repeats import find_doubts
+from ..history import PAUSED, RUNNING, STOPPED, Call, Cut, End, History, Life, Run, Status, Trouble
+from .report import headline
+from .shown import Shown, requests_of
+
+MOST_CALLS = 20_000
+"""Of longer histories, only every second, third … request is shown, and those of violations."""
+
+_STATES = {RUNNING: "up", PAUSED: "paused", STOPPED: "down"}
+
+
+def record(history: History, verdict: Verdict, back: str = "") -> dict[str, Any]:
+    """Return the recording, ready for JSON.  ``back`` is the file of the report.
+
+    The film of a failed run opens at its first violation.
+    """
+    runs = history.of(Run)
+    nodes = runs[0].nodes if runs else 1 + max((one.member for one in history.operations), default=0)
+    requests = requests_of(history)
+    events = [*_members(history), *_faults(history), *_links(history), *_calls(requests, verdict)]
+    last = max([0.0, *(one.ended for one in requests), *(end.at for end in history.of(End))])
+    notes = list(_notes(history, verdict, last))
+    recording = {
+        "format": 1,
+        "source": "chaos",
+        "title": verdict.word if verdict.passed else f"{verdict.word}: {headline(history, verdict)}",
+        "unit": "ms",
+        "members": [{"id": number + 1, "name": f"n{number}"} for number in range(nodes)],
+        "events": sorted([*events, *notes], key=lambda event: event["at"]),
+    }
+    if verdict.violations:
+        recording["start"] = min(note["at"] for note in notes if note["level"] == "wrong")
+    return recording | {"back": back} if back else recording
+
+
+def _event(at: float, kind: str, **fields: Any) -> dict[str, Any]:
+    return {"at": round(max(0.0, at) * 1000, 3), "kind": kind} | fields
+
+
+def _members(history: History) -> Iterator[dict[str, Any]]:
+    """Return when members were up, and what they have said about their leader, as far as it was new."""
+    known: dict[int, dict[str, Any]] = {}
+    for record in history.records:
+        match record:
+            case Life(member=member, state=state):
+                now: dict[str, Any] = {"state": _STATES[state]}
+                if state == RUNNING and known.get(member, {}).get("state") != "paused":
+                    now |= {"role": "follower", "leader": 0}  # a process that has just started
+            case Status(member=member):
+                now = {
+                    "role": "leader" if record.leader == member else "follower",
+                    "leader": record.leader + 1,
+                    "term": record.term,
+                    "commit": record.index,
+                }
+            case _:
+                continue
+        before = known.setdefault(member, {})
+        changed = {name: value for name, value in now.items() if before.get(name) != value}
+        before.update(now)
+        if changed:
+            yield _event(record.at, "member", member=member + 1, **changed)
+
+
+def _faults(history: History) -> Iterator[dict[str, Any]]:
+    for number, fault in enumerate(history.faults, 1):
+        yield _event(fault.begun, "fault", id=number, name=fault.name, text=f"{fault.name}: {fault.detail}")
+        yield _event(fault.ended, "fault", id=number, ended=True)
+
+
+def _links(history: History) -> Iterator[dict[str, Any]]:
+    """Return which links between members were cut.  The picture has no place for those of an application."""
+    for cut in history.of(Cut):
+        yield _event(
+            cut.at, "links", cut=[[one + 1, other + 1] for one, other in cut.ways if min(one, other) >= 0]
+        )
+
+
+def _calls(requests: Sequence[Shown], verdict: Verdict) -> Iterator[dict[str, Any]]:
+    violating = {number for violation in verdict.violations for number in violation.operations}
+    every = 1 + len(requests) // MOST_CALLS
+    for place, one in enumerate(requests):
+        call = one.record
+        if place % every and call.id not in violating:
+            continue
+        client = "application" if isinstance(call, Call) else one.client
+        yield _event(
+            call.invoked,
+            "call",
+            id=call.id,
+            client=client,
+            member=call.member + 1,
+            method=one.method,
+            text=one.text,
+        )
+        yield _event(one.ended, "call", id=call.id, outcome=call.outcome, answer=one.answer)
+
+
+def _notes(history: History, verdict: Verdict, last: float) -> Iterator[dict[str, Any]]:
+    """Return the violations and what was noticed.  A violation without a time is shown at ``last``."""
+    for violation in verdict.in_order:
+        text = f"{violation.rule}: {violation.text}"
+        at = last if violation.at is None else violation.at
+        yield _event(at, "note", text=text, level="wrong", calls=list(violation.operations))
+    for trouble in history.of(Trouble):
+        if not trouble.fatal:  # the others are violations
+            yield _event(trouble.at, "note", text=trouble.text, level="info")
+    for doubt in find_doubts(history):
+        yield _event(doubt.calls[-1].ended, "note", text=str(doubt), level="info")

@@ -1,0 +1,398 @@
+"""The HTML page that shows a run: what broke, and everything around it.
+
+Its first screen says only what is known.  A fault that was near in time is not named there, because only
+``--shrink`` can show that it matters.
+
+The page is a single file without external resources.  The pictures are SVG with tooltips.  All text from
+outside (keys, values, errors, names, output) is escaped.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from html import escape
+
+from ..checkers.judge import Verdict
+from ..checkers.repeats import Doubt, find_doubts
+from ..checkers.verdict import Violation
+from ..history import COMMAND, FAILED, OK, UNKNOWN, Call, Fault, History, Load, Output, Shrunk, Traffic
+from ..runs.shrink import describe
+from ..words import alike, counted, cut, listed
+from . import drawing
+from .lives import circumstances
+from .overview import overview
+from .shown import Shown, requests_of
+from .timeline import note_on_left_out, thin_out, timeline
+
+SHOWN_VIOLATIONS = 200
+SHOWN_DOUBTS = 50
+UNFOLDED = 3
+SHOWN_OPERATIONS_EACH = 5
+SHOWN_CALLS = 2_000
+LAST_LINES = 4
+"""The first screen has so many lines of a failed command's output."""
+LONGEST_TEXT = 300
+"""The first screen cuts a longer text, in characters."""
+
+_STYLE = """
+:root { color-scheme: light; }
+body { font: 15px/1.45 system-ui, sans-serif; margin: 0; padding: 1em 1.5em; color: #222; }
+h1 { font-size: 1.5em; line-height: 1.3; margin: 0 0 .4em; } h2 { font-size: 1.15em; margin: 1.8em 0 .5em; }
+h1 b { color: white; background: #7a5c00; border-radius: .25em; padding: .05em .4em; margin-right: .15em; }
+h1.PASS b { background: #2a7d2e; } h1.FAIL b { background: #b3261e; }
+h1, p, li, td, pre { overflow-wrap: break-word; } p, pre { margin: .45em 0; } summary { cursor: pointer; }
+header > *, .findings { max-width: 72rem; }
+small, .about { color: #555; } .about { font-size: .87em; margin-bottom: 1em; }
+code, pre { font-size: 13px; overflow-wrap: anywhere; white-space: pre-wrap; }
+pre { background: #f4f4f4; padding: .35em .6em; } code.flag { white-space: nowrap; }
+header p > code { display: inline-block; }
+.findings, .calls { padding: 0; margin: 0; list-style: none; }
+.findings > li { border-left: 4px solid #b3261e; padding-left: .7em; margin: .8em 0; }
+.findings > .doubt { border-color: #111; } .findings > .shrunk { border-color: #f2b263; }
+.findings p { margin: .2em 0; white-space: pre-line; }
+.calls li { margin: .15em 0; } .calls small { display: inline-block; }
+.calls .unknown { color: #6d3a96; } .calls .failed { color: #666; }
+.output { max-height: 70vh; overflow-y: auto; } .output time { color: #666; user-select: none; }
+table { border-collapse: collapse; }
+td, th { padding: .2em 1em .2em 0; text-align: left; vertical-align: top; }
+th { border-bottom: 1px solid #bbb; vertical-align: bottom; }
+.numbers :is(td, th) + :is(td, th) { text-align: right; font-variant-numeric: tabular-nums; }
+.faults td:last-child { overflow-wrap: anywhere; }
+.legend { display: flex; flex-wrap: wrap; gap: .2em 1.2em; padding: 0; margin: .5em 0; list-style: none; }
+.legend { font-size: .87em; } .legend svg { vertical-align: -2px; margin-right: .35em; }
+.zoom { display: flex; gap: .6em; align-items: center; margin: .4em 0; }
+.zoom input { flex: 0 1 22em; min-width: 0; }
+.picture { display: flex; }
+.names { flex: none; padding-right: 6px; font: 11px/18px system-ui, sans-serif; white-space: nowrap; }
+.window { flex: 1; min-width: 0; } .timeline .window { overflow-x: auto; border-inline: 1px solid #ddd; }
+.rows { container-type: inline-size; } .rows svg { display: block; }
+svg text { font: 11px system-ui, sans-serif; fill: #333; pointer-events: none; }
+svg text.title { paint-order: stroke; stroke: white; stroke-width: 3px; }
+svg text.title { font-weight: 600; } svg text.light { fill: white; }
+rect { fill: var(--colour); } .timeline rect:not(.band), rect.fault { stroke: var(--colour); }
+.ok, .requests { --colour: #8fb7d8; } .failed { --colour: #bdbdbd; } .unknown { --colour: #8e5bb5; }
+.wrong { --colour: #b3261e; } .marked { --colour: #111; } .output { --colour: #777; }
+.latency { --colour: #4c7ba6; } .fault, .band { --colour: #f2b263; } .band { opacity: .2; }
+.running { --colour: #d5e0d5; } .leader { --colour: #3d7a4e; }
+.paused { --colour: #c9a227; } .stopped { --colour: #4a4a4a; }
+.grid { stroke: #e6e6e6; } .alarm { stroke: #b3261e; stroke-width: 1.5; pointer-events: none; }
+.later { stroke-width: 1; opacity: .3; }
+.wrong, .marked { stroke-width: 3; scroll-margin: 40vh 30vw; }
+rect:target { outline: 3px solid #0b57d0; outline-offset: 3px; }
+@media (max-width: 700px) {
+  body { padding: .7em; font-size: 14px; } h1 { font-size: 1.25em; } code, pre { font-size: 12px; }
+  table { font-size: 12px; } td, th { padding-right: .6em; }
+  .numbers { width: 100%; } .numbers tr { display: flex; flex-wrap: wrap; }
+  .numbers tr > * { flex: 1 15%; }
+  .numbers tr > :first-child { flex: 0 0 100%; min-width: 0; padding: .4em 0 0; font-weight: 600; }
+  .numbers th:first-child { display: none; } .numbers th { font-weight: 400; padding-right: 0; }
+  .numbers td { padding-right: 0; min-width: 0; }
+}
+"""
+_LEGEND = {
+    "ok": "answered request",
+    "failed": "failed request",
+    "unknown": "unknown whether executed",
+    "wrong": "violation",
+    "marked": "unanswered write, and what followed",
+    "fault": "fault",
+    "running": "member runs",
+    "leader": "leader",
+    "paused": "paused",
+    "stopped": "not running",
+}
+_MEANINGS = {
+    "linearizability": "An answer was outdated or wrong",
+    "durability": "An acknowledged write was lost",
+    "agreement": "Members reported different changes for the same revision",
+    "completeness": "A revision is missing",
+    "watch": "A watcher missed events, or got wrong ones",
+    "lease": "A lease or its keys did not end when they should have",
+    "lock": "A lock did not keep other clients out",
+    "totals": "A counter, a list or the sum of the accounts was wrong",
+    "access": "A request was executed or refused against the rights of its user",
+    "certificate": "A member with a wrong certificate was accepted",
+    "hash": "Members have different data",
+    "election": "Members named different leaders for the same term",
+}
+"""What a violation of a rule means.  The violations of other rules explain themselves."""
+
+
+def render(history: History, verdict: Verdict, command: str = "", *, recording: str = "") -> str:
+    """Return the page.  ``command`` repeats the run.  ``recording`` is the file that plays it."""
+    return _Page(history, verdict, recording).html(command)
+
+
+def headline(history: History, verdict: Verdict) -> str:
+    """Return in one sentence what broke, and when that showed."""
+    if verdict.untested:
+        return _capital(verdict.untested.partition(";")[0].partition(":")[0].partition(",")[0])
+    if verdict.passed:
+        return f"No violation in {verdict.work}"
+    first = verdict.to_show[0]
+    command = next((load.command for load in history.of(Load)), "")
+    if first.rule == COMMAND and command:
+        problem = first.text.removeprefix(f"'{command}' ")
+        return f"The command {problem}, after {verdict.seconds:.1f}\xa0s"
+    if first.rule not in _MEANINGS:
+        return _capital(cut(first.text.partition("\n")[0], LONGEST_TEXT))
+    text = _MEANINGS[first.rule]
+    return text if first.at is None else f"{text}, as seen at {first.at:.1f}\xa0s"
+
+
+class _Page:
+    def __init__(self, history: History, verdict: Verdict, recording: str) -> None:
+        self._history = history
+        self._verdict = verdict
+        self._recording = recording
+        self._violations = verdict.to_show
+        self._requests = requests_of(history)
+        self._by_id = {one.record.id: one for one in self._requests}
+        self._faults = history.faults
+        self._no_faults = [one for one in history.of(Fault) if not one.happened]
+        self._doubts = find_doubts(history)
+        self._marked = {call.id for doubt in self._doubts[:SHOWN_DOUBTS] for call in doubt.shown}
+        self._command = next((load.command for load in history.of(Load)), "")
+
+    def html(self, command: str) -> str:
+        history, verdict = self._history, self._verdict
+        spans: list[Fault | Shown | Load] = [*self._faults, *self._requests, *history.of(Load)]
+        ends = [one.ended for one in spans]
+        end = 1.01 * max([1.0, *ends, *(one.at or 0.0 for one in self._violations)])
+        parts = [
+            '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">',
+            '<meta name="viewport" content="width=device-width, initial-scale=1">',
+            f"<title>chaos: {verdict.word}</title><style>{_STYLE}{drawing.STYLE}</style></head><body>",
+            f'<header><h1 class="{verdict.word}"><b>{verdict.word}</b>'
+            f" {escape(headline(history, verdict))}</h1>",
+            *self._first_screen(),
+            self._links(),
+            f'<p class="about">{escape(verdict.line())}</p></header>',
+            overview(history, verdict.violations, end),
+            self._legend(),
+            _folded(
+                "Violations",
+                [self._violation(one) for one in _one_of_each_first(self._violations)[:SHOWN_VIOLATIONS]],
+                len(self._violations),
+            ),
+            _folded(
+                "Writes without an answer",
+                [self._doubt(one) for one in self._doubts[:SHOWN_DOUBTS]],
+                len(self._doubts),
+            ),
+            _section("Noticed", "".join(f"<pre>{escape(text)}</pre>" for text in verdict.troubles)),
+            _section("Timeline", timeline(history, verdict, end, self._marked)),
+            _section("Output", _output(history.of(Output))),
+            _section("Calls" if history.has_application else "Workloads", self._figures() + self._calls()),
+            _section("Connections", _connections(history.of(Traffic))),
+            _section("Faults", _fault_table(self._faults)),
+            _section("Not counted as faults", _fault_table(self._no_faults)),
+            _section("Repeat this run", f"<pre>{escape(command)}</pre>" if command else ""),
+            "</body></html>\n",
+        ]
+        return "\n".join(part for part in parts if part)
+
+    # -- the first screen ---------------------------------------------------------------
+
+    def _first_screen(self) -> Iterable[str]:
+        verdict = self._verdict
+        if self._command:
+            yield f"<p><code>{escape(cut(self._command, LONGEST_TEXT))}</code></p>"
+        if verdict.untested:
+            yield f"<p>Its success proves nothing, because {escape(verdict.untested)}.</p>"
+        if not self._violations:
+            return
+        first, findings, noticed = self._violations[0], [], ""
+        if first.rule == COMMAND:
+            lines = [one.text for one in self._history.of(Output) if one.text.strip()]
+            yield _excerpt(lines[-LAST_LINES:]) if lines else "<p>It has printed nothing.</p>"
+            findings += [self._doubt(doubt, most=3) for doubt in self._doubts[:1]]
+        elif first.rule in _MEANINGS:
+            text = escape(_capital(cut(first.text, LONGEST_TEXT)))
+            findings.append(f"<li><p>{text}.</p>{self._list(first.operations[:2], linked=True)}</li>")
+        if first.rule != COMMAND and verdict.troubles:
+            what, *log = verdict.troubles[-1].split("\n")
+            excerpt = "\n".join([what, *log[-LAST_LINES:]])
+            noticed = f"<pre>{escape(excerpt)}</pre>"
+        findings += [_shrunk(shrunk) for shrunk in self._history.of(Shrunk)]
+        yield f'<ul class="findings">{"".join(findings)}</ul>{noticed}'
+        yield f"<p>{' '.join(self._knowledge())}</p>"
+
+    def _knowledge(self) -> Iterable[str]:
+        """Yield sentences about the other violations, and about the cause."""
+        rules = Counter(one.rule for one in self._violations)
+        if set(rules) == {COMMAND}:
+            yield "The checks of the cluster itself found no violation."
+            usage = self._verdict.usage
+            if usage is not None and not usage.outcomes and not usage.hidden:
+                yield "The command made no call to it."
+        elif len(self._violations) > 1:
+            counts = listed(f"{count} of {escape(rule)}" for rule, count in rules.most_common())
+            yield f"There are {len(self._violations)} violations: {counts}."
+        first, run = self._violations[0].at, self._verdict.run
+        if run is not None and run.flags:
+            yield f"The members ran with <code>{escape(cut(shlex.join(run.flags), LONGEST_TEXT))}</code>."
+        if run is not None and run.stale_reads:
+            yield "With --stale-reads, a proxy in front of n0 returns outdated values on purpose."
+        elif not any(first is None or fault.begun <= first for fault in self._faults):
+            tried = any(one.number and (first is None or one.begun <= first) for one in self._no_faults)
+            yield (
+                "No fault is known to have had an effect by then." if tried else "No fault had begun by then."
+            )
+        elif not self._history.of(Shrunk):
+            yield 'One run cannot show which fault matters, if any. <code class="flag">--shrink</code> can.'
+
+    def _links(self) -> str:
+        links = [(self._recording, "Play this run like a film")] if self._recording else []
+        links.append(("#timeline", "Timeline"))
+        if self._history.of(Output):
+            links.append(("#output", "Output"))
+        if self._history.of(Call):
+            links.append(("#calls", "Calls"))
+        return "<p>" + " · ".join(f'<a href="{escape(to)}">{text}</a>' for to, text in links) + "</p>"
+
+    # -- details --------------------------------------------------------------------------
+
+    def _legend(self) -> str:
+        entries = "".join(
+            f'<li><svg width="12" height="12"><rect class="{name}" width="12" height="12"/></svg>{text}</li>'
+            for name, text in _LEGEND.items()
+            if name != "marked" or self._marked
+        )
+        return f'<ul class="legend">{entries}</ul>'
+
+    def _violation(self, one: Violation) -> str:
+        when = ""
+        if one.at is not None:
+            time = f"{one.at:.3f} s"
+            if self._recording:
+                time = f'<a href="{escape(self._recording)}#t={round(one.at * 1000, 3)}">{time}</a>'
+            when = f' at <span title="{escape(circumstances(one.at, self._faults))}">{time}</span>'
+        operations = self._list(one.operations[:SHOWN_OPERATIONS_EACH], linked=True)
+        return f"<li><p><b>{escape(one.rule)}</b>{when}</p><p>{escape(one.text)}</p>{operations}</li>\n"
+
+    def _doubt(self, doubt: Doubt, most: int = SHOWN_OPERATIONS_EACH) -> str:
+        ids = [call.id for call in doubt.shown]
+        calls = self._list(ids if len(ids) <= most else [*ids[: most - 1], ids[-1]], linked=True)
+        following = "" if doubt.following is None else f" Its next write was call {doubt.following.id}."
+        return f'<li class="doubt"><p>{escape(str(doubt))}{following}</p>{calls}</li>\n'
+
+    def _list(self, ids: Iterable[int], *, linked: bool) -> str:
+        """Return a list of requests in the order of time.  If ``linked``, each leads to the timeline."""
+        items = []
+        found = [self._by_id[number] for number in ids if number in self._by_id]
+        for one in sorted(found, key=lambda one: one.record.invoked):
+            call = one.record
+            name = f'<a href="#op{call.id}">{one.name}</a>' if linked else one.name
+            client = "" if isinstance(call, Call) else f"{escape(one.client)} at "
+            items.append(
+                f"<li>{name} <code>{escape(one.text)}</code>"
+                f' → <code class="{escape(call.outcome)}">{escape(one.answer)}</code>'
+                f" <small>({client}n{call.member}, {call.invoked:.3f} to {one.ended:.3f} s)</small></li>\n"
+            )
+        return f'<ul class="calls">{"".join(items)}</ul>' if items else ""
+
+    def _figures(self) -> str:
+        """Return a table with outcomes and latencies, for each workload or each method of an application."""
+        groups: defaultdict[str, list[Shown]] = defaultdict(list)
+        for one in self._requests:
+            groups[one.method if isinstance(one.record, Call) else one.record.workload].append(one)
+        rows = []
+        for name, requests in sorted(groups.items()):
+            counts = Counter(one.record.outcome for one in requests)
+            answered = [one for one in requests if one.record.outcome == OK and not one.is_stream]
+            times = _quantiles([one.ended - one.record.invoked for one in answered])
+            rows.append((name, *(counts[outcome] for outcome in (OK, FAILED, UNKNOWN)), *times))
+        return _table(("", OK, FAILED, UNKNOWN, "median ms", "99\xa0% ms", "longest ms"), rows, "numbers")
+
+    def _calls(self) -> str:
+        if not (self._history.has_application and self._requests):
+            return ""
+        chosen = thin_out(self._requests, self._marked, SHOWN_CALLS)
+        calls = self._list((one.record.id for one in chosen), linked=False)
+        return (
+            f"<details><summary>Show {counted(len(chosen), 'call')}</summary>"
+            f"{note_on_left_out(self._requests, chosen)}{calls}</details>"
+        )
+
+
+def _one_of_each_first(violations: Sequence[Violation]) -> list[Violation]:
+    """Return ``violations`` with the repetitions last, because they would hide the other kinds."""
+    firsts = [same[0] for same in alike(violations, lambda one: f"{one.rule} {one.text}")]
+    chosen = set(map(id, firsts))
+    return [*firsts, *(one for one in violations if id(one) not in chosen)]
+
+
+def _fault_table(faults: Iterable[Fault]) -> str:
+    rows = [
+        (one.number or "", f"{one.begun:.1f}\xa0s", f"{one.ended:.1f}\xa0s", one.name, one.detail)
+        for one in faults
+    ]
+    return _table(("#", "from", "to", "fault", "what"), rows, "faults")
+
+
+def _excerpt(lines: Iterable[str]) -> str:
+    text = "\n".join(cut(line, LONGEST_TEXT * 2 // 3) for line in lines)
+    return f"<pre>{escape(text)}</pre>"
+
+
+def _shrunk(shrunk: Shrunk) -> str:
+    link = f' <a href="{escape(shrunk.report)}">Its report</a>' if shrunk.report else ""
+    return (
+        f'<li class="shrunk"><p>{escape(describe(shrunk))}{link}</p>'
+        f"<details><summary>Repeat it</summary><pre>{escape(shrunk.command)}</pre></details></li>"
+    )
+
+
+def _output(outputs: Sequence[Output]) -> str:
+    lines = "\n".join(f"<time>{one.at:7.3f} </time>{escape(one.text)}" for one in outputs)
+    return f'<pre class="output">{lines}</pre>' if outputs else ""
+
+
+def _connections(connections: Sequence[Traffic]) -> str:
+    rows = []
+    for member in sorted({one.member for one in connections}):
+        own = [one for one in connections if one.member == member]
+        sums = (sum(getattr(one, field) for one in own) for field in ("refused", "sent", "received"))
+        rows.append((f"n{member}", len(own), *sums))
+    reasons = sorted({one.hidden for one in connections if one.hidden})
+    note = f"<p>The calls of some are not recorded: {escape(listed(reasons))}.</p>" if reasons else ""
+    return _table(("to", "connections", "refused", "bytes sent", "bytes received"), rows, "numbers") + note
+
+
+def _quantiles(times: list[float]) -> list[str]:
+    if not times:
+        return ["", "", ""]
+    times = sorted(times)
+    return [f"{1000 * times[int((len(times) - 1) * share)]:.1f}" for share in (0.5, 0.99, 1.0)]
+
+
+def _section(title: str, content: str) -> str:
+    return f'<h2 id="{title.split(maxsplit=1)[0].lower()}">{title}</h2>{content}' if content else ""
+
+
+def _folded(title: str, items: Sequence[str], total: int) -> str:
+    """Return a section that shows the first few of ``items``.  They are the first of ``total``."""
+    if not items:
+        return ""
+    text = f'<ol class="findings">{"".join(items[:UNFOLDED])}</ol>'
+    if folded := items[UNFOLDED:]:
+        more = f"<p>and {total - len(items)} more</p>" if total > len(items) else ""
+        summary = f"<summary>Show {len(folded)} more</summary>"
+        text += f'<details>{summary}<ol class="findings">{"".join(folded)}</ol>{more}</details>'
+    return _section(title, text)
+
+
+def _table(heads: Iterable[str], rows: Iterable[Iterable[object]], look: str) -> str:
+    head = "".join(f"<th>{escape(text)}</th>" for text in heads)
+    body = "".join(
+        "<tr>" + "".join(f"<td>{escape(str(cell))}</td>" for cell in row) + "</tr>\n" for row in rows
+    )
+    return f'<table class="{look}"><tr>{head}</tr>\n{body}</table>' if body else ""
+
+
+def _capital(text: str) -> str:
+    """Return ``text`` as the beginning of a sentence.  The name of a member stays as it is."""
+    return text if text[1:2].isdigit() else text[:1].upper() + text[1:]

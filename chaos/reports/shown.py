@@ -1,0 +1,80 @@
+"""Requests as the report and the film show them: those of the workloads, or the calls of an application."""
+
+from __future__ import annotations
+
+import attrs
+
+from rusd.teaching.events.requests import describe_request, shorten
+
+from ..clients.client import CALL_SECONDS
+from ..clients.translate import to_message
+from ..history import Call, History, Load, Operation
+from ..model import Answer
+
+
+@attrs.frozen
+class Shown:
+    """A request.  ``client`` names its row, and ``ended`` is a time also if there was no answer."""
+
+    record: Operation | Call
+    client: str
+    ended: float
+
+    @property
+    def name(self) -> str:
+        return f"{'call' if isinstance(self.record, Call) else 'operation'} {self.record.id}"
+
+    @property
+    def is_stream(self) -> bool:
+        return isinstance(self.record, Call) and self.record.is_stream
+
+    @property
+    def method(self) -> str:
+        if isinstance(self.record, Call):
+            return self.record.method
+        return to_message(self.record.request)[0].rpartition(".")[2]
+
+    @property
+    def text(self) -> str:
+        """What the client has asked for."""
+        if isinstance(self.record, Call):
+            return self.record.text
+        return describe_request(to_message(self.record.request)[1])
+
+    @property
+    def answer(self) -> str:
+        """The answer, or the error."""
+        if isinstance(self.record, Call):
+            return self.record.answer
+        return self.record.error if self.record.answer is None else _describe_answer(self.record.answer)
+
+
+def requests_of(history: History) -> list[Shown]:
+    """Return the requests that the pages show, the earliest first."""
+    if history.has_application:
+        calls = sorted(history.of(Call), key=lambda call: call.invoked)
+        return [
+            Shown(call, f"{'streams' if call.is_stream else 'calls'} to n{call.member}", call.ended)
+            for call in calls
+        ]
+    shown = []
+    went_on: dict[int, float] = {}
+    over = max((load.ended for load in history.of(Load)), default=0.0)
+    for one in sorted(history.operations, key=lambda one: one.invoked, reverse=True):
+        # A request without an answer ended when its client went on.
+        timeout = one.invoked + CALL_SECONDS
+        given_up = went_on.get(one.process, over if one.invoked < over < timeout else timeout)
+        shown.append(Shown(one, f"{one.workload} {one.process}", one.returned or given_up))
+        went_on[one.process] = one.invoked
+    return shown[::-1]
+
+
+def _describe_answer(answer: Answer) -> str:
+    texts = []
+    for result in answer.results:
+        if isinstance(result, int):
+            texts.append(f"{result} deleted")
+        elif result is not None:
+            found = [f"{shorten(each.key.encode())}={shorten(each.value.encode())}" for each in result[:3]]
+            texts.append(", ".join(found) + " …" * (len(result) > 3) if found else "no such key")
+    return f"{'; '.join(texts)} (revision {answer.revision})" if texts else f"revision {answer.revision}"

@@ -1,0 +1,1 @@
+"""Whole runs: start a cluster, break it, and let it recover.  Start reading with ``run``."""

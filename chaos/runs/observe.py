@@ -1,0 +1,91 @@
+"""What the tool observes apart from the clients: leaders, its own delays, and hashes."""
+
+from __future__ import annotations
+
+import trio
+
+from etcdpb import rpc_pb2
+
+from ..clients.client import CallError
+from ..faults import Stage
+from ..history import STALL, Fault, Hash, Recorder, Status, Trouble
+
+STATUS_SECONDS = 0.5
+LOOK_SECONDS = 0.25
+STALL_SECONDS = 1.0
+_STATUS = "/etcdserverpb.Maintenance/Status"
+_HASH = "/etcdserverpb.Maintenance/HashKV"
+HASH_SECONDS = 30.0
+
+
+async def watch_status(stage: Stage, member: int) -> None:
+    """Record the status of ``member`` twice a second, until cancelled."""
+    while True:
+        async with stage.client(member) as client:
+            while True:
+                try:
+                    answer = await client.call(
+                        _STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout=STATUS_SECONDS
+                    )
+                except CallError:
+                    break
+                leader = stage.cluster.proxy.directory.ids.get(f"{answer.leader:x}", -1)
+                status = Status(
+                    member,
+                    stage.recorder.now(),
+                    leader,
+                    answer.raftTerm,
+                    answer.raftIndex,
+                    answer.header.revision,
+                )
+                stage.statuses[member] = status
+                stage.recorder.add(status)
+                await trio.sleep(STATUS_SECONDS)
+        await trio.sleep(STATUS_SECONDS)
+
+
+async def watch_self(recorder: Recorder) -> None:
+    """Record a stall whenever this process could not run for a while, until cancelled.
+
+    During that time no client could receive an answer, and no data passed through the
+    proxies.  A stall excuses a late lease, but does not count as a fault.
+    """
+    while True:
+        begun = recorder.now()
+        await trio.sleep(LOOK_SECONDS)
+        late = recorder.now() - begun - LOOK_SECONDS
+        if late > STALL_SECONDS:
+            recorder.add(Fault(STALL, begun, recorder.now(), f"the tool itself stood still for {late:.1f} s"))
+
+
+async def compare_hashes(stage: Stage, revision: int) -> None:
+    """Record the hash of every member at ``revision``.  A missing hash is recorded as a :class:`Trouble`.
+
+    Hashes can be compared only between members that were compacted at the same revision.
+    This function therefore waits until that is so.
+    """
+    hashes: list[Hash | None] = [None] * stage.cluster.size
+    with trio.move_on_after(HASH_SECONDS):
+        while True:
+            hashes = [await _hash(stage, member, revision) for member in range(stage.cluster.size)]
+            known = [one for one in hashes if one is not None]
+            if len(known) == len(hashes) and len({one.compacted for one in known}) == 1:
+                break
+            await trio.sleep(STATUS_SECONDS)
+    for member, found in enumerate(hashes):
+        if found is None:
+            stage.recorder.add(
+                Trouble(stage.recorder.now(), f"n{member} did not return its hash at revision {revision}")
+            )
+        else:
+            stage.recorder.add(found)
+
+
+async def _hash(stage: Stage, member: int, revision: int) -> Hash | None:
+    request = rpc_pb2.HashKVRequest(revision=revision)
+    async with stage.client(member) as client:
+        try:
+            answer = await client.call(_HASH, request, rpc_pb2.HashKVResponse)
+        except CallError:
+            return None
+    return Hash(member, stage.recorder.now(), revision, answer.hash, answer.compact_revision)

@@ -1,0 +1,444 @@
+"""One complete run: start a cluster, send requests, play faults, let it recover.
+
+The order at the end matters, because the history must be complete before it can be checked:
+
+1. The clients stop.
+2. All faults end, and every member has to answer again.
+3. The latest revision is read, and every watcher has to receive all events up to it.
+4. The hashes of all members are compared.
+"""
+
+from __future__ import annotations
+
+import random
+import shlex
+import shutil
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack, closing
+from pathlib import Path
+
+import attrs
+import trio
+
+from rusd.environment import Environment, real_environment
+
+from ..clients.client import Address, CallError, opened
+from ..clients.session import Session, pacing
+from ..clients.stale_reads import serve_stale_reads
+from ..clients.watching import Watcher
+from ..faults import FAULTS, Fault, Plan, Stage, equipment_for
+from ..faults.disk import gates_needed
+from ..faults.schedule import Selection, make_schedule, select
+from ..history import COMMAND, MISSED, Cut, End, History, Life, Load, Recorder, Run, Trouble
+from ..history import Fault as FaultRecord
+from ..members.cluster import START_SECONDS, Cluster, Member, running
+from ..members.security import Certificates, Right, Security, User
+from ..members.server import Server
+from ..model import WHOLE, Range
+from ..programs.application import Transcript, play_application
+from ..programs.calls import Taps
+from ..words import counted, listed
+from ..workloads import Workload
+from .observe import compare_hashes, watch_self, watch_status
+from .progress import Progress
+
+READY_SECONDS = START_SECONDS
+RECOVERY_SECONDS = 60.0
+DRAIN_SECONDS = 30.0
+FAULT_PATIENCE_SECONDS = 60.0
+RETRY_SECONDS = 0.2
+MEMBERS = "members"
+"""The subfolder with the data and logs of the members."""
+CERTIFICATES = "certificates"
+"""The subfolder with the certificates."""
+HISTORY = "history.jsonl"
+OUTPUT = "output.log"
+"""The file with all that the command of the user has printed."""
+APPLICATION_USER = "application"
+
+
+class NotStartedError(Exception):
+    """The cluster did not start, so there is nothing to check."""
+
+
+@attrs.frozen
+class Settings:
+    """The settings of a run.
+
+    ``duration`` is in seconds.  ``rate`` is the approximate number of requests per second
+    of all clients together.  ``flags`` are passed to every member.  ``stale_reads`` puts
+    the proxy of :mod:`chaos.clients.stale_reads` in front of the first member.  ``tls`` and ``auth``
+    protect the cluster as :mod:`chaos.members.security` describes.  ``serve_clients`` is for an
+    application of the user.  It is the shell command ``application``, if that is given.  ``revival_seconds``
+    is the time between two checks for members that have exited without a fault.  With ``only``, just these
+    faults of the seed happen.  The output of the application is printed if ``echo`` is true.  The
+    workloads stop before the end of ``duration`` if ``until`` returns true for the history so far.
+    """
+
+    server: Server
+    nodes: int
+    seed: int
+    duration: float
+    faults: Sequence[Fault]
+    workloads: Sequence[Workload]
+    folder: Path
+    rate: float = 60.0
+    flags: Sequence[str] = ()
+    stale_reads: bool = False
+    tls: bool = False
+    auth: bool = False
+    serve_clients: bool = False
+    application: str = ""
+    command: str = ""
+    revival_seconds: float = 3.0
+    only: Selection | None = None
+    echo: bool = True
+    until: Callable[[History], bool] = lambda _history: False
+
+    @property
+    def schedule(self) -> tuple[Plan, ...]:
+        """The faults of this run."""
+        return tuple(self.plans.values())
+
+    @property
+    def plans(self) -> dict[int, Plan]:
+        """The faults of this run, by their numbers.  Raises :class:`ValueError` if ``only`` is wrong."""
+        if self.only is not None:
+            return select(self.seed, self.nodes, self.duration, self.faults, self.only)
+        return dict(enumerate(make_schedule(self.seed, self.nodes, self.duration, self.faults), 1))
+
+    @property
+    def member_flags(self) -> list[str]:
+        """The flags for every member: the given ones, and those that the faults need."""
+        needed = dict.fromkeys(flag for fault in self.faults for flag in fault.flags)
+        # The last flag counts, and the user may choose how often there are snapshots.
+        defaults = [flag for flag in needed if flag.startswith("--snapshot-")]
+        return [*defaults, *self.flags, *(flag for flag in needed if flag not in defaults)]
+
+
+async def run(settings: Settings, progress: Progress | None = None) -> History:
+    """Play a run.  Return its history, which is also in ``history.jsonl`` in the run's folder.
+
+    Raises :class:`NotStartedError`.
+    """
+    progress = progress or Progress()
+    progress.begin("starting")
+    began = time.monotonic()
+    settings.folder.mkdir(parents=True, exist_ok=True)
+    members = settings.folder / MEMBERS
+    shutil.rmtree(members, ignore_errors=True)  # left by an earlier run with the same folder
+    problem = ""
+    environment = real_environment()
+    certificates = Certificates(settings.folder / CERTIFICATES, environment) if settings.tls else None
+    with (settings.folder / HISTORY).open("w") as file:
+        recorder = Recorder(lambda: round(time.monotonic() - began, 6), file)
+        recorder.add(_head(settings))
+        async with (
+            running(
+                settings.server,
+                settings.nodes,
+                members,
+                token=f"chaos-{settings.seed}",
+                more=settings.member_flags,
+                gated=gates_needed({fault.name for fault in settings.faults}),
+                equipment=equipment_for({fault.name for fault in settings.faults}, settings.server),
+                application=settings.serve_clients,
+                security=Security(certificates, has_users=settings.auth),
+                on_change=lambda member, state: recorder.add(Life(member, recorder.now(), state)),
+            ) as cluster,
+            trio.open_nursery() as nursery,
+        ):
+            cluster.network.observe(lambda ways: recorder.add(Cut(recorder.now(), ways)))
+            noun = "call" if settings.serve_clients else "request"
+            nursery.start_soon(
+                progress.follow,
+                lambda: counted(recorder.operations, noun) if recorder.operations else "",
+                name="show progress",
+            )
+            problem = await _Running(settings, cluster, recorder, environment, progress).play(nursery)
+            nursery.cancel_scope.cancel()
+    if problem:
+        raise NotStartedError(problem)
+    return recorder.history
+
+
+def _head(settings: Settings) -> Run:
+    return Run(
+        seed=settings.seed,
+        nodes=settings.nodes,
+        duration=settings.duration,
+        faults=tuple(sorted(fault.name for fault in settings.faults)),
+        workloads=tuple(workload.name for workload in settings.workloads),
+        server=settings.server.name,
+        command=settings.command,
+        tls=settings.tls,
+        auth=settings.auth,
+        application=settings.serve_clients,
+        stale_reads=settings.stale_reads,
+        flags=tuple(settings.flags),
+    )
+
+
+def _exit_of(member: Member, circumstances: str = "") -> str:
+    status = member.process.returncode if member.process else 0
+    how = f"signal {-status}" if status < 0 else f"status {status}"
+    return f"n{member.index} exited{circumstances} ({how}): {member.last_words()}"
+
+
+class _Running:
+    """The state of a run."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        cluster: Cluster,
+        recorder: Recorder,
+        environment: Environment,
+        progress: Progress | None = None,
+    ) -> None:
+        self._settings = settings
+        self._cluster = cluster
+        self._recorder = recorder
+        self._environment = environment
+        self._progress = progress or Progress()
+        self._is_over = trio.Event()
+        self._silent: set[int] = set()
+        """The members that have not answered yet in :meth:`_serving`."""
+        self._stage = Stage(cluster, recorder, environment, gates=cluster.gates)
+
+    async def play(self, nursery: trio.Nursery) -> str:
+        """Play the run from the start of the cluster to the comparison of hashes.
+
+        Returns an error text if the cluster did not start, else an empty string.
+        ``nursery`` runs background tasks until the caller cancels it.
+        """
+        members = range(self._cluster.size)
+        if not await self._serving(READY_SECONDS, patient=False):
+            if died := self._cluster.died():
+                return f"the cluster did not start, because {_exit_of(died[0])}"
+            silent = self._cluster.members[min(self._silent, default=0)]
+            return f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.last_words()}"
+        if self._settings.auth and not await self._enable_access_control():
+            return f"access control could not be enabled on n0: {self._cluster.members[0].last_words()}"
+        if self._settings.stale_reads:
+            target = self._cluster.addresses[0]
+            rng = random.Random(f"liar {self._settings.seed}")
+            port = await nursery.start(serve_stale_reads, self._environment, target, rng)
+            self._cluster.detours[0] = Address(target.host, port)
+        async with trio.open_nursery() as observers, AsyncExitStack() as stack:
+            watchers = [await self._everything(stack, member) for member in members]
+            self._stage.full_watchers = watchers
+            for member in members:
+                observers.start_soon(watch_status, self._stage, member, name=f"status of n{member}")
+                observers.start_soon(watchers[member].run, name=f"watch all keys at n{member}")
+            observers.start_soon(self._revive, name="revive members")
+            observers.start_soon(watch_self, self._recorder, name="notice stalls")
+            await self._load()
+            await self._recover()
+            observers.cancel_scope.cancel()
+        return ""
+
+    async def _enable_access_control(self) -> bool:
+        """Create the users, and enable access control.  Return False if this takes too long."""
+        users = [User(workload.name, workload.rights) for workload in self._settings.workloads]
+        if self._settings.serve_clients:
+            users.append(User(APPLICATION_USER, (Right(),)))
+        with trio.move_on_after(READY_SECONDS) as scope:
+            async with self._stage.client(0) as client:
+                await self._cluster.security.enable(client, users)
+        return not scope.cancelled_caught
+
+    async def _everything(self, stack: AsyncExitStack, member: int) -> Watcher:
+        """Return a watcher of all keys that always stays with ``member``."""
+        address, root = self._cluster.addresses[member], self._cluster.security.credentials()
+        client = await stack.enter_async_context(opened([address], 0, self._environment, root))
+        return Watcher(f"all@n{member}", self._recorder, client, member=member)
+
+    # -- the run proper -------------------------------------------------------------------
+
+    async def _load(self) -> None:
+        """Run clients and faults at the same time, for the configured duration.
+
+        If there is a command of the user, its end is the end of this.
+        """
+        begun, command = self._recorder.now(), self._settings.application
+        self._progress.begin("running", 0.0 if command else self._settings.duration)
+        async with trio.open_nursery() as nursery:
+            faults = await nursery.start(self._play_schedule)
+            async with trio.open_nursery() as clients:
+                process = 0
+                for workload in self._settings.workloads:
+                    for _ in range(workload.clients):
+                        process += 1
+                        clients.start_soon(self._play_client, workload, process, name=f"client {process}")
+                if self._settings.serve_clients:
+                    await self._serve_application()
+                else:
+                    with trio.move_on_after(self._settings.duration):
+                        while not self._settings.until(self._recorder.history):
+                            await trio.sleep(RETRY_SECONDS)
+                clients.cancel_scope.cancel()
+            self._recorder.add(Load(begun, self._recorder.now(), command, len(self._settings.plans)))
+            self._progress.begin("recovering")
+            self._is_over.set()
+            faults.deadline = trio.current_time() + FAULT_PATIENCE_SECONDS
+
+    async def _serve_application(self) -> None:
+        """Run the command of the user, or print how to use the cluster and wait."""
+        variables = {
+            "ETCDCTL_ENDPOINTS": ",".join(self._cluster.application_urls),
+            **self._cluster.security.variables(APPLICATION_USER),
+        }
+        taps = Taps(self._recorder)
+        self._cluster.proxy.observe(taps.open)
+        try:
+            if self._settings.application:
+                await self._play_command(variables)
+            else:
+                exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+                heading = f"The cluster runs for {self._settings.duration:g} s.  To use it:"
+                self._progress.say("\n".join([heading, "", *exports, ""]))
+                await trio.sleep(self._settings.duration)
+        finally:
+            self._cluster.proxy.close_taps()
+
+    async def _play_command(self, variables: dict[str, str]) -> None:
+        command, transcript = self._settings.application, Transcript(self._recorder)
+        with (self._settings.folder / OUTPUT).open("w", encoding="utf-8") as file, closing(transcript):
+
+            def on_line(line: str, is_error: bool) -> None:
+                file.write(line + "\n")
+                transcript.add(line)
+                if self._settings.echo:
+                    self._progress.say(line, is_error=is_error)
+
+            problem = await play_application(command, variables, self._settings.duration, on_line)
+        if problem:
+            self._recorder.add(Trouble(self._recorder.now(), f"'{command}' {problem}", True, COMMAND))
+
+    async def _play_client(self, workload: Workload, process: int) -> None:
+        rng = random.Random(f"client {self._settings.seed} {workload.name} {process}")
+        clients = sum(one.clients for one in self._settings.workloads)
+        interval = pacing(rng, clients / self._settings.rate)
+        # With TLS and access control, half of the clients log in only by their certificate.
+        credentials = self._cluster.security.credentials(workload.name, by_certificate=process % 2 == 0)
+        async with (
+            opened(self._cluster.addresses, process, self._environment, credentials) as client,
+            self._stage.client(process % self._cluster.size) as root_client,  # connects only if it is used
+        ):
+            root = Session(process, workload.name, root_client, self._recorder, interval)
+            session = Session(process, workload.name, client, self._recorder, interval, root=root)
+            await workload.play(session, rng)
+
+    async def _play_schedule(
+        self, task_status: trio.TaskStatus[trio.CancelScope] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        began = trio.current_time()
+        with trio.CancelScope() as scope:
+            task_status.started(scope)
+            async with trio.open_nursery() as nursery:
+                # If a fault that runs alone takes longer than planned, all later ones are delayed.
+                late = 0.0
+                for number, plan in self._settings.plans.items():
+                    if plan.at + late + plan.seconds > self._settings.duration:
+                        break
+                    with trio.move_on_at(began + late + plan.at):
+                        await self._is_over.wait()
+                        break
+                    if FAULTS[plan.fault].alone:
+                        await self._play_fault(number, plan)
+                        late = max(late, trio.current_time() - began - plan.at - plan.seconds)
+                    else:
+                        nursery.start_soon(self._play_fault, number, plan, name=f"fault {plan.fault}")
+
+    async def _play_fault(self, number: int, plan: Plan) -> None:
+        begun, detail = self._recorder.now(), "cut off"
+        try:
+            with self._progress.fault(plan.fault):
+                detail = await FAULTS[plan.fault].play(self._stage, plan)
+        except CallError as error:
+            detail = f"{MISSED}: it failed with {error}"
+        finally:
+            self._recorder.add(FaultRecord(plan.fault, begun, self._recorder.now(), detail, number))
+
+    async def _revive(self) -> None:
+        """Restart members that have exited without a fault, until cancelled."""
+        while True:
+            await trio.sleep(self._settings.revival_seconds)
+            self._launch_dead()
+
+    def _launch_dead(self) -> None:
+        for member in self._cluster.died():
+            self._trouble(_exit_of(member, " without a fault"))
+            self._cluster.launch(member.index)
+
+    # -- the end ------------------------------------------------------------------------------
+
+    async def _recover(self) -> None:
+        """End all faults, wait until all members answer and all watchers have caught up, compare hashes."""
+        self._launch_dead()
+        for index in range(self._cluster.size):
+            self._cluster.resume(index)
+            self._cluster.launch(index)
+        if not await self._serving(RECOVERY_SECONDS):
+            silent = listed(f"n{member}" for member in sorted(self._silent))
+            text = f"{silent} did not answer within {RECOVERY_SECONDS:g} s after the end of the faults"
+            self._trouble(text, fatal=True)
+            return
+        revision = 0
+        with trio.move_on_after(RECOVERY_SECONDS):
+            revision = await self._read_revision()
+        if not revision:
+            self._trouble("a member stopped answering after all faults had ended", fatal=True)
+            return
+        with trio.move_on_after(DRAIN_SECONDS):
+            while any(watcher.next <= revision for watcher in self._stage.full_watchers):
+                await trio.sleep(RETRY_SECONDS)
+        names = tuple(watcher.name for watcher in self._stage.full_watchers)
+        self._recorder.add(End(self._recorder.now(), revision, names))
+        await compare_hashes(self._stage, revision)
+
+    async def _read_revision(self) -> int:
+        """Return the latest revision, by reading all keys through every member.
+
+        These reads are part of the history, like those of the other clients.
+        """
+        revision = 0
+        async with self._stage.client(0) as client:
+            session = Session(0, "last look", client, self._recorder, lambda: 0.0)
+            for member in range(self._cluster.size):
+                answer = None
+                while answer is None:
+                    client.move(member)
+                    answer = await session.do(Range(WHOLE, WHOLE))
+                revision = max(revision, answer.revision)
+        return revision
+
+    async def _serving(self, seconds: float, *, patient: bool = True) -> bool:
+        """Wait until every member answers a linearizable read.  Return False if this takes too long.
+
+        If not ``patient``, give up as soon as a member has exited.
+        """
+        self._silent = set(range(self._cluster.size))
+        with trio.move_on_after(seconds) as scope:
+            async with trio.open_nursery() as nursery:
+                for member in range(self._cluster.size):
+                    nursery.start_soon(self._wait_for, member, None if patient else scope)
+        return not scope.cancelled_caught
+
+    async def _wait_for(self, member: int, scope: trio.CancelScope | None) -> None:
+        async with self._stage.client(member) as client:
+            while True:
+                try:
+                    await client.send(Range("ready"))
+                except CallError:
+                    if scope is not None and self._cluster.died():
+                        scope.cancel()
+                    await trio.sleep(RETRY_SECONDS)
+                else:
+                    self._silent.discard(member)
+                    return
+
+    def _trouble(self, text: str, *, fatal: bool = False) -> None:
+        self._recorder.add(Trouble(self._recorder.now(), text, fatal))

@@ -1,0 +1,83 @@
+"""The command of a user: its output, whether it was tested, and which of its writes were repeated."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from chaos.checkers.judge import judge
+from chaos.checkers.repeats import find_doubts
+from chaos.history import IMPOSSIBLE, OK, STALL, UNKNOWN, Fault, Output, Record, Recorder, Traffic
+from chaos.programs.application import TERMINATED, Transcript, play_application
+from tests.chaos.histories import application_run, put_call
+
+KILL = Fault("kill", 3.0, 4.0, "kill -9 n0", 1)
+
+
+async def test_lines_of_both_outputs_are_passed_on() -> None:
+    lines: list[tuple[str, bool]] = []
+    command = r"echo $WORD; printf 'no \377 end' >&2; exit 3"
+    problem = await play_application(command, {"WORD": "hello"}, 120, lambda *line: lines.append(line))
+    assert problem == "ended with exit status 3"
+    assert sorted(lines) == [("hello", False), ("no � end", True)]
+
+
+async def test_a_command_is_stopped_at_the_end_of_the_time() -> None:
+    assert await play_application("sleep 600", {}, 0, lambda *_: None) == TERMINATED
+
+
+def test_the_first_and_last_lines_are_recorded_without_colours() -> None:
+    recorder = Recorder(lambda: 0.0)
+    transcript = Transcript(recorder, most_lines=2, width=5)
+    for line in ("\x1b[31mred\x1b[0m", "10 %\r99 %\r", "3", "4", "a long line"):
+        transcript.add(line)
+    transcript.close()
+    texts = [one.text for one in recorder.history.of(Output)]
+    assert texts == ["red", "99 %", "… 1 more line in output.log …", "4", "a lo…"]
+
+
+@pytest.mark.parametrize(
+    ("records", "reason"),
+    [
+        ([KILL], "made no call"),
+        ([KILL, Traffic(0, 1.0, 9.0, 0, 9)], "made no call, although it opened 1 connection;"),
+        ([put_call(1, 2.0), put_call(2, 5.0)], "met no fault"),
+        ([put_call(1, 2.0), KILL], "met no fault"),
+        ([put_call(1, 3.5), attrs.evolve(KILL, name=STALL)], "met no fault"),
+        ([put_call(1, 3.5), attrs.evolve(KILL, detail=IMPOSSIBLE)], "met no fault"),
+        ([put_call(1, 2.0), put_call(2, 5.0), KILL], ""),
+        ([put_call(1, 2.0), Traffic(0, 3.5, 3.5, 0, 0, refused=True), KILL], ""),
+        ([Traffic(0, 1.0, 9.0, 500, 900, "TLS"), KILL], ""),
+    ],
+)
+def test_a_command_passes_only_if_its_calls_met_a_fault(records: list[Record], reason: str) -> None:
+    verdict = judge(application_run(*records))
+    assert verdict.word == ("NOT TESTED" if reason else "PASS")
+    assert verdict.passed == (not reason)
+    assert reason in verdict.line()
+
+
+def test_the_result_has_the_true_duration_and_counts_the_application_only() -> None:
+    line = judge(application_run(put_call(1, 3.5), KILL)).line()
+    assert " duration=8s faults=kill: 1 call (1 ok, 0 failed, 0 unknown)," in line
+    line = judge(application_run(Traffic(0, 1.0, 9.0, 500, 900, "TLS"), KILL)).line()
+    assert "1 connection (TLS) with 500 bytes sent and 900 received" in line
+
+
+@pytest.mark.parametrize(("changes", "revisions"), [(2, (2, 3)), (1, (2,))])
+def test_a_repeated_write_is_found_with_the_revisions_that_it_made(
+    changes: int, revisions: tuple[int, ...]
+) -> None:
+    calls = put_call(1, 0.5, UNKNOWN), put_call(2, 0.7, OK, revision=revisions[-1])
+    (doubt,) = find_doubts(application_run(*calls, changes=changes))
+    assert (doubt.calls, doubt.revisions) == (calls, revisions)
+    assert ("twice, at revisions 2 and 3" in str(doubt)) == (changes == 2)
+
+
+def test_an_unanswered_write_is_found_only_if_it_was_executed_or_repeated() -> None:
+    lost, other = put_call(1, 0.5, UNKNOWN), attrs.evolve(put_call(2, 3.0), digest="other")
+    (doubt,) = find_doubts(application_run(lost, other, changes=1))
+    assert (doubt.calls, doubt.revisions, doubt.following) == ((lost,), (2,), other)
+    assert find_doubts(application_run(lost, other)) == []
+    assert find_doubts(application_run(put_call(1, 5.0, UNKNOWN), changes=1)) == []  # an earlier change
+    assert find_doubts(application_run(put_call(1, 0.5, revision=2), put_call(2, 1.5), changes=2)) == []
