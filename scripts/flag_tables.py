@@ -16,6 +16,7 @@ from pathlib import Path
 from rusd.config import FLAGS
 from rusd.config.flags import Flag
 from rusd.config.gates import GATES
+from rusd.config.old_flags import WITHOUT_SUCCESSOR
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 
@@ -59,23 +60,27 @@ def flag_rows(flags: list[Flag]) -> list[list[str]]:
     rows = [["flag", "default", "meaning"]]
     for flag in flags:
         default = flag.kind.show(flag.default)
-        remark = " (**refused**)" if flag.refused else " (**ignored**)" if flag.no_effect else ""
+        remark = " (**ignored**)" if flag.no_effect else ""
         rows.append([f"`--{flag.name}`", f"`{default}`" if default else "", prose(flag.about + remark)])
     return rows
 
 
 def rows_without_effect() -> list[list[str]]:
     """Return a row for each reason why flags of etcd do nothing in rusd."""
-    reasons: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for flag in FLAGS.values():
-        if flag.refused:
-            reasons["refused", flag.refused].append(flag.name)
-        elif flag.no_effect:
-            reasons["no effect", flag.no_effect].append(flag.name)
-    rows = [["flags", "in rusd", "reason, or what to do instead"]]
-    for (effect, reason), names in sorted(reasons.items(), key=lambda item: item[0][0] == "refused"):
-        rows.append([", ".join(f"`--{name}`" for name in names), effect, prose(reason)])
-    return rows
+    return _rows_by_reason({flag.name: flag.no_effect for flag in FLAGS.values() if flag.no_effect})
+
+
+def old_rows() -> list[list[str]]:
+    """Return a row for each reason why flags of older versions of etcd do nothing in rusd."""
+    return _rows_by_reason({name: reason for name, (_, reason) in WITHOUT_SUCCESSOR.items()})
+
+
+def _rows_by_reason(reasons: Mapping[str, str]) -> list[list[str]]:
+    flags: defaultdict[str, list[str]] = defaultdict(list)
+    for name, reason in reasons.items():
+        flags[reason].append(f"`--{name}`")
+    rows = [[", ".join(names), prose(reason)] for reason, names in flags.items()]
+    return [["flags without effect", "reason, or what to do instead"], *rows]
 
 
 def gate_rows() -> list[list[str]]:
@@ -89,6 +94,7 @@ def gate_rows() -> list[list[str]]:
 
 TABLES: Mapping[str, Callable[[], list[list[str]]]] = {
     "without effect": rows_without_effect,
+    "old": old_rows,
     "feature gates": gate_rows,
 }
 

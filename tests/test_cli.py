@@ -187,7 +187,7 @@ def test_an_unknown_command_shows_the_commands_and_ends_with_1_as_in_etcd() -> N
     assert done.stderr.endswith('"chaoss" is not a valid flag or command. Did you mean `rusd chaos`?\n')
 
 
-@pytest.mark.parametrize("flag", ["--no-such-flag", "--heartbeat-interval=soon", "--enable-v2"])
+@pytest.mark.parametrize("flag", ["--no-such-flag", "--heartbeat-interval=soon", "--enable-v2=maybe"])
 def test_a_flag_that_makes_no_sense_ends_with_2(flag: str, tmp_path: Path) -> None:
     done = run(f"--data-dir={tmp_path / 'data'}", flag)
     assert done.returncode == 2

@@ -3,8 +3,8 @@ into one immutable :class:`Config`.
 
 ``config`` has all settings, and is the place to start.  ``flags`` explains how one is declared and
 read, with ``urls`` and ``gates`` for values of their own kind.  ``parsing`` goes from a command line
-to a ``Config``, over ``yaml_file`` (with ``yaml_document`` for the syntax) and ``validation``.
-``initial_cluster`` is for a new member, and ``usage`` has the texts of ``--help``.
+to a ``Config``, over ``yaml_file`` (with ``yaml_document`` for the syntax), ``old_flags`` and
+``validation``.  ``initial_cluster`` is for a new member, and ``usage`` has the texts of ``--help``.
 
 Nothing here does I/O or ends the process, and nothing here imports the server.
 """

@@ -38,7 +38,6 @@ from rusd.environment.log_rotation import LogRotation
 
 IN_MEMORY = ":memory:"
 """The value of ``data_dir`` with which a server keeps its data only in memory."""
-"""The value of ``data_dir`` with which a server keeps its data only in memory."""
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 NO_BBOLT = "rusd doesn't use bbolt, which is etcd's database"
@@ -133,7 +132,11 @@ class Config:
         zero_is_default=True,
     )
     backend_bbolt_freelist_type: str = flag(
-        STRING, "map", "how etcd's database tracks free pages: array or map", no_effect=NO_BBOLT
+        STRING,
+        "map",
+        "how etcd's database tracks free pages: array or map",
+        no_effect=NO_BBOLT,
+        was_experimental=True,
     )
     backend_batch_interval: float = flag(
         DURATION,
@@ -249,6 +252,7 @@ class Config:
     )
     v2_deprecation: str = flag(
         one_of(
+            "not-yet",
             "write-only",
             "write-only-skip-check",
             "write-only-drop-data",
@@ -304,7 +308,10 @@ class Config:
     discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
     discovery_password: str = flag(STRING, "", "the password of --discovery-user")
     discovery_fallback: str = flag(
-        one_of("exit", "proxy"), "exit", "what to do if discovery fails; the only choice is to exit"
+        one_of("exit", "proxy"),
+        "exit",
+        "what to do if discovery fails",
+        no_effect="rusd always exits, because it has no v2 proxy",
     )
 
     cert_file: str = flag(STRING, "", "the certificate that this member shows to clients", heading="Security")
@@ -447,7 +454,7 @@ class Config:
         was_experimental=True,
     )
     enable_distributed_tracing: bool = flag(
-        BOOL, False, "send traces to OpenTelemetry", refused=NO_TRACING, was_experimental=True
+        BOOL, False, "send traces to OpenTelemetry", no_effect=NO_TRACING, was_experimental=True
     )
     distributed_tracing_address: str = flag(
         STRING,

@@ -165,9 +165,7 @@ FEATURE_GATES: Kind[Mapping[str, bool]] = Kind("string", parse_gates, format_gat
 class Flag:
     """Everything that is known about one flag except its value.
 
-    A flag that rusd can't honour says so in one of two ways, each with the reason as text.
-    ``refused``: any value but the default is an error.  ``no_effect``: the flag is accepted with a
-    warning.
+    A flag that rusd can't honour has the reason in ``no_effect``, and is accepted with a warning.
 
     ``about`` is its line in ``--help``, and ``heading`` starts a new section there.  ``deprecated``
     is the warning that etcd logs when the flag is given.  ``zero_is_default``: 0 means the default.
@@ -178,7 +176,6 @@ class Flag:
     kind: Kind[Any]
     default: Any
     about: str
-    refused: str = ""
     no_effect: str = ""
     heading: str = ""
     deprecated: str = ""

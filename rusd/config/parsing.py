@@ -24,7 +24,8 @@ from rusd.config.errors import (
     refusal,
 )
 from rusd.config.flags import BOOL, STRING, Kind
-from rusd.config.gates import GATES
+from rusd.config.gates import GATES, enabled_gates
+from rusd.config.old_flags import GATE_FLAGS, OLD_KINDS, RENAMED, check_new_member, replace_old_flags
 from rusd.config.urls import Url
 from rusd.config.validation import validate
 from rusd.version import version_text
@@ -33,23 +34,6 @@ SUB_COMMANDS = ("gateway", "grpc-proxy")
 
 CONFIG_FILE = "config-file"
 VERSION = "version"
-
-EXPERIMENTAL: Mapping[str, str] = MappingProxyType(
-    {f"experimental-{name}": name for name, flag in FLAGS.items() if flag.was_experimental}
-)
-"""Old name of a flag → its name.  etcd 3.7 has dropped the old names; scripts still use them."""
-
-GATE_FLAGS: Mapping[str, str] = MappingProxyType(
-    {
-        "experimental-compact-hash-check-enabled": "CompactHashCheck",
-        "experimental-enable-lease-checkpoint": "LeaseCheckpoint",
-        "experimental-enable-lease-checkpoint-persist": "LeaseCheckpointPersist",
-        "experimental-initial-corrupt-check": "InitialCorruptCheck",
-        "experimental-stop-grpc-service-on-defrag": "StopGRPCServiceOnDefrag",
-        "experimental-txn-mode-write-with-shared-buffer": "TxnModeWriteWithSharedBuffer",
-    }
-)
-"""Old flag → the feature gate that took its place."""
 
 IGNORED = frozenset(
     {
@@ -82,8 +66,7 @@ _NEVER_EMPTY = ("listen-client-urls", "advertise-client-urls", "initial-advertis
 
 KINDS: Mapping[str, Kind[Any]] = MappingProxyType(
     {name: flag.kind for name, flag in FLAGS.items()}
-    | {old: FLAGS[name].kind for old, name in EXPERIMENTAL.items()}
-    | dict.fromkeys(GATE_FLAGS, BOOL)
+    | dict(OLD_KINDS)
     | dict.fromkeys(IGNORED, Kind("bool", str, str))
     | {CONFIG_FILE: STRING, VERSION: BOOL}
 )
@@ -140,6 +123,8 @@ def parse(
         values |= _other_defaults(environ, values, exists)
     _drop_unusable_old_names(values, given, notices, from_file=bool(path))
     config = _merge(values, notices, from_file=bool(path))
+    if not exists(f"{config.directory}/member"):
+        check_new_member(values)
     if config.frozen_time and not config.control:
         raise refusal("--frozen-time needs --control, because only its /advance lets leases expire then")
     return Parsed(validate(config, notices), tuple(notices))
@@ -310,7 +295,7 @@ def _drop_unusable_old_names(
     etcd 3.7 ignores these names in files and variables.  So a template for several versions can have a
     setting under both names, or an old default that is no longer valid.
     """
-    names = [old for old in (*EXPERIMENTAL, *GATE_FLAGS) if old in values and old not in on_command_line]
+    names = [old for old in (*RENAMED, *GATE_FLAGS) if old in values and old not in on_command_line]
     for old, value in [(old, values.pop(old)) for old in names]:
         try:
             validate(_merge(values | {old: value}, [], from_file=from_file), [])
@@ -332,8 +317,7 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
     for name in _NEVER_EMPTY:
         if values.get(name) == ():
             values[name] = FLAGS[name].default
-    _rename_experimental(values, notices)
-    _turn_flags_into_gates(values, notices)
+    replace_old_flags(values, notices)
     _warn_of_flags(values, notices)
     fields = {FLAGS[name].attribute: value for name, value in values.items()}
     if not from_file and "listen-client-urls" in values and "advertise-client-urls" not in values:
@@ -349,36 +333,6 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
     return attrs.evolve(config, data_dir=config.directory)
 
 
-def _rename_experimental(values: dict[str, Any], notices: list[Notice]) -> None:
-    for old, name in EXPERIMENTAL.items():
-        if old not in values:
-            continue
-        if name in values:
-            raise refusal(f"both --{old} and --{name} flags are set. Use only --{name}")
-        values[name] = values.pop(old)
-        notices.append(_replaced(old, f"--{name}"))
-
-
-def _turn_flags_into_gates(values: dict[str, Any], notices: list[Notice]) -> None:
-    for name, gate in GATE_FLAGS.items():
-        if name not in values:
-            continue
-        on = values.pop(name)
-        gates = values.get("feature-gates", {})
-        if gate in gates:
-            word = str(gates[gate]).lower()
-            raise refusal(
-                f"cannot specify both flags: --feature-gates=({gate}={word}) "
-                f"and --{name}=({str(on).lower()}), please just use --feature-gates=({gate}={word})"
-            )
-        values["feature-gates"] = {**gates, gate: on}
-        notices.append(_replaced(name, f"--feature-gates={gate}={str(on).lower()}"))
-
-
-def _replaced(old: str, instead: str) -> Notice:
-    return Notice("warn", f"--{old} is gone in etcd 3.7 and still works in rusd. Use '{instead}' instead.")
-
-
 def _warn_of_flags(values: Mapping[str, Any], notices: list[Notice]) -> None:
     for name in values:
         flag = FLAGS[name]
@@ -386,9 +340,15 @@ def _warn_of_flags(values: Mapping[str, Any], notices: list[Notice]) -> None:
             notices.append(Notice("warn", flag.deprecated))
         if flag.no_effect:
             notices.append(Notice("warn", f"--{name} has no effect: {flag.no_effect}"))
+    gates = values.get("feature-gates", {})
+    changed = enabled_gates(gates) ^ enabled_gates({})  # also by AllAlpha or AllBeta
     for name, gate in GATES.items():
-        if gate.no_effect and name in values.get("feature-gates", {}):
+        if gate.no_effect and (name in gates or name in changed):
             notices.append(Notice("warn", f"feature gate {name} has no effect: {gate.no_effect}"))
+    if values.get("metrics") == "extensive":
+        notices.append(Notice("warn", "--metrics=extensive has no histograms for streams, such as watches"))
+    if values.get("enable-pprof"):
+        notices.append(Notice("warn", "--enable-pprof serves no profiles, but only /debug/tasks"))
 
 
 def _advertised(listen: tuple[Url, ...]) -> tuple[Url, ...]:

@@ -91,8 +91,6 @@ def flag_help() -> str:
 
 
 def _about(flag: Flag) -> str:
-    if flag.refused:
-        return f"{flag.about} [not supported: {flag.refused}]"
     return f"{flag.about} [no effect: {flag.no_effect}]" if flag.no_effect else flag.about
 
 

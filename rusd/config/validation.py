@@ -55,12 +55,10 @@ def validate(config: Config, notices: list[Notice]) -> Config:
 
 
 def _check_supported(config: Config) -> None:
-    for name, flag in FLAGS.items():
-        value = getattr(config, flag.attribute)
-        if flag.refused and value != flag.default:
-            raise refusal(f"--{name} is not supported: {flag.refused}")
-        if name in ("corrupt-check-time", "compact-hash-check-time") and value < 0:
-            raise refusal(f"--{name} must not be negative (set to {flag.kind.show(value)})")
+    for name in ("corrupt-check-time", "compact-hash-check-time"):
+        value = getattr(config, FLAGS[name].attribute)
+        if value < 0:
+            raise refusal(f"--{name} must not be negative (set to {DURATION.show(value)})")
 
 
 def _check_encoding(config: Config) -> None:
@@ -81,9 +79,7 @@ def _check_encoding(config: Config) -> None:
 
 
 def _check_logging(config: Config) -> None:
-    if config.logger == "capnslog":
-        raise refusal("--logger=capnslog is removed in v3.5")
-    if config.logger != "zap":
+    if config.logger not in ("zap", "capnslog"):
         raise refusal(f'unknown logger option "{config.logger}"')
     try:
         parse_level(config.log_level)
@@ -206,8 +202,6 @@ def _check_tls_versions(config: Config) -> None:
 
 def _check_start(config: Config) -> None:
     """Check what etcd checks only once it starts."""
-    if config.discovery_fallback == "proxy":
-        raise refusal('v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "proxy"')
     try:
         _ = config.compaction_retention
     except ValueError as error:
@@ -273,6 +267,9 @@ def _correct(config: Config, notices: list[Notice]) -> Config:
             value = changes[setting.attribute] = 0.0
         if setting.zero_is_default and value == 0:
             changes[setting.attribute] = setting.default
+    if config.logger == "capnslog":  # the default of etcd 3.4
+        changes["logger"] = "zap"
+        notices.append(Notice("warn", "--logger=capnslog is removed in v3.5; the log has the format of zap"))
     if not config.log_format:
         changes["log_format"] = FLAGS["log-format"].default
     if config.in_memory:

@@ -65,8 +65,7 @@ def test_two_dashes_end_the_flags(ask) -> None:
     [
         (["--foo"], "flag provided but not defined: -foo"),
         (["-foo=1"], "flag provided but not defined: -foo"),
-        (["--enable-v2"], "flag provided but not defined: -enable-v2"),
-        (["--proxy=on"], "flag provided but not defined: -proxy"),
+        (["--enable-v1"], "flag provided but not defined: -enable-v1"),
         (["---name"], "bad flag syntax: ---name"),
         (["-=x"], "bad flag syntax: -=x"),
         (["--=x"], "bad flag syntax: --=x"),
@@ -99,12 +98,10 @@ def test_two_dashes_end_the_flags(ask) -> None:
             'invalid value "old" for flag -initial-cluster-state: invalid value (use one of: new, existing)',
         ),
         (
-            ["--v2-deprecation=not-yet"],
-            'invalid value "not-yet" for flag -v2-deprecation: invalid value "not-yet" '
-            "(use one of: write-only, write-only-skip-check, write-only-drop-data, gone)",
+            ["--v2-deprecation=never"],
+            'invalid value "never" for flag -v2-deprecation: invalid value "never" '
+            "(use one of: not-yet, write-only, write-only-skip-check, write-only-drop-data, gone)",
         ),
-        (["--discovery=http://x"], "flag provided but not defined: -discovery"),
-        (["--discovery-proxy=http://x"], "flag provided but not defined: -discovery-proxy"),
         (
             ["--listen-client-urls=foo"],
             'invalid value "foo" for flag -listen-client-urls: '

@@ -83,21 +83,11 @@ def is_refused(name: str, refuse: Refuse) -> bool:
 @pytest.mark.parametrize("name", FLAGS)
 def test_a_setting_is_used_or_refused_or_says_that_it_has_no_effect(name: str, refuse: Refuse) -> None:
     flag = FLAGS[name]
-    marked = bool(flag.refused or flag.no_effect)
+    marked = bool(flag.no_effect)
     if flag.attribute in used_attributes():
         assert not marked, f"--{name} is used: remove the mark from its declaration in rusd/config/config.py"
     else:
         assert marked or is_refused(name, refuse), f"nothing uses --{name}: use it, or mark it"
-
-
-@pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag.refused])
-def test_a_refused_flag_is_named_and_may_have_its_default(name: str, ask: Ask, refuse: Refuse) -> None:
-    flag = FLAGS[name]
-
-    error = refuse(f"--{name}={other_value(name)}")
-
-    assert (error.exit_code, error.message) == (1, f"--{name} is not supported: {flag.refused}")
-    ask(f"--{name}={flag.kind.show(flag.default)}")
 
 
 @pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag.no_effect])
@@ -122,6 +112,5 @@ def test_the_help_marks_them(ask: Ask) -> None:
     text = " ".join(str(caught.value).split())
     assert "[no effect: " in text
     for flag in FLAGS.values():
-        assert flag.refused in text
         assert flag.no_effect in text
     assert not isinstance(caught.value, UsageError)

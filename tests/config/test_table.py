@@ -8,7 +8,8 @@ import attrs
 import pytest
 
 from rusd.config import FLAGS, Config, ExitRequest, parse
-from rusd.config.parsing import EXPERIMENTAL, GATE_FLAGS, KINDS
+from rusd.config.old_flags import GATE_FLAGS, RENAMED
+from rusd.config.parsing import KINDS
 from rusd.version import ETCD_VERSION
 
 RUSDS_OWN = {
@@ -56,7 +57,7 @@ def test_a_default_reads_back_as_itself(name: str) -> None:
 
 
 def test_the_23_experimental_flags_of_etcd_3_6_are_still_accepted() -> None:
-    old = {*EXPERIMENTAL, *GATE_FLAGS}
+    old = {*RENAMED, *GATE_FLAGS} - {"log-output", "experimental-backend-bbolt-freelist-type"}  # of 3.4
 
     assert len(old) == 23
     assert all(name.startswith("experimental-") for name in old)

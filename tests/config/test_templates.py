@@ -59,9 +59,9 @@ def test_a_negative_duration_switches_off_or_is_the_minimum(ask) -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "v2-deprecation: not-yet",
+        "v2-deprecation: never",
         "experimental-compact-hash-check-time: 0",
-        "experimental-enable-distributed-tracing: true",
+        "proxy: off",
         "experimental-enable-lease-checkpoint-persist: true",
         "experimental-watch-progress-notify-interval: 5s",
         "experimental-initial-corrupt-check: 'true'",

@@ -6,7 +6,7 @@ import pytest
 
 from rusd.base.logs import make_logger
 from rusd.config import FLAGS, Config, Notice, Parsed, UsageError, validate, without_secrets
-from rusd.config.parsing import EXPERIMENTAL
+from rusd.config.old_flags import RENAMED
 
 ADVERTISE = "--advertise-client-urls=http://127.0.0.1:2379"
 
@@ -15,9 +15,9 @@ def messages(parsed: Parsed) -> list[str]:
     return [notice.msg for notice in parsed.notices]
 
 
-@pytest.mark.parametrize("old", EXPERIMENTAL)
+@pytest.mark.parametrize("old", RENAMED)
 def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_name(old, ask, refuse) -> None:
-    name = EXPERIMENTAL[old]
+    name = RENAMED[old]
     default = FLAGS[name].kind.show(FLAGS[name].default)
 
     parsed = ask(f"--{old}={default}")
@@ -92,11 +92,6 @@ def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_na
             ["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
             "min version (TLS1.3) is greater than max version (TLS1.2)",
         ),
-        (
-            ["--discovery-fallback=proxy"],
-            'v2 proxy is deprecated, and --discovery-fallback can\'t be configured as "proxy"',
-        ),
-        (["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
         (["--logger=logrus"], 'unknown logger option "logrus"'),
         (
             ["--cipher-suites=X", "--tls-min-version=TLS1.3"],
@@ -189,8 +184,8 @@ def test_zero_stands_for_the_default_where_etcd_has_it_so(ask) -> None:
 
 
 def test_a_configuration_made_in_a_program_is_held_to_the_same_rules() -> None:
-    with pytest.raises(UsageError, match="--enable-distributed-tracing is not supported"):
-        validate(Config(enable_distributed_tracing=True), [])
+    with pytest.raises(UsageError, match="--heartbeat-interval must be >0"):
+        validate(Config(heartbeat_interval=0), [])
 
     assert validate(Config(quota_backend_bytes=0), []).quota_bytes == 2 << 30
 
