@@ -139,6 +139,13 @@ def _migrate(options: argparse.Namespace) -> Iterable[str]:
     yield f"{directory} is ready: start {server} with --data-dir={directory}\n"
 
 
+def _defragment(options: argparse.Namespace) -> Iterable[str]:
+    from rusd.rusdutl.defrag import defragment
+
+    defragment(options.data_dir, timeout=options.timeout)
+    return ()
+
+
 def _dump_log(options: argparse.Namespace) -> Iterable[str]:
     from rusd.rusdutl.log_dump import dump
 
@@ -248,6 +255,10 @@ def _parser() -> argparse.ArgumentParser:
     )
     migrate.add_argument(
         "--wal-dir", metavar="FOLDER", default="", help="directory of the log, if the server had a --wal-dir"
+    )
+    defrag = _command(commands, "defrag", _defragment, "give back the disk space of compacted history")
+    defrag.add_argument(
+        "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped member"
     )
     wal = commands.add_parser("wal", help="look into the write-ahead log")
     logs = wal.add_subparsers(title="commands", metavar="COMMAND", required=True)

@@ -16,7 +16,7 @@ import trio
 from etcdpb import auth_pb2, rpc_pb2
 from rusd.environment import RealDisk
 from rusd.member.storage import DataDir
-from rusd.raft import Entry, EntryType
+from rusd.raft import Entry, EntryType, HardState
 from rusd.rpc.grpc import StatusError
 from rusd.rusdutl.command import main
 from rusd.rusdutl.log_dump import describe
@@ -227,6 +227,60 @@ def test_impossible_restores_say_what_would_be_right(rusdutl: Rusdutl, tmp_path:
     assert not (tmp_path / "data").exists()
     rusdutl("snapshot", "restore", damaged, "--data-dir", tmp_path / "data", "--skip-hash-check")
     assert "not empty" in error()
+
+
+# -- defrag ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("wal_dir", ["", "elsewhere"])
+async def test_a_stopped_member_is_defragmented(wal_dir, rusdutl: Rusdutl, tmp_path: Path) -> None:
+    data, disk = tmp_path / "data", RealDisk(fsync=False)
+    settings = {"disk": disk, "data_dir": str(data), "wal_dir": wal_dir and str(tmp_path / wal_dir)}
+    async with running(**settings) as etcd:
+        await etcd.put(b"gone", bytes(200_000))
+        await etcd.call("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+        await etcd.put(b"k", b"v", lease=await etcd.grant(60))
+        revision = (await etcd.delete(b"gone")).header.revision
+        await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+        before = await etcd.get(b"k")
+        assert "stop it first" in rusdutl.fails("defrag", "--data-dir", data, "--timeout=1ms")
+    for _ in range(2):
+        assert rusdutl("defrag", "--data-dir", data) == ""
+        (snapshot,) = (data / "member" / "snap").iterdir()
+        assert snapshot.stat().st_size < 10_000
+    async with running(**settings) as etcd:
+        after = await etcd.get(b"k")
+        assert (after.kvs, after.header.revision) == (before.kvs, revision)
+        assert await etcd.remaining(after.kvs[0].lease) > 0
+
+
+def test_defrag_leaves_uncommitted_entries_of_a_cluster_in_the_log(rusdutl: Rusdutl, tmp_path: Path) -> None:
+    cluster = "--initial-cluster=default=http://localhost:2380,other=http://localhost:1"
+    rusdutl("snapshot", "restore", SAMPLE, "--data-dir", tmp_path / "data", cluster)
+
+    def opened(*new_terms: int) -> tuple[int, list[int]]:
+        with contextlib.closing(DataDir(RealDisk(fsync=False), str(tmp_path / "data"))) as directory:
+            stored = directory.open_member()
+            with contextlib.closing(stored.wal) as log:
+                if new_terms:
+                    entries = [Entry(term, at, EntryType.NORMAL, b"") for at, term in enumerate(new_terms, 3)]
+                    log.write(HardState(term=5, vote=0, commit=3), entries)
+                    log.sync()
+        return stored.recovered.marker.index, [entry.index for entry in stored.recovered.entries]
+
+    assert opened(5, 5) == (2, [])
+    rusdutl("defrag", "--data-dir", tmp_path / "data")
+    assert opened() == (3, [4])
+
+
+def test_defrag_changes_nothing_but_a_member_of_rusd(rusdutl: Rusdutl, tmp_path: Path, capsys) -> None:
+    assert "Failed to defragment etcd data[" in rusdutl.fails("defrag", "--data-dir", tmp_path / "missing")
+    assert not any(tmp_path.iterdir())
+    (tmp_path / "member" / "snap").mkdir(parents=True)
+    (tmp_path / "member" / "snap" / "db").write_bytes(SAMPLE.read_bytes())
+    assert main(["defrag", f"--data-dir={tmp_path}"]) == 0
+    assert "is etcd's" in capsys.readouterr().err
+    assert [path.name for path in tmp_path.rglob("*")] == ["member", "snap", "db"]
 
 
 # -- wal dump -------------------------------------------------------------------------------------

@@ -267,8 +267,7 @@ class DataDir:
 
     def _noted_wal_directory(self) -> str:
         """Return the directory that had the log at the last start, or "" if the member is new."""
-        noted = self._read_note().decode(errors="surrogateescape")
-        return posixpath.join(self.path, noted) if noted else ""
+        return _wal_directory_in(self._read_note(), self.path)
 
     def _read_note(self) -> bytes:
         return self._lock.read_at(0, self._lock.size())
@@ -300,6 +299,19 @@ class DataDir:
         self._disk.rename(path, path + BROKEN_SUFFIX)
         self._disk.sync_directory(self.snapshot_directory)
         return f"{problem}; the file is kept as {name.name}{BROKEN_SUFFIX}"
+
+
+def noted_wal_directory(disk: Disk, path: str) -> str:
+    """Return the directory that had the log of the data directory ``path`` at the last start, or ""."""
+    lock = posixpath.join(path, "member", "lock")
+    if not disk.exists(lock):
+        return ""
+    with contextlib.closing(disk.open(lock)) as file:
+        return _wal_directory_in(file.read_at(0, file.size()), path)
+
+
+def _wal_directory_in(note: bytes, path: str) -> str:
+    return posixpath.join(path, note.decode(errors="surrogateescape")) if note else ""
 
 
 def conversion_mark(disk: Disk, directory: str) -> str:

@@ -34,23 +34,28 @@ def create_member(
     :class:`~rusd.member.storage.StorageError`.
     """
     data_dir = DataDir(disk or RealDisk(), path, wal_directory=wal_directory)
-    configuration = marker.configuration
     with contextlib.closing(data_dir):
-        state = state_snapshot.cut(
-            machine, marker.index, marker.term, configuration.voters, configuration.learners
-        )
-        with contextlib.closing(state):
-            writer = data_dir.write_snapshot(SnapshotName(marker.index, marker.term), state.header)
-            try:
-                while (chunk := state.dump.next_chunk()) is not None:
-                    if chunk:
-                        writer.write(chunk)
-                writer.finish()
-            except BaseException:
-                writer.abort()
-                raise
+        write_snapshot(data_dir, machine, marker)
         # The snapshot counts only once the log has a marker for it.  So this is the last step.
         data_dir.create_member(identity.SerializeToString(), hard_state=hard_state, marker=marker).close()
+
+
+def write_snapshot(data_dir: DataDir, machine: StateMachine, marker: SnapshotMarker) -> None:
+    """Write ``machine``, which is the state after the entry of ``marker``, to a snapshot file."""
+    configuration = marker.configuration
+    state = state_snapshot.cut(
+        machine, marker.index, marker.term, configuration.voters, configuration.learners
+    )
+    with contextlib.closing(state):
+        writer = data_dir.write_snapshot(SnapshotName(marker.index, marker.term), state.header)
+        try:
+            while (chunk := state.dump.next_chunk()) is not None:
+                if chunk:
+                    writer.write(chunk)
+            writer.finish()
+        except BaseException:
+            writer.abort()
+            raise
 
 
 def continue_member(

@@ -1,0 +1,85 @@
+"""``rusdutl defrag``: replace the snapshots and the log of a stopped member by one snapshot.
+
+The steps are those of a running server, so an interruption loses nothing.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import time
+
+import attrs
+
+from etcdpb import rusd_pb2
+from rusd.base.printable import printable
+from rusd.environment import RealDisk
+from rusd.member.storage import DataDir, DataDirLockedError, SnapshotMarker, SnapshotName
+from rusd.member.storage.datadir import StoredMember, conversion_mark, noted_wal_directory
+from rusd.member.storage.recovery import is_own_log
+from rusd.raft import Configuration, EntryType
+from rusd.rusdutl.errors import CommandError
+from rusd.server.bootstrap.creating import replay, write_snapshot
+from rusd.store.state import StateMachine
+from rusd.store.state import snapshot as state_snapshot
+
+LOCK_POLL_SECONDS = 0.05
+
+
+def defragment(path: str, *, timeout: float) -> None:
+    """Defragment the data directory ``path``.  Waits up to ``timeout`` seconds for its lock; 0 means forever.
+
+    Raises :class:`CommandError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
+    """
+    disk = RealDisk()
+    logs = noted_wal_directory(disk, path) or os.path.join(path, "member", "wal")
+    if conversion_mark(disk, logs):
+        raise CommandError(f"rusd was interrupted while it converted {path}; start rusd on it once more")
+    if os.path.isdir(logs) and is_own_log(disk, logs):
+        with contextlib.closing(_lock(path, logs, timeout)) as directory:
+            stored = directory.open_member()
+            with contextlib.closing(stored.wal):
+                _write_snapshot(directory, stored)
+                directory.prune(stored.wal, keep=1)
+    elif os.path.exists(os.path.join(path, "member", "snap", "db")):
+        sys.stderr.write(f"Warning: {printable(path)} is etcd's, and stays as it is until rusd converts it\n")
+    else:
+        raise CommandError(f"Failed to defragment etcd data[{path}] ({logs} has no log of rusd)")
+
+
+def _lock(path: str, logs: str, timeout: float) -> DataDir:
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return DataDir(RealDisk(), path, wal_directory=logs)
+        except DataDirLockedError as error:
+            if timeout and time.monotonic() > deadline:
+                raise CommandError(f"{error}; stop it first, or use 'etcdctl defrag'") from None
+            time.sleep(LOCK_POLL_SECONDS)
+
+
+def _write_snapshot(directory: DataDir, stored: StoredMember) -> None:
+    """Write a snapshot with all entries that are known to be committed, unless there is one."""
+    recovered, machine = stored.recovered, StateMachine()
+    if stored.snapshot is not None:
+        with contextlib.closing(directory.read_snapshot(stored.snapshot)) as reader:
+            state_snapshot.load(machine, reader.header, reader.chunks())
+    configuration = recovered.marker.configuration if recovered.marker else Configuration()
+    member = rusd_pb2.Identity.FromString(recovered.identity).member_id
+    marker = None
+    for entry in recovered.entries:
+        # The stored commit index lags behind.  But the entries of the only voter need no other member.
+        is_certain = configuration.voters == {member} and entry.type != EntryType.CONFIGURATION
+        if entry.index > recovered.hard_state.commit and not is_certain:
+            break
+        configuration = replay(machine, [entry]) or configuration
+        marker = SnapshotMarker(entry.index, entry.term, configuration)
+    if marker is None:
+        return
+    write_snapshot(directory, machine, marker)
+    with contextlib.closing(directory.read_snapshot(SnapshotName(marker.index, marker.term))) as reader:
+        reader.verify()  # because all older data is about to be removed
+    commit = max(recovered.hard_state.commit, marker.index)
+    stored.wal.mark_snapshot(marker, attrs.evolve(recovered.hard_state, commit=commit))
+    stored.wal.sync()
