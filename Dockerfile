@@ -26,4 +26,4 @@ ENV RUSD_DEFAULT_DATA_DIR=/var/lib/etcd \
     RUSD_DEFAULT_ADVERTISE_CLIENT_URLS=http://localhost:2379
 WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
-CMD ["rusd"]
+CMD ["etcd"]

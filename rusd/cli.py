@@ -60,6 +60,9 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         sys.exit(2)
     if arguments is None:
         _restart_in_utf8_mode()
+        _show_name_of_command()
+        if _is_command():  # a shell ignores it for a job in the background, but etcd doesn't
+            signal.signal(signal.SIGQUIT, signal.SIG_DFL)
     # Imports make many objects and no garbage.  Collections would take a tenth of the time of a start.
     gc.disable()
     from rusd.config import ExitRequest, UsageError, parse
@@ -157,6 +160,17 @@ def _open_standard_streams() -> None:
     sys.stderr = sys.stderr or os.fdopen(2, "w", encoding="utf-8")
     if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # an ASCII locale must not end a report
+
+
+def _show_name_of_command() -> None:
+    """Name the process as it was started, and not after Python, because scripts look for ``etcd``."""
+    command = sys._xoptions.get("rusd_command")  # see scripts/launcher.c
+    if not command and os.path.basename(os.path.realpath(sys.argv[0])) in ("rusd", "etcd"):
+        command = sys.argv[0]
+    if isinstance(command, str):
+        from rusd.base.process_name import show_as
+
+        show_as([command, *sys.argv[1:]])
 
 
 def _restart_in_utf8_mode() -> None:

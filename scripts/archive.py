@@ -29,7 +29,7 @@ from scripts import compiled
 
 PATCHELF = "patchelf>=0.17,<0.20"
 PYTHON = "python/bin/rusd-python"
-"""Named so that ``pgrep rusd`` finds a server."""
+"""Named so that ``pgrep rusd`` finds every command."""
 
 LIBRARY = f"{sys.platlibdir}/python{sys.version_info.major}.{sys.version_info.minor}"
 COMMANDS = {"rusd": ("rusd", "etcd"), "rusdutl": ("rusd.rusdutl", "etcdutl")}

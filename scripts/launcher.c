@@ -27,14 +27,19 @@ int main(int argc, char **argv) {
         setenv("LD_ORIGIN_PATH", dirname(strdup(python)), 1);
     }
 
-    char *arguments[argc + 3];
+    /* A server names its process after the command.  Python needs its own path in the first argument. */
+    char command[sizeof "-Xrusd_command=" + strlen(argv[0])];
+    sprintf(command, "-Xrusd_command=%s", argv[0]);
+
+    char *arguments[argc + 4];
     arguments[0] = python;
-    arguments[1] = "-Im";
-    arguments[2] = MODULE;
-    memcpy(arguments + 3, argv + 1, argc * sizeof *argv); /* with the NULL at the end */
+    arguments[1] = command;
+    arguments[2] = "-Im";
+    arguments[3] = MODULE;
+    memcpy(arguments + 4, argv + 1, argc * sizeof *argv); /* with the NULL at the end */
     if (argc > 1 && strcmp(argv[1], "course") == 0) {
         /* The grader repeats its runs with PYTHONHASHSEED, which -I would ignore too. */
-        arguments[1] = "-Psm";
+        arguments[2] = "-Psm";
         unsetenv("PYTHONHOME");
         unsetenv("PYTHONPATH");
     }

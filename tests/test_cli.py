@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -45,6 +45,7 @@ PORTS = (
     f"--initial-cluster=default={ANY_PORT}",
 )
 ROOT = Path(__file__).resolve().parent.parent
+MODULE = (sys.executable, "-m", "rusd")
 
 
 def environment(**more: str) -> dict[str, str]:
@@ -81,12 +82,14 @@ def wait_for_ready_file(
 class Running:
     """A started command whose ready file is there."""
 
-    def __init__(self, directory: Path, *flags: str, **variables: str) -> None:
+    def __init__(
+        self, directory: Path, *flags: str, program: Sequence[Any] = MODULE, **variables: str
+    ) -> None:
         self.ready_file = directory / "ready.json"
         self.log_path = directory / "log"
         with self.log_path.open("w") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", "rusd", *flags, f"--ready-file={self.ready_file}"],
+                [*program, *flags, f"--ready-file={self.ready_file}"],
                 stdout=log,
                 stderr=log,
                 env=environment(**variables),
@@ -118,7 +121,7 @@ class Running:
 
 
 @contextmanager
-def running(directory: Path, *flags: str, data: str = "", **variables: str) -> Iterator[Running]:
+def running(directory: Path, *flags: str, data: str = "", **variables: Any) -> Iterator[Running]:
     server = Running(directory, f"--data-dir={data or directory / 'data'}", *PORTS, *flags, **variables)
     try:
         yield server
@@ -306,6 +309,66 @@ def test_a_signal_ends_it_in_order_and_the_parent_sees_the_signal(number: int, t
         assert server.log("closed etcd server")
         levels = {json.loads(line)["level"] for line in server.log_path.read_text().splitlines()}
         assert not levels & {"error", "fatal"}
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "SIGQUIT",
+        "SIGABRT",
+        *(
+            pytest.param(name, marks=pytest.mark.full)
+            for name in ("SIGBUS", "SIGFPE", "SIGILL", "SIGSEGV", "SIGSTKFLT", "SIGSYS", "SIGTRAP")
+        ),
+    ],
+)
+def test_a_signal_for_which_etcd_prints_its_stacks_shows_threads_and_tasks(name: str, tmp_path: Path) -> None:
+    with running(tmp_path, program=["sh", "-c", 'trap "" QUIT; exec "$@"', "sh", *MODULE]) as server:
+        assert server.end(getattr(signal, name)) == 2
+        assert "Thread 0x" in server.log_path.read_text()
+        assert re.search(
+            r"Task write snapshots .*:\n(  File .*\n)*  File .*snapshotter", server.log_path.read_text()
+        )
+
+
+STUCK = """
+import ctypes, os, signal, rusd.cli, rusd.server.process
+
+def stuck_here():
+    libc = ctypes.{library}(None)
+    mutex = ctypes.create_string_buffer(64)
+    libc.pthread_mutex_lock(mutex)
+    libc.kill(os.getpid(), signal.SIGQUIT)
+    libc.pthread_mutex_lock(mutex)  # no signal interrupts it
+
+rusd.server.process._release_memory_of_start = stuck_here
+rusd.cli.main()
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("library", ["CDLL", "PyDLL"], ids=["without the GIL", "with the GIL"])
+def test_sigquit_ends_a_server_whose_event_loop_is_stuck(library: str) -> None:
+    command = [sys.executable, "-c", STUCK.format(library=library), "--data-dir=:memory:", *PORTS]
+    done = subprocess.run(
+        command, capture_output=True, text=True, timeout=DEADLINE, env=environment(), check=False
+    )
+    assert "in stuck_here" in done.stderr
+    assert done.returncode == 2 or (library, done.returncode) == ("PyDLL", -signal.SIGALRM)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("name", ["etcd", "etcd-3.5"])
+def test_the_process_has_the_name_and_the_arguments_that_it_was_started_with(name, tmp_path: Path) -> None:
+    (tmp_path / "rusd").write_text("from rusd.cli import main; main()")
+    (tmp_path / name).symlink_to("rusd")
+    with running(tmp_path, "--log-level", "info", program=[sys.executable, tmp_path / name]) as server:
+        process = Path(f"/proc/{server.process.pid}")
+        assert (process / "comm").read_text() == f"{name}\n"
+        assert (process / "cmdline").read_text().rstrip("\0").split("\0") == [
+            *map(str, server.process.args[1:])
+        ]
+        assert "PYTHONPATH=" in (process / "environ").read_text()
 
 
 def test_a_second_signal_does_not_wait_for_clients(tmp_path: Path) -> None:

@@ -1,8 +1,8 @@
 """A server as a process of its own: signals, the ready file, and how the process ends.
 
-Only this module installs signal handlers, tunes the garbage collector and ends the process.  The exit
-codes are etcd's: 0 for a server that ended as it should, 1 for one that could not start or had to give
-up.  After SIGINT or SIGTERM, the process dies by that signal.
+Only this module and ``stack_dump`` install signal handlers, tune the garbage collector and end the process.
+The exit codes are etcd's: 0 for a server that ended as it should, 1 for one that could not start or had to
+give up.  After SIGINT or SIGTERM, the process dies by that signal.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from rusd.server.listeners import StartError
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.server.restarts import Restartable, serve_restartable
 from rusd.server.server import RemovedError, Server
+from rusd.server.stack_dump import dump_stacks_at_signals
 from rusd.version import build_name
 
 if TYPE_CHECKING:
@@ -131,6 +132,7 @@ def _log_complaints_of_python(log: Logger) -> None:
 
 async def _main(config: Config, environment: Environment, log: Logger) -> int:
     """Run :func:`_serve_until_signal`.  The log level can be changed even before the cluster has a leader."""
+    dump_stacks_at_signals(trio.lowlevel.current_task())
     with trio.open_signal_receiver(*_LEVEL_SIGNALS) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(

@@ -64,6 +64,8 @@ def test_a_link_to_etcd_serves_etcdctl(root: Path, tmp_path: Path) -> None:
             (url,) = json.loads(server.stdout.readline())["client_urls"]
             put = output(etcd_binary("etcdctl"), f"--endpoints={url}", "put", "a", "1", folder=tmp_path)
             maps = Path(f"/proc/{server.pid}/maps").read_text()
+            assert Path(f"/proc/{server.pid}/comm").read_text() == "etcd\n"
+            assert Path(f"/proc/{server.pid}/cmdline").read_text().startswith(f"{command[0]}\0{command[1]}\0")
         finally:
             server.kill()
     assert put == "OK\n"
