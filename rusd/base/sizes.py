@@ -55,7 +55,7 @@ class Sizes:
     usual_snapshot_count: int = 10_000
     """The default of ``--snapshot-count``, as in etcd 3.7.4."""
     min_log_bytes: int = 16 << 20
-    """With at least the usual count, a smaller log than this gets no snapshot."""
+    """Without ``--snapshot-count``, a smaller log than this gets no snapshot."""
 
     # -- leases
 

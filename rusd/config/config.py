@@ -84,7 +84,8 @@ class Config:
     snapshot_count: int = flag(
         UINT64,
         10000,
-        "take a snapshot after this many writes, so that the log can be shortened",
+        "take a snapshot after this many writes, so that the log can be shortened; without this flag, rusd "
+        "also waits until the log has 16 MiB and half the size of the data",
         zero_is_default=True,
     )
     heartbeat_interval: int = flag(UINT, 100, "the time between the leader's heartbeats, in milliseconds")
@@ -423,7 +424,8 @@ class Config:
         converter=as_strings,
         metadata=describe(
             UNIQUE_STRINGS,
-            'where to write the log: "stderr", "stdout" or the paths of files; "default" means "stderr"',
+            'where to write the log: "stderr", "stdout", paths of files or file: URLs; "default" means '
+            '"stderr"',
         ),
     )
     log_level: str = flag(

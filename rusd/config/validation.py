@@ -13,6 +13,7 @@ from rusd.config.errors import EXIT_BAD_FLAG, Notice, UsageError, failed_start, 
 from rusd.config.flags import DURATION
 from rusd.config.initial_cluster import with_name
 from rusd.config.urls import Url, format_urls, parse_initial_cluster
+from rusd.environment.log_outputs import path_of
 
 MAXIMUM_ELECTION_MS = 50_000
 MINIMUM_ELECTION_HEARTBEATS = 5
@@ -94,6 +95,11 @@ def _check_logging(config: Config) -> None:
         raise refusal('multi logoutput for "default" is not supported yet')
     if JOURNAL in config.log_outputs:
         raise refusal(f"--log-outputs={JOURNAL} is not supported: use stderr, which systemd keeps as well")
+    for output in config.log_outputs:
+        try:
+            path_of(output)
+        except ValueError as error:
+            raise refusal(f'open sink "{output}": {error}') from None
     if config.enable_log_rotation:
         _check_log_rotation(config)
 

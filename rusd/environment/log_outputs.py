@@ -3,27 +3,73 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from collections.abc import Iterable
 from types import TracebackType
 from typing import BinaryIO, Self, TextIO
+from urllib.parse import unquote
 
 from rusd.environment.log_rotation import LogRotation, RotatingFile
+
+_URL = r"(?s)(?:([A-Za-z][A-Za-z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)\??([^#]*)#?(.*)"
+_BAD_ESCAPE = r"%(?![0-9A-Fa-f]{2}).{0,2}"
+
+
+def path_of(output: str) -> str:
+    """Return the path of a file, ``stderr`` or ``stdout``, for one of ``--log-outputs``.
+
+    etcd reads everything but an absolute path as a URL, so ``a%20b`` is the file ``a b``.  A relative path
+    that etcd refuses, such as ``12:30#1.log``, is taken as it is.  Raises :class:`ValueError` with etcd's
+    text for a URL that names no local file.
+    """
+    if output in ("default", "stderr"):
+        return "stderr"
+    parts = re.fullmatch(_URL, output)
+    assert parts is not None
+    scheme, authority, path, query, fragment = parts.groups("")
+    bad_escape = re.search(_BAD_ESCAPE, path)
+    scheme = scheme.lower()
+    is_url = scheme == "file" or (scheme and output[len(scheme) + 1 :].startswith("/"))
+    if not is_url and (output.startswith("/") or path != output or bad_escape):
+        return output
+    if bad_escape:
+        raise ValueError(
+            f'can\'t parse "{output}" as a URL: parse "{output}": invalid URL escape "{bad_escape[0]}"'
+        )
+    if is_url and scheme != "file":
+        raise ValueError(f'no sink found for scheme "{scheme}"')
+    host, port = re.split(r":(?=\d*$)|$", authority, maxsplit=1)
+    for is_wrong, problem in (
+        ("@" in authority, "user and password not allowed with file URLs"),
+        (fragment, "fragments not allowed with file URLs"),
+        (query, "query parameters not allowed with file URLs"),
+        (port, "ports not allowed with file URLs"),
+        (host not in ("", "localhost"), "file URLs must leave host empty or use localhost"),
+    ):
+        if is_wrong:
+            raise ValueError(f"{problem}: got {output}")
+    if is_url and not path.startswith("/"):
+        raise ValueError("open : no such file or directory")
+    if "%00" in path:
+        raise ValueError(f"open {path}: invalid argument")
+    return unquote(path, errors="surrogateescape")
 
 
 class LogOutputs:
     """Writes each line to all of etcd's ``--log-outputs``, in UTF-8.
 
-    An output is ``stderr`` (also called ``default``), ``stdout``, or the path of a file.  Files are made
-    if they are missing, and appended to, so a tool like logrotate may truncate them.  With ``rotation``,
-    a new file is started when one is full.
+    An output is ``stderr`` (also called ``default``), ``stdout``, or a file's path or ``file:`` URL.
+    Files are made if they are missing, and appended to, so a tool like logrotate may truncate them.  With
+    ``rotation``, a new file is started when one is full.  As in etcd, ``/dev/null`` silences all outputs.
 
-    Raises :class:`OSError` if a file can't be opened.  Use it as a context manager, or call
-    :meth:`close`, to close the files.
+    Raises :class:`OSError` if a file can't be opened, and :class:`ValueError` for a wrong URL.  Use it as a
+    context manager, or call :meth:`close`, to close the files.
     """
 
     def __init__(self, outputs: Iterable[str] = ("default",), rotation: LogRotation | None = None) -> None:
-        names = {"stderr" if output == "default" else output for output in outputs}
+        given = set(outputs)
+        names = set() if "/dev/null" in given else {path_of(output) for output in given}
         self._streams = sorted(names & {"stderr", "stdout"})
         self._files: list[BinaryIO | RotatingFile] = []
         try:

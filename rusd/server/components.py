@@ -309,6 +309,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         state_bytes=lambda: machine.store.bytes_in_use,
         work=work,
         snapshot_count=config.snapshot_count,
+        count_was_given="snapshot-count" in config.explicit,
         last_index=member.snapshot_index,
         log_bytes=member.wal.bytes_after(member.snapshot_index),
         threads=environment.threads,

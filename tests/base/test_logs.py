@@ -285,6 +285,36 @@ def test_log_files_are_appended_to_and_closed(tmp_path: Path, capsys: pytest.Cap
     assert capsys.readouterr().err == "né\nlate\n"
 
 
+@pytest.mark.parametrize(
+    ("output", "file"),
+    [
+        ("file://{}/a", "a"),
+        ("file:{}/a", "a"),
+        ("FILE://{}/a", "a"),
+        ("file://localhost{}/a", "a"),
+        ("file://localhost:{}/a", "a"),
+        ("file://{}/a?#", "a"),
+        ("file://{}/a%20b", "a b"),
+        ("a%20b", "a b"),
+        ("{}/a%20b", "a%20b"),
+        # etcd refuses these, but they are harmless.
+        ("a:b", "a:b"),
+        ("a#1", "a#1"),
+        ("100%", "100%"),
+    ],
+)
+def test_an_output_can_be_a_url_as_in_etcd(output: str, file: str, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    with LogOutputs([output.format(tmp_path)]) as outputs:
+        outputs.write("line")
+    assert (tmp_path / file).read_text() == "line\n"
+
+
+def test_dev_null_silences_all_outputs_as_in_etcd(capsys: pytest.CaptureFixture[str]) -> None:
+    LogOutputs(["stderr", "/dev/null"]).write("line")
+    assert capsys.readouterr().err == ""
+
+
 def test_a_log_that_cannot_be_opened_is_an_error_and_one_that_is_full_is_not(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         LogOutputs([str(tmp_path / "a"), str(tmp_path / "no" / "b")])

@@ -363,3 +363,21 @@ def test_the_login_for_discovery_is_not_logged(ask) -> None:
         without_secrets(["--discovery-password", "secret", "--discovery-user=a:secret"])
     )
     assert "secret" not in str(ask(environ={"ETCD_DISCOVERY_PASSWORD": "secret"}).notices)
+
+
+@pytest.mark.parametrize(
+    ("url", "reason"),
+    [
+        ("file:a", "open : no such file or directory"),
+        ("file://h/a", "file URLs must leave host empty or use localhost: got {}"),
+        ("file://localhost:1/a", "ports not allowed with file URLs: got {}"),
+        ("file://u@localhost/a", "user and password not allowed with file URLs: got {}"),
+        ("file:///a?x=1", "query parameters not allowed with file URLs: got {}"),
+        ("file:///a#x", "fragments not allowed with file URLs: got {}"),
+        ("file:///a%zz", 'can\'t parse "{0}" as a URL: parse "{0}": invalid URL escape "%zz"'),
+        ("tcp://localhost:1", 'no sink found for scheme "tcp"'),
+    ],
+)
+def test_a_log_output_that_names_no_local_file_is_refused_in_etcds_words(url, reason, refuse) -> None:
+    error = refuse(f"--log-outputs={url}")
+    assert (error.exit_code, error.message) == (1, f'open sink "{url}": {reason.format(url)}')

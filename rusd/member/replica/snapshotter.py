@@ -3,15 +3,14 @@
 After a snapshot, the server deletes old entries from the log.  So the log does not grow forever, and a
 restart is fast.
 
-A new snapshot is written when three conditions are met.  All conditions are about the entries after the last
-snapshot:
+As in etcd, a new snapshot is written when there are more than ``snapshot_count`` entries after the last one.
+If the user has chosen this number, nothing else counts, because chaos tests use it to hit snapshots.  With
+the default, these entries must meet two more conditions:
 
-1. There are at least ``snapshot_count`` entries.
-2. The total size of the entries is at least half the size of the state.  Otherwise, a server with much data
-   would write all its data again after a few changes.
-3. The total size of the entries is at least ``min_log_bytes``.  A server with a smaller log
-   starts in less than half a second, so a snapshot would not help much.  This condition is ignored if
-   ``snapshot_count`` is below etcd's default, because the user then wants frequent snapshots.
+1. Their total size is at least half the size of the state.  Otherwise, a server with much data would
+   write all its data again after a few changes.
+2. Their total size is at least ``min_log_bytes``.  A server with a smaller log starts in less than half a
+   second, so a snapshot would not help much.
 
 The previous snapshot is kept in case the new one gets damaged on the disk.  A defragmentation removes it,
 because the user wants the space back (:meth:`Snapshotter.shrink`).  So does a disk that has no room for a
@@ -122,6 +121,7 @@ class Snapshotter:
         state_bytes: Callable[[], int],
         work: LongWork,
         snapshot_count: int,
+        count_was_given: bool,
         last_index: int,
         log_bytes: int,
         threads: Threads | None = None,
@@ -139,6 +139,7 @@ class Snapshotter:
         self._state_bytes = state_bytes
         self._work = work
         self._snapshot_count = snapshot_count
+        self._only_count = count_was_given or snapshot_count != work.sizes.usual_snapshot_count
         self._last_index = last_index
         # The value of ``log_bytes_written`` at the last snapshot.  ``log_bytes_written`` is 0 when a process
         # starts.  So the value here is negative if an earlier process has written entries after the snapshot.
@@ -170,7 +171,7 @@ class Snapshotter:
         return self._next_shrinking
 
     async def run(self) -> None:
-        """Write a snapshot whenever the three conditions are met.  Runs until cancelled."""
+        """Write a snapshot whenever one is due.  Runs until cancelled."""
         while True:
             await self._due.wait()
             if self._next_shrinking.wanted.is_set():
@@ -312,11 +313,10 @@ class Snapshotter:
 
     def _is_due(self) -> bool:
         applied = self._replica.core.applied_index
-        if applied - self._last_index < self._snapshot_count:
+        if applied - self._last_index <= self._snapshot_count:
             return False
-        sizes = self._work.sizes
-        minimum = sizes.min_log_bytes if self._snapshot_count >= sizes.usual_snapshot_count else 0
-        return self._replica.log_bytes_written - self._last_bytes >= max(minimum, self._state_bytes() // 2)
+        minimum = max(self._work.sizes.min_log_bytes, self._state_bytes() // 2)
+        return self._only_count or self._replica.log_bytes_written - self._last_bytes >= minimum
 
     async def _write(self, writer: SnapshotWriter, dump: Dump, *, is_urgent: bool) -> None:
         """Write the history of the keys.  After each chunk, pause for twice the time that the chunk took.

@@ -277,8 +277,8 @@ async def test_a_snapshot_does_not_rest_while_another_one_waits(monkeypatch: pyt
 
 async def test_a_small_state_that_is_written_over_is_not_written_out_too_often() -> None:
     """All snapshots together stay within a small multiple of the log."""
-    disk = MemoryDisk()
-    async with running(disk=disk, snapshot_count=10) as etcd:
+    disk, by_default = MemoryDisk(), Scaled(usual_snapshot_count=10, min_log_bytes=0)
+    async with running(disk=disk, snapshot_count=10, hooks=by_default) as etcd:
         for number in range(40):
             await etcd.put(b"large%d" % number, bytes(50_000))
         await trio.testing.wait_all_tasks_blocked()
@@ -377,6 +377,26 @@ async def test_with_the_default_count_a_few_log_bytes_make_no_snapshot() -> None
     async with running(disk=disk, snapshot_count=20, hooks=smaller) as etcd:
         await etcd.put(b"k", b"last")
         await etcd.until(lambda: bool(snapshots(disk)))
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"hooks": Scaled()},
+        {"hooks": Scaled(usual_snapshot_count=5)},
+        {"hooks": Scaled(usual_snapshot_count=10), "explicit": frozenset({"snapshot-count"})},
+    ],
+    ids=["below the default", "above the default", "the default"],
+)
+async def test_a_given_count_holds_however_large_the_state_is(settings) -> None:
+    disk = MemoryDisk()
+    async with running(disk=disk, snapshot_count=10, log_level="info", **settings) as etcd:
+        await etcd.put(b"large", bytes(200_000))
+        while (await etcd.status()).raftAppliedIndex < 33:
+            await etcd.put(b"k")
+            await settled_files(etcd, disk)
+        saved = [event["snapshot-index"] for event in etcd.sink.events("saved snapshot")]
+    assert saved == [11, 22, 33]  # etcd waits until the count is exceeded
 
 
 async def test_a_defragmentation_frees_the_entries_of_a_sole_member() -> None:
