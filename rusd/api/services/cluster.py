@@ -17,6 +17,7 @@ from rusd.api.services import errors
 from rusd.api.services.context import Context
 from rusd.api.services.reconfiguration import StrictCheck, check_in_sync
 from rusd.api.services.remote import Handler, NotLeaderHereError
+from rusd.base.tasks.timeouts import rest
 from rusd.config.urls import parse_url
 from rusd.member.replica import ChangeRefusedError
 from rusd.rpc.grpc import Call, Code, PendingAnswer, Registry, StatusError
@@ -213,7 +214,7 @@ class ClusterService:
                     raise errors.NOT_ENOUGH_STARTED() from None  # no voter would be left
                 if clock.monotonic() >= deadline:
                     raise errors.TIMEOUT() from None
-            await clock.sleep_until(clock.monotonic() + RETRY_SECONDS)
+            await rest(clock, RETRY_SECONDS)
             await trio.lowlevel.checkpoint()
 
     def _header(self) -> bytes:

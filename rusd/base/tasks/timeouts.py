@@ -38,3 +38,14 @@ async def finish_by(clock: Clock, deadline: float, work: Callable[[], Awaitable[
     if not outcome:
         raise trio.TooSlowError
     return outcome[0]
+
+
+async def rest(clock: Clock, seconds: float) -> None:
+    """Pause between two steps or attempts of work that a client waits for.
+
+    The pause also ends in Trio's time, because the work must go on while a test's ``clock`` stands still.
+    """
+    with trio.move_on_after(seconds):
+        await clock.sleep_until(clock.monotonic() + seconds)
+        return
+    await clock.sleep_until(clock.monotonic())  # a member that a test has paused stays so

@@ -12,6 +12,7 @@ from rusd.api.services.kv import PINNED_PAUSE_SECONDS
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.tasks.lane import Reach, pass_point
 from rusd.base.tasks.signal import Signal
+from rusd.base.tasks.timeouts import rest
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -71,7 +72,7 @@ class Compactor:
                 job, ended = self._jobs[0]
                 start = self._clock.monotonic()
                 while not await self._step(job):
-                    await self._clock.sleep_until(self._clock.monotonic() + self._pause)
+                    await rest(self._clock, self._pause)
                 await self._pass("compactBeforeSetFinishedCompact")
                 took = self._clock.monotonic() - start
                 self.removed += job.removed

@@ -16,6 +16,7 @@ import attrs
 from google.protobuf.message import DecodeError
 
 from etcdpb import rusd_pb2
+from rusd.base.tasks.timeouts import rest
 from rusd.base.values import frozen
 from rusd.member.storage import DataDirLockedError, StorageError
 from rusd.member.storage.datadir import KEPT_DIRECTORY, DataDir, conversion_mark
@@ -96,7 +97,7 @@ async def open_when_unlocked(
             if waited >= LOCK_REPORT_SECONDS and not reported:
                 reported = True
                 log.warn("waiting for the lock of the data directory", error=error, took=f"{waited:.3f}s")
-        await clock.sleep_until(clock.monotonic() + LOCK_POLL_SECONDS)
+        await rest(clock, LOCK_POLL_SECONDS)
 
 
 def open_member(

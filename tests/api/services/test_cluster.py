@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from etcdpb.rpc_pb2 import MemberListRequest
+from etcdpb.rpc_pb2 import MemberAddRequest, MemberListRequest
 from rusd.config import parse_urls
 from rusd.testing import ApplyGate, MemoryDisk
 from tests.support.inprocess import Etcd, running
@@ -78,3 +78,12 @@ async def test_a_linearizable_list_waits_for_what_is_committed() -> None:
             await trio.testing.wait_all_tasks_blocked()
             assert not done.is_set()
             gate.open()
+
+
+async def test_simultaneous_changes_end_while_the_clock_stands_still() -> None:
+    async with running(max_learners=3) as etcd:
+        async with trio.open_nursery() as nursery:
+            for port in (1, 2, 3):
+                request = MemberAddRequest(peerURLs=[f"http://learner:{port}"], isLearner=True)
+                nursery.start_soon(etcd.call, "Cluster/MemberAdd", request)
+        assert len(await etcd.members()) == 4

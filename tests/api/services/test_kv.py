@@ -332,6 +332,13 @@ async def test_a_physical_compaction_keeps_to_the_batches_and_their_pauses(autoj
         assert not cluster["a"].state.store.compactions
 
 
+async def test_a_physical_compaction_ends_while_the_clock_stands_still() -> None:
+    async with running(compaction_batch_limit=2, compaction_sleep_interval=0.001) as etcd:
+        for _ in range(15):
+            revision = await etcd.put(b"k")
+        await etcd.call("KV/Compact", CompactionRequest(revision=revision, physical=True))
+
+
 async def test_a_logical_compaction_is_carried_out_in_the_background() -> None:
     async with running() as etcd:
         for _ in range(50):
