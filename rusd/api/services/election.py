@@ -103,7 +103,7 @@ class ElectionService:
         recipes = self._recipes
         prefix = request.name + b"/"
         key = own_key(prefix, lease)
-        queued = await recipes.txn(
+        queued = await recipes.enter(
             call,
             rpc_pb2.TxnRequest(
                 compare=[if_create_revision(key, 0)],

@@ -7,7 +7,7 @@ import contextlib
 import trio
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.api.services.recipes import Recipes, first_request, get_op, if_create_revision, own_key, put_op
+from rusd.api.services.recipes import Recipes, count_request, get_op, if_create_revision, own_key, put_op
 from rusd.rpc.grpc import Call, Code, Registry, StatusError
 
 CLEAN_UP_SECONDS = 5.0
@@ -45,20 +45,23 @@ class LockService:
     async def _acquire(self, call: Call, prefix: bytes, lease: int) -> tuple[rpc_pb2.ResponseHeader, bytes]:
         recipes = self._recipes
         key = own_key(prefix, lease)
-        find_owner = rpc_pb2.RequestOp(request_range=first_request(prefix))
-        queued = await recipes.txn(
+        # Not a search for the oldest key, because each member would read the whole queue to apply it.
+        # Counting is quick only before the put.
+        count = rpc_pb2.RequestOp(request_range=count_request(prefix))
+        queued = await recipes.enter(
             call,
             rpc_pb2.TxnRequest(
                 compare=[if_create_revision(key, 0)],
-                success=[put_op(key, b"", lease), find_owner],
-                failure=[get_op(key), find_owner],
+                success=[count, put_op(key, b"", lease)],
+                failure=[count, get_op(key)],
             ),
         )
         own_revision = queued.header.revision
+        others = queued.responses[0].response_range.count
         if not queued.succeeded:
-            own_revision = queued.responses[0].response_range.kvs[0].create_revision
-        owner = queued.responses[1].response_range.kvs
-        if not owner or owner[0].create_revision == own_revision:
+            own_revision = queued.responses[1].response_range.kvs[0].create_revision
+            others -= 1
+        if not others:
             return queued.header, key
         try:
             await recipes.wait_until_first(call, prefix, own_revision)

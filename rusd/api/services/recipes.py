@@ -4,19 +4,27 @@ To lock ``name``, a client puts a key of its own under ``name/``.  The client wi
 lock.  Each of the others waits until the key just before its own is deleted, so that one deletion wakes one
 client.  ZooKeeper's lock recipe works in the same way.  The form of the keys and the order of requests are
 those of etcd's ``concurrency`` package, because clients with that package can wait in the same queue.
+
+That package reads the whole queue for each call, which takes quadratic time.  Here, the calls that wait under
+one name share what they have read (:class:`_Queue`).
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable
 from contextvars import ContextVar
+from operator import attrgetter
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 import trio
 
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.api.services.long_message import collect
+from rusd.base.steps import Steps, Turn
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
+from rusd.store.mvcc import Record, Store, evaluate_steps
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
 
 if TYPE_CHECKING:
@@ -33,13 +41,53 @@ ON_WAIT: ContextVar[Callable[[bool], None] | None] = ContextVar("on_wait", defau
 _PULL_BYTES = 1 << 20
 
 
-class Recipes:
-    """KV requests on behalf of a client, and the queue."""
+class _Queue:
+    """The keys under ``prefix`` as they were last read, oldest first.  Some may be deleted since.
 
-    def __init__(self, context: Context, kv: KVService, leases: LeaseService) -> None:
+    That is enough for a call whose own key existed then, because no older key can appear later.
+    """
+
+    def __init__(self, prefix: bytes) -> None:
+        self.in_use = trio.Lock()
+        self._request = decode_range(first_request(prefix, limit=0).SerializeToString())
+        self._records: list[Record] = []
+        self._revision = 0
+
+    def find_steps(self, store: Store, create_revision: int, turn: Turn) -> Steps[bytes | None]:
+        """Return the newest key that exists and is older than ``create_revision``, if there is one."""
+        if self._revision < create_revision:
+            result = yield from evaluate_steps(store, self._request, turn)
+            self._records, self._revision = list(result.records), result.revision
+        records = self._records
+        for index in reversed(
+            range(bisect_left(records, create_revision, key=attrgetter("create_revision")))
+        ):
+            present = store.get(records[index].key)
+            if present is not None and present.create_revision < create_revision:
+                return present.key
+            del records[index]
+            turn.left -= 2
+            if turn.left <= 0:
+                yield
+        return None
+
+
+class Recipes:
+    """KV requests on behalf of a client, and the queue.
+
+    At most ``most_entering`` calls at a time put their keys into a queue, and the others wait for their turn.
+    Otherwise thousands of simultaneous calls would make the replica refuse writes.  Calls that are in a queue
+    already, or leave it, don't count, so this can't delay the release of a lock.
+    """
+
+    def __init__(
+        self, context: Context, kv: KVService, leases: LeaseService, *, most_entering: int = 64
+    ) -> None:
         self._context = context
         self._kv = kv
         self._leases = leases
+        self._entering = trio.Semaphore(most_entering)
+        self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
 
     # -- requests ------------------------------------------------------------------------
 
@@ -67,7 +115,8 @@ class Recipes:
         if lease:
             return lease
         request = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
-        answer = await wait_for_answer(self._leases.grant(call, request))
+        async with self._entering:
+            answer = await wait_for_answer(self._leases.grant(call, request))
         return rpc_pb2.LeaseGrantResponse.FromString(answer).ID
 
     # -- the queue ------------------------------------------------------------------------
@@ -76,24 +125,27 @@ class Recipes:
         """Read the oldest key under ``prefix``.  The answer is empty if there is none."""
         return await self.range(call, first_request(prefix))
 
+    async def enter(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
+        """Call KV/Txn with a ``request`` that puts a key into a queue."""
+        async with self._entering:
+            return await self.txn(call, request)
+
     async def wait_until_first(self, call: Call, prefix: bytes, create_revision: int) -> None:
         """Wait until no key under ``prefix`` is older than ``create_revision``."""
+        context = self._context
+        queue = self._queues.setdefault(prefix, _Queue(prefix))
         while True:
-            older = await self.range(
-                call,
-                rpc_pb2.RangeRequest(
-                    key=prefix,
-                    range_end=prefix_end(prefix),
-                    limit=1,
-                    sort_order=rpc_pb2.RangeRequest.DESCEND,
-                    sort_target=rpc_pb2.RangeRequest.CREATE,
-                    max_create_revision=create_revision - 1,
-                ),
-            )
-            if not older.kvs:
+            await self.range(call, count_request(prefix))  # fails without the permission or a leader
+            async with queue.in_use:
+                store, turn = context.machine.store, Turn(0, context.work.sizes)
+                older = await context.work.run(queue.find_steps(store, create_revision, turn), turn)
+            if older is None:
                 return
+            present = context.machine.store.get(older)
+            if present is None or present.create_revision >= create_revision:
+                continue
             # Wait for the newest of the older keys.  Others may still be there when it is deleted.
-            async with self.follow(call, older.kvs[0].key, b"", older.header.revision) as events:
+            async with self.follow(call, older, b"", 0) as events:
                 while (await events.next()).type != kv_pb2.Event.DELETE:
                     pass
 
@@ -158,12 +210,17 @@ def prefix_end(prefix: bytes) -> bytes:
     return prefix[:-1] + bytes((prefix[-1] + 1,))
 
 
-def first_request(prefix: bytes) -> rpc_pb2.RangeRequest:
-    """Return the request for the oldest key under ``prefix``."""
+def count_request(prefix: bytes) -> rpc_pb2.RangeRequest:
+    """Return the request for the number of keys under ``prefix``."""
+    return rpc_pb2.RangeRequest(key=prefix, range_end=prefix_end(prefix), count_only=True)
+
+
+def first_request(prefix: bytes, limit: int = 1) -> rpc_pb2.RangeRequest:
+    """Return the request for the oldest key under ``prefix``, or with a ``limit`` of 0 for all of them."""
     return rpc_pb2.RangeRequest(
         key=prefix,
         range_end=prefix_end(prefix),
-        limit=1,
+        limit=limit,
         sort_order=rpc_pb2.RangeRequest.ASCEND,
         sort_target=rpc_pb2.RangeRequest.CREATE,
     )

@@ -12,6 +12,8 @@ from rusd.member.storage import WalFailedError
 from rusd.rpc.grpc import Code, StatusError
 from rusd.testing import FaultDisk, MemoryDisk
 from tests.support.inprocess import Etcd, running
+from tests.support.methods import METHODS
+from tests.support.scale import Scaled
 
 PREFIX = b"name/"
 
@@ -191,3 +193,39 @@ async def test_a_server_that_stops_while_somebody_waits_stops_cleanly() -> None:
         for waiter in waiters:
             waiter.scope.cancel()
     assert [event for event in etcd.sink.events() if event["level"] != "warn"] == []
+
+
+async def test_a_waiter_passes_keys_that_were_deleted_or_created_again() -> None:
+    async with running(hooks=Scaled(turn_records=1, page=1)) as etcd, trio.open_nursery() as nursery:
+        waiters = await enqueue(etcd, nursery, 5)
+        for waiter in waiters[1:4]:
+            waiter.scope.cancel()
+        await trio.testing.wait_all_tasks_blocked()
+        await etcd.put(PREFIX + b"3")
+        await trio.testing.wait_all_tasks_blocked()
+        assert waiters[4].key is None
+        await etcd.call("Lock/Unlock", UnlockRequest(key=waiters[0].key))
+        await etcd.until(lambda: waiters[4].key is not None)
+
+
+@pytest.mark.parametrize("method", ["Lock/Lock", "Election/Campaign"])
+async def test_simultaneous_calls_enter_a_few_at_a_time_and_all_get_their_turns(method: str) -> None:
+    """The releases come on the same connection.  A replica with many unapplied entries refuses writes."""
+    holders: list[bytes] = []
+    most_unapplied = 0
+
+    async def take_turn() -> None:
+        answer = await etcd.call(method, METHODS[method].request(name=b"name"))  # type: ignore[call-arg]
+        holders.append(answer.key if method == "Lock/Lock" else answer.leader.key)
+        await etcd.get(holders[0])
+        assert len(holders) == 1
+        await etcd.call("Lock/Unlock", UnlockRequest(key=holders.pop()))
+
+    async with running() as etcd, trio.open_nursery() as nursery:
+        replica = etcd.server.components.replication.replica
+        for _ in range(200):
+            nursery.start_soon(take_turn)
+        while nursery.child_tasks:
+            most_unapplied = max(most_unapplied, replica.core.node.last_index - replica.applied_index)
+            await trio.lowlevel.checkpoint()
+    assert 0 < most_unapplied <= 64 + 1
