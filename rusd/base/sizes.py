@@ -81,9 +81,18 @@ class Sizes:
     batch_revisions: int = 1000
     """The most revisions in one response (``watchBatchMaxRevs`` in etcd)."""
     batch_bytes: int = 512 << 10
-    """A response of this length gets no further revisions."""
+    """A response of this length gets further revisions only while there is room in ``backlog_bytes``."""
     held_bytes: int = 1 << 20
-    """If the unfinished responses of a stream have more bytes than this, all of them are sent."""
+    """How much the unfinished responses of a stream may grow before they are joined, or sent."""
+    held_pieces: int = 4096
+    """If these responses have so many joined pieces, all of them are sent.  That takes a few milliseconds."""
+    backlog_bytes: int = 256 << 20
+    """The room for unfinished and unsent responses from the history, which all streams share.
+
+    It is half of what all clients together may make the server hold.
+    """
+    buffered_revisions: int = 130
+    """How many responses etcd keeps for a slow client: 128 in a queue, and one before and one behind it."""
     catch_up_steps: int = 1000
     """Changes read and events made in one slice, which takes one to three milliseconds."""
     excerpts_bytes: int = 8 << 20

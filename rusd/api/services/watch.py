@@ -25,6 +25,7 @@ from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
+from rusd.store.watch.encoding import message_size
 
 if TYPE_CHECKING:
     from rusd.api.services.context import Context
@@ -80,6 +81,7 @@ class OpenStream:
         self._log = context.log.of_module(__name__)
         self._share: Share | None = Share(call.peer, self._evict)  # None when the stream has ended
         self._queued = False  # a stream is queued at most once, so that all get the same number of turns
+        self._backlog_bytes = 0  # what the stream has taken of the service's room for backlogs
         self._lane = None if context.crash_point is None else Lane(context.crash_point, context.clock)
         self.next_progress = 0.0
         self.stream = context.hub.open_stream(
@@ -157,11 +159,14 @@ class OpenStream:
         if lane is not None and lane.is_asleep:
             return 1  # or when it wakes
         try:
-            messages = stream.pull(self._pull_bytes)
+            messages = stream.pull(self._pull_bytes, self._service.backlog_room + self._backlog_bytes)
             if lane is not None:
                 lane.do(self._send_steps(messages))
             elif messages:
                 self._responses.send_many_nowait(messages)
+            if stream.history_steps or self._backlog_bytes:
+                unsent = 0 if self._responses.writable else sum(map(message_size, messages))
+                self._hold_backlog(stream.unfinished_bytes + unsent)
         except Exception as error:
             self._fail(error)
             return HISTORY_MICROSECONDS
@@ -170,6 +175,10 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         return 5 + 2 * len(messages) + HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
+
+    def _hold_backlog(self, size: int) -> None:
+        self._service.backlog_room += self._backlog_bytes - size
+        self._backlog_bytes = size
 
     def _send_steps(self, messages: Sequence[Payload]) -> Iterator[str]:
         """Send ``messages``, with a crash point before each that has events."""
@@ -182,6 +191,7 @@ class OpenStream:
         """End the watches, because the call is over.  If there are many, that takes several turns."""
         if self._share is not None:
             self._service.budget.report(self._share, 0)
+            self._hold_backlog(0)
             self._share = None
             self._close_some()
 
@@ -196,6 +206,8 @@ class OpenStream:
         self._reading.cancel()
 
     def _writable_again(self) -> None:
+        if self._backlog_bytes:
+            self._hold_backlog(self.stream.unfinished_bytes)
         if self.stream.woken:
             self._queue_up()
             self._service.any_queued.set()
@@ -269,6 +281,7 @@ class WatchService:
     def __init__(self, context: Context, *, progress_interval: float) -> None:
         self.context = context
         self.budget = WatchBudget(context.limits.max_watch_bytes)
+        self.backlog_room: int = context.work.sizes.backlog_bytes  # less what the streams have taken
         self._progress_interval = progress_interval
         self._pump_microseconds = context.work.sizes.pump_microseconds
         self.queue: deque[OpenStream] = deque()  # the streams that wait for a turn

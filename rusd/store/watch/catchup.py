@@ -9,10 +9,13 @@ The walk is done in slices, so that the server can do other work in between.  A 
 changes that it reads and in the bytes that it returns.  Each one first checks whether a compaction has
 deleted changes that some watcher still needs.
 
-Events are collected per watcher, into responses of up to 1000 revisions (as in etcd) or half a megabyte.  All
-events of a revision are in the same response, unless the client wants fragments.  A revision can have a
-million changes, so a slice may end within it.  Its events are then joined as they are found, and sent after
-the last one.
+Events are collected per watcher, into responses of up to 1000 revisions.  etcd does not limit their size, so
+a client that accepts only 4 MiB fails on a large backlog.  It must fail here too, or its tests would mislead.
+So a response ends sooner only if the stream has no more room, or if etcd would not have joined its revisions
+(``Watcher.buffered``).  Large responses are joined into pieces while they grow, and never as a whole.
+
+All events of a revision are in the same response, unless the client wants fragments.  A revision can have a
+million changes, so a slice may end within it.
 
 Some watchers are here only because one revision was too large to be sent at once (``Watcher.prompt``).  They
 get a response for each revision, as live watchers do.
@@ -23,7 +26,7 @@ When the walk has reached the current revision, the watchers become live, in the
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from rusd.base.sizes import SIZES, Sizes
@@ -45,30 +48,73 @@ class _Batch:
     """The next response for one watcher: complete revisions, and the one that is being read."""
 
     __slots__ = (
+        "events",
         "fields",
-        "last_revision",
+        "loose_bytes",
         "open_bytes",
         "open_events",
         "open_fields",
+        "open_pieces",
         "pieces",
         "revisions",
         "size",
     )
 
     def __init__(self) -> None:
+        self.pieces: list[bytes] = []  # joined events, which come before `fields`
         self.fields: list[bytes] = []
-        self.size = 0
+        self.loose_bytes = 0  # in fields
+        self.size = 0  # of pieces and fields
+        self.events = 0
         self.revisions = 0
-        self.last_revision = 0
         self.open_fields: list[bytes] = []
         self.open_bytes = 0  # in open_fields
-        self.open_events = 0  # in open_fields and pieces
-        self.pieces: list[bytes] = []  # what came before open_fields in the same revision
+        self.open_events = 0  # in open_fields and open_pieces
+        self.open_pieces: list[bytes] = []  # what came before open_fields in the same revision
 
     @property
     def held(self) -> int:
         """The size of all events in bytes."""
-        return self.size + self.open_bytes + sum(map(len, self.pieces))
+        return self.size + self.open_bytes + sum(map(len, self.open_pieces))
+
+    def add(self, fields: list[bytes], size: int, revisions: int, piece_bytes: int) -> None:
+        """Add the events of complete revisions, which have ``size`` bytes."""
+        if self.loose_bytes + size > piece_bytes:
+            self.join()
+        self.fields += fields
+        self.loose_bytes += size
+        self.size += size
+        self.events += len(fields)
+        self.revisions += revisions
+
+    def join(self) -> None:
+        """Make a piece of ``fields``."""
+        if self.fields:
+            self.pieces.append(b"".join(self.fields))
+            self.fields = []
+            self.loose_bytes = 0
+
+    def join_open(self) -> None:
+        """Make a piece of ``open_fields``."""
+        if self.open_fields:
+            self.open_pieces.append(b"".join(self.open_fields))
+            self.open_fields = []
+            self.open_bytes = 0
+
+    def end_revision(self, piece_bytes: int) -> None:
+        """Add the revision that was being read to the complete ones."""
+        if self.open_pieces:
+            self.join()
+            self.join_open()
+            self.pieces += self.open_pieces
+            self.size += sum(map(len, self.open_pieces))
+            self.events += self.open_events
+            self.revisions += 1
+            self.open_pieces = []
+        else:
+            self.add(self.open_fields, self.open_bytes, 1, piece_bytes)
+            self.open_fields = []
+        self.open_bytes = self.open_events = 0
 
 
 class CatchUp:
@@ -82,16 +128,18 @@ class CatchUp:
         "_copying",
         "_cursor",
         "_excerpts",
+        "_grown",
         "_header",
-        "_held",
         "_matcher",
         "_newcomers",
         "_open",
         "_read_to",
         "_responder",
+        "_room",
         "_sizes",
         "_slice_steps",
         "_sub",
+        "held",
         "steps",
     )
 
@@ -104,6 +152,8 @@ class CatchUp:
     ) -> None:
         self.steps = 0
         """The work that the last :meth:`step` did."""
+        self.held = 0
+        """The bytes in all unfinished responses."""
         self._sizes = sizes
         self._slice_steps: int = sizes.catch_up_steps
         self._responder = responder
@@ -119,7 +169,8 @@ class CatchUp:
         self._sub = 0
         self._open: dict[Watcher, None] = {}  # watchers with events of the revision at the cursor
         self._newcomers: dict[Watcher, _Batch] = {}  # added while a revision was half read
-        self._held = 0  # bytes in all batches of the walk
+        self._grown = 0  # bytes that the walk has got since the last call of _tidy
+        self._room = 0  # for `held`, in the current slice
 
     def __len__(self) -> int:
         return len(self._copying) + len(self._batches) + len(self._newcomers)
@@ -144,34 +195,33 @@ class CatchUp:
                 other.next = max(other.next, self._cursor)
             self._cursor = watcher.next
         self._batches[watcher] = batch
-        self._held += batch.size
         self._matcher.add(watcher.key, watcher.range_end, watcher)
 
     def remove(self, watcher: Watcher) -> None:
         """Remove ``watcher`` and drop its unfinished response."""
-        if self._copying.pop(watcher, None) is not None:
-            return
-        if watcher in self._newcomers:
-            del self._newcomers[watcher]
-            return
+        for outside in (self._copying, self._newcomers):
+            if watcher in outside:
+                self.held -= outside.pop(watcher).held
+                return
         self._matcher.remove(watcher.key, watcher.range_end, watcher)
-        self._held -= self._batches.pop(watcher).held
+        self.held -= self._batches.pop(watcher).held
         self._open.pop(watcher, None)
         if not self._batches:
-            self._end_revision(self._cursor, 0, [])  # begin it again, for the newcomers
+            self._begin_revision(self._cursor)  # again, for the newcomers
 
     def step(
-        self, history: History, current: int, compacted: int, budget: int
+        self, history: History, current: int, compacted: int, budget: int, room: int = 0
     ) -> tuple[list[Message], list[Watcher]]:
         """Read one slice.  Returns messages to send, and the watchers that are no longer behind.
 
         The caller must make these watchers live at once.  ``current`` and ``compacted`` are the store's
         revisions.  The messages have about ``budget`` bytes.  If there are none, there may still be more to
-        read.
+        read.  Large responses end early once :attr:`held` has reached ``room``.
         """
         messages: list[Message] = []
         done: list[Watcher] = []
         self.steps = 0
+        self._room = room
         if self._copying:
             done = self._copy_some(history, current, compacted, budget, messages)
             if not self._batches:
@@ -203,13 +253,13 @@ class CatchUp:
                 self._send(watcher, batch, current, messages)
                 self._drop(watcher, compacted, messages)
             elif not self._fill(watcher, batch, history, current):
-                # The walk sends all its batches in one slice, so it must not take over too many events.
-                if self._newcomers or self._held >= self._sizes.held_bytes:
-                    budget -= batch.size
-                    self._send(watcher, batch, current, messages)
                 del self._copying[watcher]
                 self._join_walk(watcher, batch)
-            elif watcher.next > current or self._is_full(batch):
+                self._grown += batch.size
+                if self._grown >= self._sizes.held_bytes:
+                    self._tidy(current, messages)
+                    break
+            elif watcher.next > current or self._is_full(watcher, batch):
                 budget -= batch.size
                 self._send(watcher, batch, current, messages)
                 del self._copying[watcher]
@@ -225,7 +275,7 @@ class CatchUp:
         Returns False if only the walk can go on from here.
         """
         sizes = self._sizes
-        while watcher.next <= current and not self._is_full(batch):
+        while watcher.next <= current and not self._is_full(watcher, batch):
             excerpt = self._excerpts.find(watcher)
             if excerpt is None or excerpt.end == watcher.next:
                 if watcher.next < self._read_to:
@@ -236,18 +286,19 @@ class CatchUp:
                 if excerpt.end == watcher.next:  # this revision is too large for one slice
                     return False
             fields, revisions, size, watcher.next = excerpt.copy(
-                watcher.next, sizes.batch_revisions - batch.revisions, sizes.batch_bytes - batch.size
+                watcher.next, sizes.batch_revisions - batch.revisions, sizes.piece_bytes
             )
-            batch.fields += fields
-            batch.revisions += revisions
-            batch.size += size
+            batch.add(fields, size, revisions, sizes.piece_bytes)
+            self.held += size
             self.steps += len(fields) // COPIED_PER_STEP + size // STEP_BYTES
             if self.steps >= self._slice_steps:
                 break
         return True
 
-    def _is_full(self, batch: _Batch) -> bool:
-        return bool(batch.revisions >= self._sizes.batch_revisions or batch.size >= self._sizes.batch_bytes)
+    def _is_full(self, watcher: Watcher, batch: _Batch) -> bool:
+        if batch.revisions >= self._sizes.batch_revisions:
+            return True
+        return bool(batch.size >= self._sizes.batch_bytes and (watcher.buffered or self.held >= self._room))
 
     # -- the walk -----------------------------------------------------------
 
@@ -307,21 +358,19 @@ class CatchUp:
             if watcher.next > revision or not watcher.accepts & kind:
                 continue
             batch = self._batches[watcher]
-            if batch.last_revision != revision:
-                if self._is_full(batch):
-                    self._flush(watcher, current, messages)
-                    batch = self._batches[watcher]
-                batch.last_revision = revision
-                batch.revisions += 1
+            if not batch.open_events:
+                if self._is_full(watcher, batch):
+                    self._send(watcher, batch, current, messages)
                 self._open[watcher] = None
             field = event.field(history, watcher.prev_kv)
             size = len(field)
             if batch.open_bytes + size > self._piece_bytes(watcher):
-                _join(batch)
+                batch.join_open()
             batch.open_fields.append(field)
             batch.open_bytes += size
             batch.open_events += 1
-            self._held += size
+            self.held += size
+            self._grown += size
             steps += 1 + size // STEP_BYTES
         return steps
 
@@ -335,50 +384,55 @@ class CatchUp:
         """Complete the revision at the cursor, and continue with ``next_revision``."""
         for watcher in self._open:
             batch = self._batches[watcher]
-            if batch.pieces:
-                self._flush_huge(watcher, self._cursor if watcher.prompt else current, messages)
-                continue
-            batch.fields += batch.open_fields
-            batch.size += batch.open_bytes
-            batch.open_fields = []
-            batch.open_bytes = batch.open_events = 0
+            batch.end_revision(self._sizes.piece_bytes)
             if watcher.prompt:
                 self._flush(watcher, self._cursor, messages)
         self._open.clear()
-        self._cursor, self._sub = next_revision, 0
-        if self._held >= self._sizes.held_bytes:
-            self._flush_all(current, messages)
+        self._begin_revision(next_revision)
+        if self._grown >= self._sizes.held_bytes:
+            self._tidy(current, messages)
+
+    def _begin_revision(self, revision: int) -> None:
+        self._cursor, self._sub = revision, 0
         newcomers, self._newcomers = self._newcomers, {}
         for watcher, batch in newcomers.items():
             self._join_walk(watcher, batch)
 
-    def _flush_huge(self, watcher: Watcher, header_revision: int, messages: list[Message]) -> None:
-        """Send the earlier revisions, and then the events of this one, which are joined into pieces."""
-        batch = self._batches[watcher]
-        _join(batch)
-        header = self._header(header_revision)
-        if batch.fields:
-            messages.extend(self._responder.encoded(watcher, header, batch.fields))
-        messages.extend(self._responder.joined(watcher, header, batch.pieces, batch.open_events))
-        self._held -= batch.held
-        self._batches[watcher] = _Batch()
+    def _tidy(self, current: int, messages: list[Message]) -> None:
+        """Keep the walk's responses within the room, and cheap enough to be sent all in one slice."""
+        self._grown = 0
+        batches = [*self._batches.values(), *self._newcomers.values()]
+        if (
+            self.held >= self._room
+            or sum([len(batch.pieces) for batch in batches]) >= self._sizes.held_pieces
+        ):
+            self._flush_all(current, messages)
+        elif sum([batch.loose_bytes for batch in batches]) >= self._sizes.held_bytes:
+            for batch in batches:
+                batch.join()
 
     def _flush(self, watcher: Watcher, header_revision: int, messages: list[Message]) -> None:
-        """Send the complete revisions that were collected for ``watcher``."""
-        batch = self._batches[watcher]
-        self._held -= batch.size
-        self._send(watcher, batch, header_revision, messages)
+        """Send the complete revisions that the walk has collected for ``watcher``."""
+        self._send(watcher, self._batches[watcher], header_revision, messages)
 
     def _send(self, watcher: Watcher, batch: _Batch, header_revision: int, messages: list[Message]) -> None:
-        if not batch.fields:
+        if not batch.events:
             return
-        messages.extend(self._responder.encoded(watcher, self._header(header_revision), batch.fields))
-        batch.fields = []
-        batch.size = batch.revisions = 0
+        header = self._header(header_revision)
+        if batch.pieces:
+            batch.join()
+            messages.extend(self._responder.joined(watcher, header, batch.pieces, batch.events))
+            batch.pieces = []
+        else:
+            messages.extend(self._responder.encoded(watcher, header, batch.fields))
+            batch.fields = []
+        watcher.buffered = max(0, watcher.buffered - batch.revisions)
+        self.held -= batch.size
+        batch.loose_bytes = batch.size = batch.events = batch.revisions = 0
 
     def _flush_all(self, header_revision: int, messages: list[Message]) -> None:
-        for watcher in self._batches:
-            self._flush(watcher, header_revision, messages)
+        for watcher, batch in chain(self._batches.items(), self._newcomers.items()):
+            self._send(watcher, batch, header_revision, messages)
 
     def _finish(self, current: int, messages: list[Message]) -> list[Watcher]:
         """Send everything that was collected, and return the first watchers, which are up to date."""
@@ -392,22 +446,17 @@ class CatchUp:
     def check(self) -> None:
         """Check the invariants.  Raises :class:`AssertionError`."""
         self._matcher.check()
-        assert self._held == sum(batch.held for batch in self._batches.values())
+        batches = [*self._batches.values(), *self._newcomers.values(), *self._copying.values()]
+        assert self.held == sum(batch.held for batch in batches)
         assert self._sub or not (self._open or self._newcomers), "open events, but no revision is half read"
         assert self._batches or not self._newcomers
         for watcher, batch in self._batches.items():
             assert watcher.state is WatcherState.CATCHING_UP
             assert watcher in self._matcher.find(watcher.key)
-            assert batch.size == sum(map(len, batch.fields))
+            assert batch.loose_bytes == sum(map(len, batch.fields))
+            assert batch.size == batch.loose_bytes + sum(map(len, batch.pieces))
             assert batch.open_bytes == sum(map(len, batch.open_fields))
-            assert watcher in self._open or not (batch.open_fields or batch.pieces)
+            assert watcher in self._open or not (batch.open_fields or batch.open_pieces)
         for watcher in [*self._newcomers, *self._copying]:
             assert watcher.state is WatcherState.CATCHING_UP
-        assert not any(batch.fields for batch in islice(self._copying.values(), 1, None))
-
-
-def _join(batch: _Batch) -> None:
-    if batch.open_fields:
-        batch.pieces.append(b"".join(batch.open_fields))
-        batch.open_fields = []
-        batch.open_bytes = 0
+        assert not any(batch.events for batch in islice(self._copying.values(), 1, None))

@@ -28,11 +28,14 @@ _EVENTS: Final = tag(11, LENGTH_DELIMITED)
 _TYPE_DELETE: Final = tag(1, VARINT) + b"\x01"
 _PREV_KV: Final = tag(3, LENGTH_DELIMITED)  # field 2 is ``kv``, which is Record.event_field
 
-STEP_BYTES: Final = 4096
-"""When the history is read, large events count as one more step for each so many bytes."""
+STEP_BYTES: Final = 1024
+"""When the history is read, large events count as one more step for each so many bytes.
+
+Copying them is quick, but the operating system needs longer to provide new memory for a large response.
+"""
 
 Message = bytes | list[bytes]
-"""An encoded ``WatchResponse``.  A very large one is a list of pieces."""
+"""An encoded ``WatchResponse``.  A large one is a list of pieces: first the head, then whole events."""
 
 
 def message_size(message: Message) -> int:
@@ -152,13 +155,20 @@ def event_responses(head: bytes, fields: Sequence[bytes], fragment_bytes: int) -
     return messages
 
 
-def huge_responses(head: bytes, pieces: Sequence[bytes], *, fragment: bool) -> list[Message]:
+def huge_responses(head: bytes, pieces: Sequence[bytes], fragment_bytes: int) -> list[Message]:
     """Like :func:`event_responses`, for events that are already joined into ``pieces``.
 
-    With ``fragment``, each piece becomes a message of its own.
+    The pieces are not copied, so a fragment ends between two of them.
     """
-    if not fragment:
+    if fragment_bytes <= 0:
         return [[head, *pieces]]
-    messages: list[Message] = [[head, _FRAGMENT, piece] for piece in pieces[:-1]]
-    messages.append([head, pieces[-1]])
+    marked = head + _FRAGMENT
+    messages: list[Message] = []
+    start, size = 0, len(marked) + len(pieces[0])
+    for index in range(1, len(pieces)):
+        size += len(pieces[index])
+        if size >= fragment_bytes:
+            messages.append([marked, *pieces[start:index]])
+            start, size = index, len(marked) + len(pieces[index])
+    messages.append([head, *pieces[start:]])
     return messages

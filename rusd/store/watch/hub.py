@@ -215,6 +215,7 @@ class WatchHub:
         """Tell ``watcher`` of revisions as they are published."""
         watcher.state = WatcherState.LIVE
         watcher.prompt = False
+        watcher.buffered = 0
         if self._joined is not None:
             self._joined[watcher] = None
         self._live.add(watcher.key, watcher.range_end, watcher)

@@ -58,7 +58,8 @@ class Responder:
     def joined(self, watcher: Watcher, header: bytes, pieces: Sequence[bytes], count: int) -> list[Message]:
         """Return the responses for ``count`` encoded events that are already joined into pieces."""
         self._count(watcher, count)
-        return huge_responses(header + watcher.id_field, pieces, fragment=watcher.fragment)
+        limit = self.max_response_bytes if watcher.fragment else 0
+        return huge_responses(header + watcher.id_field, pieces, limit)
 
     def _count(self, watcher: Watcher, events: int) -> None:
         self._hub.events_sent += events

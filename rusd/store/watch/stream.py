@@ -231,14 +231,21 @@ class WatchStream:
         """Whether :meth:`pull` will read the history, which can take some milliseconds."""
         return self._fallen_behind or self._catch_up is not None
 
-    def pull(self, budget_bytes: int) -> list[Message]:
+    @property
+    def unfinished_bytes(self) -> int:
+        """The size of the events from the history that wait for the rest of their responses."""
+        return 0 if self._catch_up is None else self._catch_up.held
+
+    def pull(self, budget_bytes: int, room_bytes: int = 0) -> list[Message]:
         """Return the next encoded ``WatchResponse`` messages, in order, with about ``budget_bytes`` in total.
 
         Call it again, when the client can take more, as long as :attr:`has_output` is true.  That may be so
         even if nothing was returned, because each call reads only a slice of the history.  Afterwards,
         ``wake`` is called when there is new output.
 
-        A response with very many changes of one revision may exceed the budget.  It is returned in pieces.
+        A single response may exceed the budget, and a large one is returned in pieces.  As in etcd, a
+        response from the history has up to 1000 revisions.  It ends sooner if it is large and
+        :attr:`unfinished_bytes` has reached ``room_bytes``.
         """
         messages: list[Message] = []
         self.history_steps = 0
@@ -249,18 +256,18 @@ class WatchStream:
             self._read_history_instead()
             self.history_steps = self._hub.sizes.catch_up_steps
         if self._catch_up:
-            messages += self._take_history(budget_bytes)
+            messages += self._take_history(budget_bytes, room_bytes)
         if self._pending and not self._fallen_behind:
             self._take_pending(messages, budget_bytes)
         self.woken = self.has_output
         return messages
 
-    def _take_history(self, budget: int) -> list[Message]:
+    def _take_history(self, budget: int, room: int) -> list[Message]:
         assert self._catch_up is not None
         hub = self._hub
         before = len(self._catch_up)
         messages, synced = self._catch_up.step(
-            hub.history, hub.current_revision, hub.compact_revision, budget
+            hub.history, hub.current_revision, hub.compact_revision, budget, room
         )
         self.history_steps = max(self.history_steps, self._catch_up.steps)
         hub.slow_watcher_count -= before - len(self._catch_up)
@@ -318,6 +325,7 @@ class WatchStream:
     def _leave_for_history(self, watcher: Watcher) -> None:
         """Let a live watcher read its unsent changes from the history, in slices."""
         self._hub.leave_live(watcher)
+        watcher.buffered = self._hub.sizes.buffered_revisions
         self._catch_up_with(watcher)
 
     def _answer(self, message: bytes) -> None:

@@ -50,6 +50,7 @@ class Watcher:
 
     __slots__ = (
         "accepts",
+        "buffered",
         "fragment",
         "id",
         "id_field",
@@ -81,6 +82,7 @@ class Watcher:
         self.notify = Notify.OFF
         self.prev_kv = False
         self.prompt = False  # reads the history only because one revision was too large to be sent at once
+        self.buffered = 0  # it has fallen behind, but etcd would still send so many revisions one by one
         self.fragment = False
 
     def hit(self, revision: int) -> None:

@@ -563,3 +563,24 @@ async def test_the_watchers_of_a_stream_that_ends_are_removed_in_several_turns()
             await trio.lowlevel.checkpoint()
         assert counts - {0, 1000}
         assert hub.watcher_count == components.services.watch.budget.total == 0
+
+
+async def test_streams_share_the_room_for_large_backlogs() -> None:
+    async def first_response(stream: Stream) -> int:
+        await watch(stream, start_revision=1)
+        return len((await stream.receive()).events)
+
+    async with running(hooks=Scaled(backlog_bytes=8 << 20)) as etcd:
+        for _ in range(12):
+            await etcd.put(b"k", bytes(500_000))
+        async with etcd.open("Watch/Watch") as other:
+            for _ in range(2):
+                assert await first_response(other) == 12
+            async with etcd.open("Watch/Watch") as unread:
+                for _ in range(2):  # the client takes one message before the test asks for it
+                    await unread.send(create(start_revision=1))
+                    await trio.testing.wait_all_tasks_blocked()
+                async with etcd.open("Watch/Watch") as crowded:
+                    assert await first_response(crowded) < 12
+            await trio.testing.wait_all_tasks_blocked()
+            assert await first_response(other) == 12

@@ -30,6 +30,7 @@ class Client:
 
     def __init__(self, hub: WatchHub, **options: int) -> None:
         self.wakes = 0
+        self.room = 0
         self.stream: WatchStream = hub.open_stream(self._wake, header_prefix=header_field, **options)
 
     def _wake(self) -> None:
@@ -38,7 +39,7 @@ class Client:
     def pull(self, budget: int = 1 << 20) -> list[Response]:
         """One pull."""
         responses = []
-        for pulled in self.stream.pull(budget):
+        for pulled in self.stream.pull(budget, self.room):
             message = pulled if isinstance(pulled, bytes) else b"".join(pulled)
             response = Response.FromString(message)
             assert response.SerializeToString() == message

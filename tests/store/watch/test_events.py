@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcdpb import kv_pb2
-from rusd.base.sizes import SIZES
+from rusd.base.sizes import SIZES, Sizes
 from tests.store.watch.responses import mod_revisions
 
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
@@ -86,6 +86,55 @@ def test_history_comes_in_batches_of_a_thousand_revisions_with_the_current_revis
     assert [len(batch.events) for batch in batches] == [1000, 1000, 10]
     assert {batch.header.revision for batch in batches} == {count + 1}
     assert mod_revisions(batches) == list(range(2, count + 2))
+
+
+SMALL = Sizes(batch_bytes=500, held_bytes=1000, piece_bytes=250, catch_up_steps=10, buffered_revisions=10)
+
+
+@pytest.mark.parametrize("changes", [1, 5])
+@pytest.mark.parametrize("watchers", [1, 3])
+def test_a_large_backlog_is_one_response_in_small_pieces(make_world, changes: int, watchers: int) -> None:
+    world = make_world(SMALL)
+    for _ in range(50):
+        world.write([(b"k%d" % number, bytes(100), 0) for number in range(changes)])
+    client = world.client()
+    for number in range(watchers):
+        client.watch(b"k", b"l%d" % number, start_revision=1)
+    messages = []
+    while client.stream.has_output:
+        messages += client.stream.pull(1, 1 << 20)
+    assert len(messages) == 2 * watchers
+    assert all(len(piece) <= 2 * SMALL.piece_bytes for message in messages[watchers:] for piece in message)
+    assert world.hub.events_sent == 50 * changes * watchers
+
+
+@pytest.mark.parametrize("watchers", [1, 3])
+def test_a_backlog_is_cut_where_the_room_ends(make_world, watchers: int) -> None:
+    world = make_world(SMALL)
+    for _ in range(100):
+        world.put(b"k", bytes(100))
+    client = world.client()
+    client.room = 4000
+    for number in range(watchers):
+        client.watch(b"k", b"l%d" % number, start_revision=1)
+    responses = []
+    while client.stream.has_output:
+        responses += client.pull(1)
+        assert client.stream.unfinished_bytes < client.room + 2 * SMALL.held_bytes
+    assert 1000 < max(response.ByteSize() for response in responses) < client.room + SMALL.held_bytes
+    for number in range(watchers):
+        assert mod_revisions([each for each in responses if each.watch_id == number]) == [*range(2, 102)]
+
+
+def test_a_slow_watcher_gets_a_large_response_only_after_those_that_etcd_keeps(make_world) -> None:
+    world = make_world(SMALL, max_bytes=1000)
+    client = world.client()
+    client.room = 1 << 20
+    client.watch(b"k")
+    client.drain()
+    for _ in range(30):
+        world.put(b"k", bytes(600))
+    assert [len(response.events) for response in client.drain()] == [1] * 10 + [20]
 
 
 def test_sparse_history_is_one_response_although_it_takes_many_slices(world) -> None:

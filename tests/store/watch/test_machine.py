@@ -69,6 +69,7 @@ class Client:
         self.end = machine.world.client(max_response_bytes=120)
 
     def pull(self, budget: int) -> None:
+        self.end.room = (0, 1 << 20, 300)[self.end.wakes % 3]
         for response in self.end.pull(budget):
             self._take(response)
         if not self.end.stream.has_output:
@@ -348,7 +349,15 @@ TINY = Sizes(
 )
 """So small that a few writes take several slices, batches and publications."""
 
-LONGER_SLICES = attrs.evolve(TINY, catch_up_steps=12, excerpts_bytes=100_000)
+LONGER_SLICES = attrs.evolve(
+    TINY,
+    catch_up_steps=12,
+    excerpts_bytes=100_000,
+    batch_revisions=5,
+    batch_bytes=80,
+    held_pieces=4,
+    buffered_revisions=2,
+)
 """Several watchers copy from excerpts in one slice, and find those of the others."""
 
 
