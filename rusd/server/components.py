@@ -14,10 +14,12 @@ entries.  So they are connected to it once they exist (:meth:`Replica.connect
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+import attrs
 import trio
 
 from etcdpb import rusd_pb2
@@ -33,6 +35,7 @@ from rusd.api.gateway import (
     Routes,
 )
 from rusd.api.gateway.clean_paths import CleanPaths
+from rusd.api.gateway.routes import MOST_VALUES, VALUE_BYTES
 from rusd.api.metrics.histograms import call_histograms
 from rusd.api.services import Context, HeaderWriter, Limits, Quota, Services
 from rusd.api.services import errors as answers
@@ -474,7 +477,8 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
 ) -> tuple[Sequence[NetServer], InternalCalls | None]:
     config, environment, log = inputs.config, inputs.environment, inputs.log
     machine = context.machine
-    limits = _client_limits(config)
+    # As in etcd, a client may stop reading for any time, for example in a debugger.  The budget still holds.
+    limits = attrs.evolve(_client_limits(config), stall_timeout=math.inf)
     budget = Budget(limits.buffered_bytes)
     slots = Slots(inputs.listeners.shares().clients)
 
@@ -486,7 +490,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
             http,
             environment,
             log,
-            limits,
+            limits if endpoint else attrs.evolve(limits, sends_pieces=True),
             replication.flusher,
             poller=replication.poller,
             budget=budget,
@@ -500,7 +504,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
     gateway_calls = gateway = None
     if config.enable_grpc_gateway:
         gateway_calls = InternalCalls(make_server(registry, None), environment, log)
-        gateway = GatewayOnDemand(gateway_calls, replication.work, environment.threads)
+        gateway = GatewayOnDemand(gateway_calls, replication.work, environment.threads, _json_values(config))
     routes: HttpHandler = Routes(metrics, lambda: machine.cluster_version, gateway, environment.command_line)
     if config.enable_pprof:
         routes = TaskTree(routes, trio.lowlevel.current_task())
@@ -545,12 +549,21 @@ def _build_metrics_servers(
     ]
 
 
+def _json_values(config: Config) -> int:
+    """Return how many values a JSON request may have.  The default grows with the limits of requests."""
+    usual = Limits()
+    times = max(config.max_txn_ops / usual.max_txn_ops, config.max_request_bytes / usual.max_request_bytes)
+    return max(MOST_VALUES, min(int(times * MOST_VALUES), config.max_request_bytes))  # each takes a byte
+
+
 def _client_limits(config: Config) -> ConnectionLimits:
+    # In the JSON gateway, a request of the allowed size is a third larger, because it is in base64.  Names,
+    # punctuation and indentation come on top.
+    body_bytes = 2 * config.max_request_bytes + VALUE_BYTES * _json_values(config)
     return ConnectionLimits(
         max_request_bytes=config.max_request_bytes,
         max_concurrent_streams=config.max_concurrent_streams,
-        # In the JSON gateway, a request of the allowed size is a third larger, because it is in base64.
-        max_body_bytes=max(ConnectionLimits().max_body_bytes, 2 * config.max_request_bytes),
+        max_body_bytes=max(ConnectionLimits().max_body_bytes, body_bytes),
         keepalive_min_time=config.grpc_keepalive_min_time,
         keepalive_interval=config.grpc_keepalive_interval,
         keepalive_timeout=config.grpc_keepalive_timeout,

@@ -203,8 +203,8 @@ async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:
 
 
 async def test_a_watcher_that_does_not_take_its_bytes_from_the_socket(arena: MakeArena) -> None:
-    """The windows are wide open, the socket is full: bounded memory, and in the end a time-out."""
-    async with arena() as field:
+    """The windows are wide open, the socket is full: bounded memory, and in the end a ping that fails."""
+    async with arena(grpc_keepalive_interval=8.0, grpc_keepalive_timeout=3.0) as field:
         await prepare(field)
         attacker = await field.connect((4, 2**31 - 1), receive_buffer=RECEIVE_BUFFER)
         await attacker.send(
@@ -225,11 +225,11 @@ async def test_a_watcher_that_does_not_take_its_bytes_from_the_socket(arena: Mak
         await field.under(attack)
         assert MIB // 4 < held < 5 * MIB
         await field.gone()
-        assert field.sink.events("closing a connection that takes no data")
+        assert "keepalive ping not acked" in field.sink.events("closing a connection")[0]["reason"]
 
 
 async def test_answers_that_are_not_taken_from_the_socket(arena: MakeArena) -> None:
-    async with arena() as field:
+    async with arena(grpc_keepalive_interval=8.0, grpc_keepalive_timeout=3.0) as field:
         await prepare(field)
         attacker = await field.connect((4, 2**31 - 1), receive_buffer=RECEIVE_BUFFER)
         await attacker.send(FRAMES.window_update(0, 2**30))

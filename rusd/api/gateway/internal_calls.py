@@ -16,10 +16,12 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+import attrs
 import trio
 
 from rusd.environment.memory_network import MemoryTransport
 from rusd.rpc.grpc import Code, StatusError
+from rusd.rpc.net.limits import ConnectionLimits
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
@@ -102,7 +104,9 @@ class InternalCalls:
         from rusd.rpc.net.client import DEFAULT_LIMITS, over
 
         channel = await self._network.connect(_HOST, _PORT)
-        async with over(channel, self._environment, _HOST, self._log, limits=DEFAULT_LIMITS) as client:
+        # The HTTP connection counts this window for a client that does not read.
+        limits = attrs.evolve(DEFAULT_LIMITS, stream_window=ConnectionLimits().stream_window)
+        async with over(channel, self._environment, _HOST, self._log, limits=limits) as client:
             connection = _Connection(client)
             task_status.started(connection)
             await connection.closed.wait()

@@ -22,9 +22,11 @@ from urllib.parse import unquote
 import attrs
 import trio
 
+from etcdpb import rpc_pb2
 from rusd.api.gateway.internal_calls import CLIENT_NAME
 from rusd.api.gateway.paths import METHODS, Method
-from rusd.api.gateway.protojson import JsonError, JsonReader, encode, has_more_values
+from rusd.api.gateway.protojson import JsonError, JsonReader, encode, encode_elements, has_more_values
+from rusd.api.gateway.routes import MOST_VALUES
 from rusd.base.tasks.together import wait_any
 from rusd.environment import LimitedThreads
 from rusd.rpc.grpc import Code, StatusError
@@ -51,13 +53,6 @@ LARGE_BYTES = 16 * 1024
 
 SMALL_REQUEST_BYTES = 1024
 """Reading a request of this size takes a few milliseconds at most.  Larger ones are read in a thread."""
-
-MOST_VALUES = 100_000
-"""How many JSON values the body of a request may have.
-
-Each takes about 10 µs.  A body of 4 MiB could have a million of them, and reading it would take longer than
-an election.  The largest transaction that etcd allows by default has about 2000.
-"""
 
 _SENT_AT_ONCE = 100
 _SLICE_PIECES = 4096
@@ -94,9 +89,12 @@ class _Call:
 
 
 class JsonGateway:
-    """The HTTP handler of the paths under ``/v3/``."""
+    """The HTTP handler of the paths under ``/v3/``.  A request may have ``most_values`` JSON values."""
 
-    def __init__(self, calls: InternalCalls, work: LongWork, threads: Threads) -> None:
+    def __init__(
+        self, calls: InternalCalls, work: LongWork, threads: Threads, most_values: int = MOST_VALUES
+    ) -> None:
+        self._most_values = most_values
         self._calls = calls
         self._work = work
         self._threads = LimitedThreads(
@@ -156,8 +154,8 @@ class JsonGateway:
     async def _read(self, body: bytes, method: Method, *, ignores_rest: bool = False) -> Sequence[Message]:
         """Return the requests in ``body``.  Raises :class:`StatusError` if it is malformed."""
         if len(body) <= SMALL_REQUEST_BYTES:
-            return _read(body, method, ignores_rest)
-        return await self._threads.run(_read, body, method, ignores_rest)
+            return _read(body, method, ignores_rest, self._most_values)
+        return await self._threads.run(_read, body, method, ignores_rest, self._most_values)
 
     @asynccontextmanager
     async def _open(self, call: _Call) -> AsyncIterator[ClientStream]:
@@ -205,7 +203,8 @@ class JsonGateway:
         """Yield a line for each answer in ``stream``.  Raises :class:`StatusError`."""
         while (payload := await stream.receive()) is not None:
             before = '{"result":'
-            async with aclosing(self._text(method, payload)) as texts:
+            in_pieces = not payload and method.response is rpc_pb2.WatchResponse
+            async with aclosing(self._backlog(stream) if in_pieces else self._text(method, payload)) as texts:
                 async for text, last in texts:
                     yield f"{before}{text}{'}' if last else ''}", last
                     before = ""
@@ -216,11 +215,32 @@ class JsonGateway:
         if len(payload) <= LARGE_BYTES:
             yield "".join(pieces), True
             return
-        text = " "
-        while text:
-            async with self._work.turn():
-                text = _next_slice(pieces)
-            yield text, not text
+        while text := await self._slice(pieces):
+            yield text, False
+        yield "", True
+
+    async def _backlog(self, stream: ClientStream) -> Texts:
+        """Convert a watch response that comes :func:`~rusd.rpc.grpc.framing.piecewise` to JSON.
+
+        Raises :class:`ConnectionAbortedError` if the stream ends within it, because no text can follow half
+        a line.
+        """
+        try:
+            head = rpc_pb2.WatchResponse.FromString(await stream.receive() or b"")
+            yield "".join(encode(head)).removesuffix("}"), False
+            before = ',"events":['
+            while piece := await stream.receive():
+                pieces = encode_elements(rpc_pb2.WatchResponse.FromString(piece).events, before)
+                while text := await self._slice(pieces):
+                    yield text, False
+                before = ","
+        except StatusError as error:
+            raise ConnectionAbortedError(error.message) from None
+        yield "]}", True
+
+    async def _slice(self, pieces: Iterator[str]) -> str:
+        async with self._work.turn():
+            return _next_slice(pieces)
 
     # -- WebSocket ------------------------------------------------------------------------------
 
@@ -346,14 +366,16 @@ async def _send_all(websocket: WebSocket, texts: Texts) -> None:
 # -- requests -------------------------------------------------------------------------------------
 
 
-def _read(body: bytes, method: Method, ignores_rest: bool) -> Sequence[Message]:
+def _read(body: bytes, method: Method, ignores_rest: bool, most_values: int) -> Sequence[Message]:
     """Return the requests in ``body``: all of them, or the first one if ``method`` takes only one.
 
     Raises :class:`StatusError` if it is malformed.  With ``ignores_rest``, malformed text after a request
     only ends the stream of requests, as in etcd.
     """
-    if has_more_values(body, MOST_VALUES):
-        text = f"the request has more than {MOST_VALUES} JSON values; send several smaller ones"
+    if has_more_values(body, most_values):
+        text = (
+            f"the request has more than {most_values} JSON values; send smaller ones, or raise --max-txn-ops"
+        )
         raise StatusError(Code.RESOURCE_EXHAUSTED, text)
     messages: list[Message] = []
     try:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal, InvalidOperation
 from functools import cache
 from itertools import accumulate, takewhile
@@ -74,6 +74,14 @@ def encode(message: Message) -> Iterator[str]:
             yield piece
         else:
             stack.pop()
+
+
+def encode_elements(messages: Iterable[Message], before: str) -> Iterator[str]:
+    """Yield ``before``, and then the JSON text of ``messages`` with commas between them."""
+    for message in messages:
+        yield before
+        yield from encode(message)
+        before = ","
 
 
 def _encode_message(message: Message) -> Iterator[str | Message]:
@@ -147,8 +155,17 @@ def _refuse_constant(name: str) -> None:
     raise JsonError(f"invalid character '{name[0]}' looking for beginning of value")
 
 
+def _make_object(members: list[tuple[str, Any]]) -> _Object:
+    """Return an object.  While Python code runs, the parser's thread can give the GIL to the event loop."""
+    return _Object(members)
+
+
+def _without_strings(text: str) -> str:
+    return _STRING.sub(lambda _: "", text)  # a function, for the same reason
+
+
 _reader = json.JSONDecoder(
-    object_pairs_hook=_Object, parse_int=_Number, parse_float=_Number, parse_constant=_refuse_constant
+    object_pairs_hook=_make_object, parse_int=_Number, parse_float=_Number, parse_constant=_refuse_constant
 )
 _SPACE = re.compile(r"[ \t\r\n]*")
 _STRING = re.compile(r'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
@@ -162,13 +179,13 @@ def has_more_values(body: bytes, most: int) -> bool:
     """Return whether the JSON text ``body`` has more than about ``most`` values, without parsing it."""
     text = body.decode("latin-1")
     # Each value follows one of these.  Strings are removed only if they matter, because that takes time.
-    return sum(map(text.count, "{[,")) > most and sum(map(_STRING.sub("", text).count, "{[,")) > most
+    return sum(map(text.count, "{[,")) > most and sum(map(_without_strings(text).count, "{[,")) > most
 
 
 def _is_too_deep(text: str) -> bool:
     if text.count("{") + text.count("[") <= MAX_DEPTH:
         return False
-    steps = (1 if bracket[0] in "{[" else -1 for bracket in _BRACKET.finditer(_STRING.sub("", text)))
+    steps = (1 if bracket[0] in "{[" else -1 for bracket in _BRACKET.finditer(_without_strings(text)))
     return any(depth > MAX_DEPTH for depth in takewhile(lambda depth: depth >= 0, accumulate(steps)))
 
 

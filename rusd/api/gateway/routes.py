@@ -21,6 +21,16 @@ if TYPE_CHECKING:
     from rusd.base.tasks.long_work import LongWork
     from rusd.environment import Threads
 
+MOST_VALUES = 100_000
+"""How many JSON values the body of a request may have, unless the limits of requests are raised.
+
+Each takes about 10 µs to read, and a body of 4 MiB could have a million of them.  The largest transaction
+that is allowed by default has 5,120 operations, with up to 16 values each.
+"""
+
+VALUE_BYTES = 10
+"""The room in a body for each of these values.  Few requests have the most values that are allowed."""
+
 
 class Routes:
     """The HTTP handler of a client listener.
@@ -67,14 +77,16 @@ class GatewayOnDemand:
     Most servers never need it, and its modules take a megabyte.  It has the same arguments.
     """
 
-    def __init__(self, calls: InternalCalls, work: LongWork, threads: Threads) -> None:
-        self._parts = calls, work, threads
+    def __init__(
+        self, calls: InternalCalls, work: LongWork, threads: Threads, most_values: int = MOST_VALUES
+    ) -> None:
+        self._parts = calls, work, threads, most_values
         self._gateway: HttpHandler | None = None
 
     async def __call__(self, request: HttpRequest) -> HttpResponse | WebSocketResponse:
         """Answer one request."""
         if self._gateway is None:
-            *_, threads = self._parts
+            _, _, threads, _ = self._parts
             # Importing it takes too long for the event loop.
             await threads.run(import_module, "rusd.api.gateway.json_gateway")
             from rusd.api.gateway.json_gateway import JsonGateway

@@ -91,6 +91,20 @@ def frames(payloads: Sequence[Payload], encoding: bytes = b"") -> list[bytes]:
     return chunks
 
 
+def piecewise(payloads: Sequence[Payload]) -> list[Payload]:
+    """Return ``payloads`` with each piece of a large message as a message, between two empty ones.
+
+    This is no part of gRPC.  It is for a client in the same event loop, which must not join a large message.
+    """
+    messages: list[Payload] = []
+    for payload in payloads:
+        if isinstance(payload, list):
+            messages += [b"", *payload, b""]
+        else:
+            messages.append(payload)
+    return messages
+
+
 class MessageReader:
     """Cuts the bytes of one stream into messages, and keeps count of those that are consumed.
 

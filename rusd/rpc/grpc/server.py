@@ -108,6 +108,7 @@ class ServerConnection:
     The owner gives received bytes to :meth:`receive`, then sends what ``http2.sender.data_to_send`` returns.
 
     ``web_bytes`` is the largest body of a request that is not gRPC.  With 0, such requests are refused.
+    With ``sends_pieces``, streams send large messages :func:`~rusd.rpc.grpc.framing.piecewise`.
     """
 
     def __init__(
@@ -127,7 +128,9 @@ class ServerConnection:
         slow_calls: SlowCalls | None = None,
         web_bytes: int = 0,
         bounds: Bounds = BOUNDS,
+        sends_pieces: bool = False,
     ) -> None:
+        self.sends_pieces = sends_pieces
         self.peer = peer
         self.identity = identity
         self.max_receive_bytes = max_receive_bytes

@@ -15,7 +15,16 @@ from typing import TYPE_CHECKING, Any, Final
 from google.protobuf.message import DecodeError
 
 from rusd.rpc.grpc.call import Call, EndOfRequests, LongAnswer, PendingAnswer
-from rusd.rpc.grpc.framing import PREFIX, PREFIX_SIZE, MessageReader, Payload, frame, frames, prefix
+from rusd.rpc.grpc.framing import (
+    PREFIX,
+    PREFIX_SIZE,
+    MessageReader,
+    Payload,
+    frame,
+    frames,
+    piecewise,
+    prefix,
+)
 from rusd.rpc.grpc.metadata import Header
 from rusd.rpc.grpc.request_checks import wants_leader
 from rusd.rpc.grpc.status import CANCELLED_TEXT, Code, StatusError
@@ -422,6 +431,8 @@ class StreamCall(ServerCall):
         """Queue messages, in order."""
         if self.open:
             self.method.counts.sent += len(payloads)
+            if self.connection.sends_pieces:
+                payloads = piecewise(payloads)
             self._send_chunks(frames(payloads, self.encoding))
 
     # -- the end -------------------------------------------------------------------------

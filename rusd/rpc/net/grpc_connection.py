@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -80,6 +81,7 @@ class GrpcConnection:
             call_filter=call_filter,
             slow_calls=slow_calls,
             web_bytes=0 if http is None else limits.max_body_bytes,
+            sends_pieces=limits.sends_pieces,
         )
         self.link = Link(
             channel,
@@ -101,6 +103,7 @@ class GrpcConnection:
             wrote=self.wrote,
             end=self.end,
             give_up=self._give_up,
+            relieved=self._relieved if limits.stall_timeout == math.inf else None,
         )
 
     async def run(self, initial: bytes) -> None:
@@ -150,6 +153,9 @@ class GrpcConnection:
 
     def _log_end(self, code: ErrorCode, reason: str) -> None:
         self._log.warn("ending a connection", remote_addr=self.engine.peer, code=code.name, reason=reason)
+
+    def _relieved(self) -> int:
+        return self.link.relieved
 
     def _give_up(self, reason: str) -> None:
         self._log.warn("closing a connection", remote_addr=self.engine.peer, reason=reason)

@@ -6,6 +6,7 @@ malformed or too large.  All others go to an :data:`~rusd.rpc.net.http.HttpHandl
 
 from __future__ import annotations
 
+import math
 import re
 from contextlib import aclosing, suppress
 from http import HTTPStatus
@@ -66,6 +67,7 @@ class HttpConnection:
         self._held_bytes = 0  # of the request or the response
         self._received = Received(most_bytes=limits.max_header_bytes, most_headers=limits.max_header_lines)
         self._head_bytes = 0
+        self._stalled_bytes = 0  # what waits because the socket is full
         self._reported_bytes = 0
         self._h11 = h11.Connection(h11.SERVER, _CHUNKED_PIECE_BYTES)  # of the current request
         self._idle = True  # waits for the first byte of a request
@@ -105,11 +107,11 @@ class HttpConnection:
 
     def weigh(self) -> int:
         """Return the bytes held for this client."""
-        return self._head_bytes + self._held_bytes + len(self._received)
+        return self._head_bytes + self.largest() + len(self._received)
 
     def largest(self) -> int:
         """Return the size of the request or the response, because there is one at a time."""
-        return self._held_bytes
+        return max(self._held_bytes, self._stalled_bytes)
 
     def evict(self) -> None:
         """Close the connection, because the server holds too much and most of it is for this client."""
@@ -352,8 +354,13 @@ class HttpConnection:
                     if stall is not None:
                         self._deadlines.cancel(stall)
                     deadline = self._clock.monotonic() + self._limits.stall_timeout
-                    stall = self._deadlines.add(deadline, self.close)
+                    if deadline < math.inf:
+                        stall = self._deadlines.add(deadline, self.close)
+                    # Behind a stream of the gateway, the window of its gRPC call fills up too.
+                    self._stalled_bytes = len(data) + self._limits.stream_window
+                    self._hold(self._held_bytes)
                     await self._channel.wait_writable()
         finally:
+            self._stalled_bytes = 0
             if stall is not None:
                 self._deadlines.cancel(stall)

@@ -67,7 +67,10 @@ class ConnectionLimits:
     keepalive_timeout: float = 20.0
     """How long a client may take to answer that ping; 0 for no pings at all."""
     stall_timeout: float = 30.0
-    """A client that has bytes waiting, and takes none of them for this time, is disconnected."""
+    """A client that has bytes waiting, and takes none of them for this time, is disconnected.
+
+    With ``math.inf``, it stays, and only ``buffered_bytes`` and the keepalive pings apply.
+    """
     http_idle_timeout: float = 300.0
     """From the end of one HTTP/1.1 response to the end of the next request."""
     max_body_bytes: int = 4 * 1024 * 1024
@@ -80,6 +83,8 @@ class ConnectionLimits:
     """The largest request line and headers of an HTTP/1.1 request, as in Go."""
     max_header_lines: int = 10_000
     """The most headers of an HTTP/1.1 request, because they are parsed in one turn."""
+    sends_pieces: bool = False
+    """Whether streams send large messages :func:`~rusd.rpc.grpc.framing.piecewise`, for the JSON gateway."""
 
     @property
     def streams(self) -> int | None:

@@ -12,8 +12,9 @@ and closes it too.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -24,6 +25,9 @@ from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.http2 import Connection
 from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.poller import Poller
+
+_FLUSH_BYTES: Final = 1 << 20
+"""After so many bytes, the writer task sends the rest, because a fast reader could make one turn endless."""
 
 
 class Engine(Protocol):
@@ -194,8 +198,10 @@ class Link:
                 self._collect()
                 return
             sender = self._sender
+            room = _FLUSH_BYTES
             while (sender.out or sender.queued_bytes) and (data := sender.data_to_send()):
-                sent = self._channel.try_send(data)
+                sent = self._channel.try_send(data) if room > 0 else 0
+                room -= sent
                 if sent < len(data):
                     self._keep(data[sent:])
                     self._begin_writing()
@@ -260,7 +266,8 @@ class Link:
         if self._stall is not None:
             self._deadlines.cancel(self._stall)
         deadline = self._clock.monotonic() + self._limits.stall_timeout
-        self._stall = self._deadlines.add(deadline, self._on_stalled)
+        if deadline < math.inf:
+            self._stall = self._deadlines.add(deadline, self._on_stalled)
 
     def _on_stalled(self) -> None:
         self._log.warn("closing a connection that takes no data", remote_addr=self._channel.peer)

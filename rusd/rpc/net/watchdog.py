@@ -48,6 +48,9 @@ class Watchdog:
 
     ``wrote`` is called when there is something to send.  ``end(code, reason)`` sends GOAWAY and closes.
     ``give_up(reason)`` closes at once, because the peer seems to be gone.
+
+    ``relieved`` returns how many times a full socket took more.  With it, a peer that takes nothing fails its
+    ping.  Without it, such a peer is left to the link's ``stall_timeout``.
     """
 
     def __init__(
@@ -61,6 +64,7 @@ class Watchdog:
         wrote: Callable[[], None],
         end: Callable[[ErrorCode, str], None],
         give_up: Callable[[str], None],
+        relieved: Callable[[], int] | None = None,
     ) -> None:
         self._http2 = http2
         self._traffic = traffic
@@ -70,6 +74,8 @@ class Watchdog:
         self._wrote = wrote
         self._end = end
         self._give_up = give_up
+        self._relieved = relieved
+        self._relieved_before = 0  # when the wait for the answer to a ping began
         self._entries: dict[str, Deadline] = {}
         self._unfinished = 0  # identifies the frame that was incomplete at the last look
         self._looks_unfinished = 0
@@ -148,13 +154,16 @@ class Watchdog:
             self._await_answer()
 
     def _await_answer(self) -> None:
+        if self._relieved is not None:
+            self._relieved_before = self._relieved()
         self._schedule("ping", self._limits.keepalive_timeout, self._check_answer)
 
     def _check_answer(self) -> None:
         entry = self._entries.pop("ping")
         if self._traffic.turns != self._turns_before_ping:
             return
-        if self._traffic.paused or self._clock.monotonic() - entry.at > _LATE_SECONDS:
+        takes_nothing = self._relieved is not None and self._relieved() == self._relieved_before
+        if (self._traffic.paused and not takes_nothing) or self._clock.monotonic() - entry.at > _LATE_SECONDS:
             self._await_answer()  # it may have come, and was not read
             return
         self._give_up(f"keepalive ping not acked within timeout {self._limits.keepalive_timeout:g}s")

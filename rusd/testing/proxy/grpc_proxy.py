@@ -12,6 +12,7 @@ shares with etcd and the clients, about 4,000 calls per second pass through it.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
@@ -70,8 +71,10 @@ CHECK_SECONDS = 1.0
 _LIMITS = attrs.evolve(DEFAULT_LIMITS, stream_window=256 * 1024, connection_window=512 * 1024 * 1024)
 """Two thousand clients can leave their watches unread before the connection that they share stands still."""
 
-_CLIENT_LIMITS = ConnectionLimits(max_request_bytes=32 * 1024 * 1024)
+_CLIENT_LIMITS = ConnectionLimits(max_request_bytes=32 << 20, max_body_bytes=64 << 20, stall_timeout=math.inf)
 """Larger requests than etcd accepts by default, because etcd itself is to refuse them."""
+
+_JSON_VALUES = 2_000_000
 
 _OF_THE_CONNECTION = frozenset(("content-length", "grpc-accept-encoding", "host", CLIENT_NAME))
 """Metadata that describes the client's own connection."""
@@ -144,7 +147,7 @@ class Proxy:
         calls = InternalCalls(
             Server(registry, None, environment, log, _CLIENT_LIMITS, Flusher()), environment, log
         )
-        gateway = CleanPaths(GatewayOnDemand(calls, LongWork(), environment.threads))
+        gateway = CleanPaths(GatewayOnDemand(calls, LongWork(), environment.threads, _JSON_VALUES))
         http = partial(self._route, BrowserChecks(gateway, hosts=(), origins=(), log=log))
         server = Server(registry, http, environment, log, _CLIENT_LIMITS, Flusher())
         listener = await hooks.extend_listener(

@@ -4,23 +4,27 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
+from typing import Any
 
 import pytest
 import trio
 
-from etcdpb.rpc_pb2 import LeaseKeepAliveRequest
+from etcdpb.kv_pb2 import Event
+from etcdpb.rpc_pb2 import LeaseKeepAliveRequest, WatchRequest, WatchResponse
 from rusd.api.gateway import InternalCalls
-from rusd.api.gateway.json_gateway import MOST_VALUES, SMALL_REQUEST_BYTES, JsonGateway
+from rusd.api.gateway.json_gateway import SMALL_REQUEST_BYTES, JsonGateway
+from rusd.api.gateway.routes import MOST_VALUES
 from rusd.base.logs import make_logger
 from rusd.base.tasks.long_work import LongWork
-from rusd.rpc.grpc import Call, EndOfRequests, Registry, Requests, Responses, StatusError
+from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
+from rusd.rpc.grpc.framing import piecewise
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpRequest, HttpResponse, Server
 from rusd.testing import make_environment
 from tests.support.http import ask
 from tests.support.inprocess import running
 
-TOO_MANY = f"the request has more than {MOST_VALUES} JSON values; send several smaller ones"
+TOO_MANY = f"the request has more than {MOST_VALUES} JSON values; send smaller ones, or raise --max-txn-ops"
 
 
 @pytest.mark.parametrize(
@@ -36,6 +40,14 @@ async def test_a_request_that_would_take_seconds_to_read_is_refused(path: str, b
         answer = await ask(etcd.environment, etcd.server.client_urls[0], path, "POST", body)
         assert answer.status == 429
         assert TOO_MANY in answer.body
+
+
+@pytest.mark.parametrize("raised", [{"max_txn_ops": 1000}, {"max_request_bytes": 4 << 20}])
+async def test_the_limits_of_json_grow_with_those_of_requests(raised: Any) -> None:
+    body = b'{"key":"aw==","unknown":[%s"%s"]}' % (b"null," * MOST_VALUES, b"x" * (4 << 20))
+    async with running(**raised) as etcd:
+        answer = await ask(etcd.environment, etcd.server.client_urls[0], "/v3/kv/put", "POST", body)
+        assert answer.status == 200
 
 
 @pytest.mark.parametrize(
@@ -138,3 +150,31 @@ async def test_a_stream_is_closed_if_its_request_is_cancelled_as_it_begins(nurse
             await JsonGateway(calls, LongWork(), environment.threads)(request)
         assert scope.cancelled_caught
         await ended.wait()
+
+
+@pytest.mark.parametrize("is_whole", [True, False])
+async def test_a_watch_response_in_pieces_is_one_line_or_ends_the_connection(
+    nursery: trio.Nursery, is_whole: bool
+) -> None:
+    head = WatchResponse(watch_id=1).SerializeToString()
+    piece = WatchResponse(events=[Event(type=Event.DELETE)] * 2).SerializeToString()
+
+    async def watch(_: Call, __: Requests, responses: Responses) -> None:
+        responses.send_many_nowait(piecewise([[head, piece, piece]])[: None if is_whole else 3])
+        raise StatusError(Code.UNAVAILABLE, "stopped")
+
+    environment = make_environment()
+    log = make_logger(environment.log_sink, environment.clock)
+    registry = Registry()
+    registry.stream("/etcdserverpb.Watch/Watch", WatchRequest, watch)
+    server = Server(registry, None, environment, log, ConnectionLimits(), Flusher())
+    calls = InternalCalls(server, environment, log)
+    await nursery.start(calls.run)
+    gateway = JsonGateway(calls, LongWork(), environment.threads)
+    response = await gateway(HttpRequest("POST", "/v3/watch", [], b"{}", "client"))
+    assert isinstance(response, HttpResponse)
+    assert not isinstance(response.body, bytes)
+    async with aclosing(response.body) as body:
+        with nullcontext() if is_whole else pytest.raises(ConnectionAbortedError):
+            lines = b"".join([part async for part in body]).splitlines()
+            assert json.loads(lines[0]) == {"result": {"watch_id": "1", "events": [{"type": "DELETE"}] * 4}}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -251,6 +251,7 @@ class Stub:
     unfinished = 0
     turns = 0
     paused = False
+    relieved: Callable[[], int] | None = None
 
     def ping(self, payload: bytes) -> None: ...
 
@@ -268,6 +269,7 @@ def watch(
         wrote=lambda: None,
         end=lambda code, reason: ended.append((code, reason)),
         give_up=lambda reason: ended.append((0, reason)),
+        relieved=stub.relieved,
     )
     dog.start()
     return dog, ended
@@ -313,3 +315,13 @@ async def test_a_stopped_watchdog_leaves_nothing_behind() -> None:
     assert len(deadlines) == 0
     pass_time(clock, deadlines, 300)
     assert ended == []
+
+
+async def test_a_peer_fails_its_ping_once_it_takes_nothing_more() -> None:
+    stub, clock, deadlines = Stub(), ManualClock(start=0.0), Deadlines()
+    stub.paused, stub.relieved = True, lambda: min(30, int(clock.monotonic()))
+    _, ended = watch(stub, clock, deadlines, keepalive_interval=10.0, keepalive_timeout=5.0)
+    pass_time(clock, deadlines, 30)
+    assert ended == []
+    pass_time(clock, deadlines, 11)
+    assert ended == [(0, "keepalive ping not acked within timeout 5s")]
