@@ -24,6 +24,7 @@ class Lanes:
         self.applying = Lane(reach, clock)
         self._answering = Lane(reach, clock)
         self._receiving = Lane(reach, clock)
+        self._has_answers = False  # whether a proposal got its result since answers_sent()
 
     async def run(self, wake: Callable[[], None]) -> None:
         """End the sleeps, and call ``wake`` when the replica can go on.  Runs until cancelled."""
@@ -45,13 +46,16 @@ class Lanes:
         return partial(self._answer, callback)
 
     def answers_sent(self) -> None:
-        """Pass the crash point after the answers."""
-        self._answering.do(iter(["afterAnswer"]))
+        """Pass the crash point after the answers, if there were any."""
+        if self._has_answers:
+            self._has_answers = False
+            self._answering.do(iter(["afterAnswer"]))
 
     def _answer(self, callback: Callback, result: object, error: Exception | None) -> None:
         if isinstance(error, ReplicaError):  # nothing was applied
             callback(result, error)
         else:
+            self._has_answers = True
             self._answering.do(_answer_steps(callback, result, error))
 
 

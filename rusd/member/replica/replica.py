@@ -569,18 +569,7 @@ class Replica:
                 self._status_changed()
             if ready is None:
                 break
-            if lanes is not None:
-                lanes.raft.do(self._ready_steps(ready))
-                continue
-            if ready.messages:
-                self._send(ready.messages)
-            if not ready.must_sync:
-                if ready.messages_after_persist:
-                    self._send(ready.messages_after_persist)
-                break  # nothing was written, so ready() has nothing more to return
-            if not self._writer.write(ready):
-                break  # _written_in_thread() is called when the batch is durable
-            self._persisted(ready)
+            self._do(self._ready_steps(ready))
         if core.forwards:
             core.return_forwards(self._peers.forward(core.take_forwards()))
         if core.has_work and (self._applying or self._has_apply_hook or self._apply_some()):
@@ -588,13 +577,49 @@ class Replica:
         if self._on_change is not None:
             self._on_change()
 
-    def _persisted(self, ready: Ready) -> None:
-        """Continue after the batch in ``ready`` has become durable."""
-        self.core.persisted(ready)
+    def _do(self, steps: Iterator[str]) -> None:
+        """Run ``steps``, which yield the names of crash points.  Only a sleep at a point delays the rest."""
+        if self._lanes is None:
+            for _ in steps:
+                pass
+        else:
+            self._lanes.raft.do(steps)
+
+    def _ready_steps(self, ready: Ready) -> Iterator[str]:
+        """Send the messages of ``ready``, write its batch, and then send the messages that acknowledge it.
+
+        As in etcd, the points are also passed if there is nothing to write, or no peer to send to.
+        """
+        if ready.messages or self.is_leader:
+            yield from self._send_steps(ready.messages)
+        yield "raftBeforeSave"
+        # If write() returns False, _written_in_thread() goes on when the batch is durable.
+        if not ready.must_sync or self._writer.write(ready):
+            yield from self._persisted_steps(ready)
+
+    def _persisted_steps(self, ready: Ready) -> Iterator[str]:
+        yield "raftAfterSave"
+        yield "raftBeforeAdvance"
+        if ready.snapshot is not None:
+            # The log and the state change in one turn and only in memory, so these are all the same place.
+            yield "raftBeforeApplySnap"
+            yield "raftAfterApplySnap"
+            yield "raftAfterWALRelease"
+            yield "applyBeforeOpenSnapshot"
+        if ready.must_sync:
+            self.core.persisted(ready)
         if ready.snapshot is not None:
             self._install(ready.snapshot)
+            yield "applyAfterOpenSnapshot"
         if ready.messages_after_persist:
-            self._send(ready.messages_after_persist)
+            yield from self._send_steps(ready.messages_after_persist)
+
+    def _send_steps(self, messages: Sequence[Message]) -> Iterator[str]:
+        is_leader = self.is_leader
+        yield "raftBeforeLeaderSend" if is_leader else "raftBeforeFollowerSend"
+        if messages:
+            self._send(messages)
+        yield "raftAfterLeaderSend" if is_leader else "raftAfterFollowerSend"
 
     def _written_in_thread(self, ready: Ready) -> None:
         """Called in the event loop after a thread has written and synced the batch in ``ready``.
@@ -602,10 +627,7 @@ class Replica:
         This applies the entries at once, because clients would have to wait for the main task.  But if a
         task of the replica has failed, or it is being stopped, nothing more may be applied.
         """
-        if self._lanes is None:
-            self._persisted(ready)
-        else:
-            self._lanes.raft.do(self._persisted_steps(ready))
+        self._do(self._persisted_steps(ready))
         is_cancelled = trio.current_effective_deadline() == float("-inf")
         if self._failure is None and not is_cancelled:
             self._carry_out()
@@ -658,39 +680,6 @@ class Replica:
         urls.pop(node.id, None)
         self._peers.set_members(urls)
 
-    # -- the same work with crash points, as steps for a lane ----------------------------------
-
-    def _ready_steps(self, ready: Ready) -> Iterator[str]:
-        """As in etcd, the points are also passed if there is nothing to write, or no peer to send to."""
-        if ready.messages or self.is_leader:
-            yield from self._send_steps(ready.messages)
-        yield "raftBeforeSave"
-        if not ready.must_sync or self._writer.write(ready):
-            yield from self._persisted_steps(ready)
-
-    def _persisted_steps(self, ready: Ready) -> Iterator[str]:
-        yield "raftAfterSave"
-        yield "raftBeforeAdvance"
-        if ready.snapshot is not None:
-            # The log and the state change in one turn and only in memory, so these are all the same place.
-            yield "raftBeforeApplySnap"
-            yield "raftAfterApplySnap"
-            yield "raftAfterWALRelease"
-            yield "applyBeforeOpenSnapshot"
-        if ready.must_sync:
-            self.core.persisted(ready)
-        if ready.snapshot is not None:
-            self._install(ready.snapshot)
-            yield "applyAfterOpenSnapshot"
-        if ready.messages_after_persist:
-            yield from self._send_steps(ready.messages_after_persist)
-
-    def _send_steps(self, messages: Sequence[Message]) -> Iterator[str]:
-        is_leader = self.is_leader
-        yield "raftBeforeLeaderSend" if is_leader else "raftBeforeFollowerSend"
-        self._send(messages)
-        yield "raftAfterLeaderSend" if is_leader else "raftAfterFollowerSend"
-
     # -- applying ------------------------------------------------------------------------------
 
     async def _apply_in_background(self) -> None:
@@ -714,29 +703,19 @@ class Replica:
 
     def _apply_some(self) -> bool:
         """Apply entries until the budget for one turn is used up.  Return whether there are more entries."""
-        lanes = self._lanes
-        if lanes is None:
-            self._before_answers()
-            more = self.core.apply(self.apply_budget)
-            self._after_apply()
-        elif lanes.applying.is_asleep:
+        core, lanes = self.core, self._lanes
+        if lanes is not None and lanes.applying.is_asleep:
             return False
-        else:
-            more = self._apply_with_crash_points(lanes)
-        self._state_moved()
-        if more and not self.core.between_entries:
-            self._after_slice()  # collects garbage, because a large entry creates many objects
-        return more
-
-    def _apply_with_crash_points(self, lanes: Lanes) -> bool:
-        waiting, applied = self.core.pending_calls, self.applied_index
         self._before_answers()
-        more = self.core.apply(self.apply_budget)
-        self.core.applying_is_delayed = lanes.applying.is_asleep
-        has_answers = self.core.pending_calls < waiting and self.applied_index > applied
+        more = core.apply(self.apply_budget)
+        if lanes is not None:
+            core.applying_is_delayed = lanes.applying.is_asleep
         self._after_apply()
-        if has_answers:
+        if lanes is not None:
             lanes.answers_sent()
+        self._state_moved()
+        if more and not core.between_entries:
+            self._after_slice()  # collects garbage, because a large entry creates many objects
         return more
 
     def _state_moved(self) -> None:
