@@ -25,9 +25,7 @@ GATES: Mapping[str, Gate] = MappingProxyType(
         "LeaseCheckpoint": Gate(False, "ALPHA"),
         "LeaseCheckpointPersist": Gate(False, "ALPHA", "the checkpoints of leases are always stored"),
         "PriorityRequest": Gate(False, "ALPHA", "requests are applied in the order of the log"),
-        "SetMemberLocalAddr": Gate(
-            False, "ALPHA", "the system chooses the address for calls to other members"
-        ),
+        "SetMemberLocalAddr": Gate(False, "ALPHA"),
         "StopGRPCServiceOnDefrag": Gate(False, "ALPHA", "defragmentation never interrupts the service"),
         "TxnModeWriteWithSharedBuffer": Gate(
             True, "BETA", "it tunes etcd's database, which rusd doesn't use"

@@ -9,12 +9,14 @@ on ``0.0.0.0`` or ``::`` is reached under every host.
 
 :meth:`MemoryTransport.machine` returns the network as one machine sees it.  :meth:`MemoryTransport.part`
 cuts links between machines, in one direction or both.  As with TCP, a cut doesn't lose data or close
-connections: bytes wait until :meth:`MemoryTransport.heal`.  With a ``latency``, bytes take their time.
+connections: bytes wait until :meth:`MemoryTransport.heal`.  With a ``latency`` or a ``bandwidth``, bytes
+take their time.
 """
 
 from __future__ import annotations
 
 import errno
+import math
 import os
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -27,6 +29,9 @@ from rusd.environment.network import join_address
 BUFFER_BYTES = 64 * 1024
 FIRST_PORT = 30000
 
+_PACKET_BYTES = 16 * 1024
+"""With a bandwidth, this many bytes arrive together."""
+
 _ANY = ("", "0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
 
 
@@ -34,10 +39,16 @@ class _Pipe:
     """One direction of a connection: bytes in a bounded buffer."""
 
     def __init__(
-        self, capacity: int, link: tuple[str, str] = ("", ""), latency: Callable[[], float] | None = None
+        self,
+        capacity: int,
+        link: tuple[str, str] = ("", ""),
+        latency: Callable[[], float] | None = None,
+        bandwidth: Callable[[], float] | None = None,
     ) -> None:
         self._capacity = capacity
         self._latency = latency
+        self._bandwidth = bandwidth
+        self._busy_until = -math.inf  # when the last byte that was written has left, on Trio's clock
         self.link = link  # the machines: sender, receiver
         self.held = False  # whether the link is cut
         self._data = bytearray()
@@ -78,14 +89,23 @@ class _Pipe:
         taken = data[:room]
         if taken:
             self._data += taken
-            if self._latency is not None:
-                arrival = trio.current_time() + self._latency()
-                if self._arrivals:  # bytes don't overtake each other
-                    arrival = max(arrival, self._arrivals[-1][0])
-                self._arrivals.append((arrival, len(taken)))
-                self._underway += len(taken)
+            if self._latency is not None or self._bandwidth is not None:
+                self._plan_arrivals(len(taken))
             self.changed.unpark_all()
         return len(taken)
+
+    def _plan_arrivals(self, size: int) -> None:
+        latency = 0.0 if self._latency is None else self._latency()
+        bandwidth = math.inf if self._bandwidth is None else self._bandwidth()
+        packet_bytes = size if bandwidth == math.inf else _PACKET_BYTES
+        for start in range(0, size, packet_bytes):
+            packet = min(packet_bytes, size - start)
+            self._busy_until = max(self._busy_until, trio.current_time()) + packet / bandwidth
+            arrival = self._busy_until + latency
+            if self._arrivals:  # bytes don't overtake each other
+                arrival = max(arrival, self._arrivals[-1][0])
+            self._arrivals.append((arrival, packet))
+        self._underway += size
 
     def _arrived(self) -> int:
         """Return how many bytes can be read."""
@@ -253,13 +273,19 @@ class MemoryListener:
 class MemoryTransport:
     """A network in memory.  It is a :class:`rusd.environment.Transport` that servers and clients share.
 
-    ``latency()`` is asked after each write how many seconds the bytes take.
+    ``latency()`` is asked after each write how many seconds the bytes take.  ``bandwidth()`` is asked how
+    many bytes per second can pass.  That limit holds for each connection and each direction separately.
     """
 
     def __init__(
-        self, *, buffer_bytes: int = BUFFER_BYTES, latency: Callable[[], float] | None = None
+        self,
+        *,
+        buffer_bytes: int = BUFFER_BYTES,
+        latency: Callable[[], float] | None = None,
+        bandwidth: Callable[[], float] | None = None,
     ) -> None:
         self._buffer_bytes = buffer_bytes
+        self._bandwidth = bandwidth
         self._latency = latency
         self._listeners: dict[tuple[str, int], MemoryListener] = {}
         self._next_port = FIRST_PORT
@@ -332,8 +358,8 @@ class MemoryTransport:
             if not links & self._cut:
                 break
             await self._cut_changed.park()  # as with TCP, there is neither an answer nor a refusal
-        there = _Pipe(self._buffer_bytes, (machine, listener.machine), self._latency)
-        back = _Pipe(self._buffer_bytes, (listener.machine, machine), self._latency)
+        there = _Pipe(self._buffer_bytes, (machine, listener.machine), self._latency, self._bandwidth)
+        back = _Pipe(self._buffer_bytes, (listener.machine, machine), self._latency, self._bandwidth)
         self._pipes |= {there, back}
         client = join_address("127.0.0.1", self._free_port()) if port else "@"
         listener.enqueue(MemoryChannel(there, back, client))

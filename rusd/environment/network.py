@@ -256,10 +256,13 @@ class SocketTransport:
 
     ``backlog`` is the number of connections that can wait to be accepted.  The system lowers it to its own
     limit, which etcd uses too.  A client that finds the backlog full tries again only after a second.
+
+    Outgoing TCP connections come from the IP address ``local_address``.  By default, the system chooses it.
     """
 
-    def __init__(self, *, backlog: int = 65535) -> None:
+    def __init__(self, *, backlog: int = 65535, local_address: str | None = None) -> None:
         self._backlog = backlog
+        self._local_address = local_address
 
     async def listen(self, host: str, port: int, *, reuse_port: bool = False) -> SocketListener:
         infos = await trio.socket.getaddrinfo(
@@ -299,7 +302,7 @@ class SocketTransport:
 
     async def connect(self, host: str, port: int) -> SocketChannel:
         try:
-            stream = await trio.open_tcp_stream(host, port)
+            stream = await trio.open_tcp_stream(host, port, local_address=self._local_address)
         except UnicodeError as error:  # not a valid name, for example "a..b"
             raise _bad_host(host, error) from None
         # Trio's stream was only needed to connect, because it tries all addresses of the host.

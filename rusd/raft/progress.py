@@ -6,8 +6,9 @@ states, which decide what the leader sends to the peer (:class:`Flow`):
 
 PROBE
     The leader does not know yet up to which index the peer's log matches its own.  It sends
-    one append at a time and waits for the answer.  When the peer accepts an append, the
-    state becomes REPLICATE.
+    one append at a time and waits for the answer.  If it repeats the append, it leaves the
+    entries out, because on a slow network they may still be on their way.  When the peer
+    accepts an append, the state becomes REPLICATE.
 REPLICATE
     The leader sends appends without waiting for the answers (pipelining, thesis 10.2.2).
     When the peer rejects an append or cannot be reached, the state becomes PROBE again.
@@ -72,6 +73,7 @@ class Progress:
         "_inflight_bytes",
         "_max_bytes",
         "_max_messages",
+        "_probed",
         "active",
         "flow",
         "log_kept_after",
@@ -89,6 +91,7 @@ class Progress:
         self.paused = False
         self.log_kept_after: int | None = None
         self._commit_sent = 0  # the highest commit index that the peer has been told
+        self._probed = 0  # in the state PROBE: the value of ``next`` at which entries were sent last
         self._inflight: deque[tuple[int, int]] = deque()  # (last index, bytes) of each unacknowledged append
         self._inflight_bytes = 0
         self._max_messages = max_messages
@@ -112,6 +115,8 @@ class Progress:
 
     def is_full(self) -> bool:
         """Return whether the peer has to acknowledge some appends before it gets more entries."""
+        if self.flow is Flow.PROBE:
+            return self._probed == self.next
         return len(self._inflight) >= self._max_messages or self._inflight_bytes >= self._max_bytes
 
     def is_owed(self, last_index: int, commit_index: int) -> bool:
@@ -131,6 +136,8 @@ class Progress:
         """Record that an append with ``entries`` and ``commit_index`` has been sent."""
         if self.flow is Flow.PROBE:
             self.paused = True
+            if entries:
+                self._probed = self.next
             return
         if entries:
             size = sum([len(entry.data) for entry in entries])
@@ -187,7 +194,7 @@ class Progress:
     def _forget_inflight(self) -> None:
         self._inflight.clear()
         self._inflight_bytes = 0
-        self._commit_sent = 0
+        self._commit_sent = self._probed = 0
 
     def check(self) -> None:
         """Check the invariants.  Raises :class:`InvariantViolation`."""

@@ -46,7 +46,7 @@ from rusd.api.task_tree import TaskTree
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.values import frozen
 from rusd.member.formats import FormatAgreement
-from rusd.member.peers import DataLoss, Identity, PeerTransport, Timing, peer_limits
+from rusd.member.peers import DataLoss, Identity, PeerTransport, peer_limits
 from rusd.member.replica import Core, Machine, Replica, Snapshotter, SnapshotTransfers
 from rusd.member.replica.lanes import Lanes
 from rusd.rpc.grpc import Budget, CallFilter, Registry, SlowCalls
@@ -61,6 +61,7 @@ from rusd.server.background.corruption_check import CorruptionChecker
 from rusd.server.background.leader_watch import LeaderWatch
 from rusd.server.background.leases import LeaseExpiry
 from rusd.server.background.voter_promotion import VoterPromotion
+from rusd.server.bootstrap.peer_calls import peer_timing
 from rusd.server.crash_points import MachineWithCrashPoints
 from rusd.server.listeners import StartError
 from rusd.server.logins import Logins
@@ -100,6 +101,7 @@ class Inputs:
     listeners: Listeners
     peer_queries: PeerQueries
     security: Security
+    peer_environment: Environment
 
     @property
     def election_timeout(self) -> float:
@@ -278,9 +280,9 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
     # in one pass as one batch.
     poller = Poller(replica, monotonic)
     lost_data = trio.Event()
-    timing = Timing(read_timeout=config.raft_read_timeout, write_timeout=config.raft_write_timeout)
+    timing = peer_timing(config)
     network = PeerTransport(
-        environment,
+        inputs.peer_environment,
         log,
         Identity(
             member.member_id,
@@ -297,6 +299,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         formats=formats,
         member_of=machine.members.get,
         on_connected=replica.leadership.peer_connected,
+        takes_answers=not config.peer_crl_file,  # only the certificates of callers are looked up in that list
     )
 
     def cut(at: SnapshotMarker) -> state_snapshot.Cut:

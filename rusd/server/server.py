@@ -39,6 +39,7 @@ from rusd.server.bootstrap.founding import (
     with_discovered_members,
 )
 from rusd.server.bootstrap.opening import LocalMember, has_member, open_when_unlocked
+from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing
 from rusd.server.bootstrap.peer_port import answer_before_founding
 from rusd.server.components import Components, Inputs, build
 from rusd.server.lifecycle import Lifecycle, RemovedError
@@ -146,10 +147,11 @@ async def serve(
         security = await prepare(
             config, environment, log, folder, peer_server_name=_peer_server_name(config, environment)
         )
-        queries = HttpPeerQueries(environment, security.dialer)
+        for_peers = peer_environment(config, environment, log)
+        queries = HttpPeerQueries(for_peers, security.dialer, peer_timing(config).connect_timeout)
         member = await _open(config, environment, log, queries, listeners)
         stack.callback(member.close)
-        components = build(Inputs(config, environment, log, member, listeners, queries, security))
+        components = build(Inputs(config, environment, log, member, listeners, queries, security, for_peers))
         lifecycle = Lifecycle(components)
         with _plain_start_error():
             async with trio.open_nursery() as nursery:

@@ -98,6 +98,9 @@ def test_a_probe_is_sent_once_until_there_is_a_sign_of_life() -> None:
     node.propose(b"x")
     assert appends(node, 2) == []
     node.step(message(MessageType.HEARTBEAT_RESPONSE, 1))
+    # The entries of the first probe may still be on their way.  If they are lost, this one's answer shows it.
+    assert [len(m.entries) for m in appends(node, 2)] == [0]
+    node.step(message(ACK, 1, index=0))
     assert [len(m.entries) for m in appends(node, 2)] == [2]
 
 

@@ -4,7 +4,8 @@ The replica uses it through the interfaces in :mod:`rusd.member.replica.peers`.
 
 =============  ==================================================================================
 transport      implements :class:`rusd.member.replica.peers.Peers` for one member.  Start here
-channel        keeps a connection to one peer, and sends on it
+peer           one other member: chooses the stream for each message
+channel        keeps one connection to a peer, and sends on it
 service        what a member serves on its peer port
 codec          messages, forwarded proposals and the beginning of a snapshot as bytes (sans-IO)
 identity       which member calls, and whether to refuse it (sans-IO)

@@ -31,12 +31,18 @@ class PeerAddress:
 
         Raises :class:`OSError`, and :class:`PeerError` if TLS is needed and there is no ``dialer``.
         """
+        return await self.start_tls(await self.open(transport, dialer), dialer, protocol)
+
+    async def open(self, transport: Transport, dialer: TlsDialer | None) -> Channel:
+        """Do the first half of :meth:`connect`, which makes the connection."""
         if self.secure and dialer is None:  # a peer that requires TLS must not be sent anything in plain text
             raise PeerError(f"{self.authority} can't be reached, because TLS is not set up")
         if self.port:
-            channel = await transport.connect(self.host, self.port)
-        else:
-            channel = await transport.connect_unix(self.host)
+            return await transport.connect(self.host, self.port)
+        return await transport.connect_unix(self.host)
+
+    async def start_tls(self, channel: Channel, dialer: TlsDialer | None, protocol: str) -> Channel:
+        """Do the second half: the handshake, if this address needs one.  A failure closes ``channel``."""
         if not self.secure or dialer is None:
             return channel
         return await dialer.secure(channel, self.host if self.port else "localhost", protocol)

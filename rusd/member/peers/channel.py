@@ -1,7 +1,7 @@
-"""The connection to one peer: a task that keeps a stream of messages open, and methods that send on it.
+"""One connection to a peer: a task that keeps a stream of messages open, and methods that send on it.
 
-Sending is a plain function call, and the bytes leave in the same turn.  While there is no stream, or if the
-peer reads nothing, messages are dropped.
+Sending is a plain function call, and the bytes leave in the same turn.  The peer answers with messages of
+its own only if it can't call this member (:mod:`rusd.member.peers.peer`).
 
 The task only makes connections.  It tries the peer's URLs in turn, with growing pauses.  When the peer
 itself connects to this member, the task tries again at once, because the network seems to work.
@@ -15,57 +15,70 @@ from typing import Final
 
 import trio
 
-from rusd.base.histogram import Histogram, doubling
 from rusd.base.tasks.signal import Signal
 from rusd.member.peers.context import MESSAGES_PATH, PeerContext
 from rusd.member.peers.dialling import Dialling
-from rusd.member.peers.identity import BLANK_METADATA, is_refusal, says_lost_data, says_removed
+from rusd.member.peers.identity import (
+    BLANK_METADATA,
+    is_refusal,
+    says_lost_data,
+    says_removed,
+    way_back_metadata,
+)
 from rusd.member.peers.pacing import Backoff, LogThrottle
+from rusd.member.peers.service import Service
+from rusd.member.peers.way import Way
 from rusd.member.replica.peers import PeerError
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.grpc.client import ClientCall
 from rusd.rpc.net.client import Client
 
-QUEUE_BYTES: Final = 32 * 1024 * 1024
-"""The most bytes that wait for a peer.  Raft does not send more without an acknowledgement."""
-
-_RESERVE_BYTES: Final = 1024 * 1024  # in addition, for messages without entries, which are small
-
 _SECURE: Final = ("https:", "unixs:")
-_STREAM: Final = "stream Message"  # etcd's name for it
 
 _SLOW_SECONDS: Final = 0.2  # an attempt that takes longer may have started while the network was down
 
 
-class PeerChannel:
-    """The connection to ``peer``.  ``unreachable`` is called when sent messages may be lost."""
+def uses_tls(urls: Sequence[str]) -> bool:
+    """Return whether all of ``urls`` need TLS."""
+    return all(url.startswith(_SECURE) for url in urls)
+
+
+class PeerChannel(Way):
+    """The connection to ``peer`` that is ``for_entries``, or the one for heartbeats.
+
+    ``changed`` is called when the peer has accepted a stream, and after each stream or failed attempt.  It
+    gets this channel, and the error if there was one.  ``service`` gets the messages in the peer's answers.
+    """
 
     def __init__(
         self,
         peer: int,
         urls: Sequence[str],
         context: PeerContext,
-        unreachable: Callable[[int], None],
+        service: Service,
+        changed: Callable[[Way, str], None],
+        *,
+        for_entries: bool,
     ) -> None:
+        super().__init__()
         self.peer = peer
+        self.for_entries = for_entries
         self.urls = tuple(urls)
         self.claimed_urls: tuple[str, ...] = ()
         """The URLs that the peer has given for itself.  They are tried after :attr:`urls`.
 
         A member that lacks the entry which has moved the leader can get it only if it reaches the leader.
         """
-        self.active_since: float | None = None
-        """When the peer accepted the current stream, in seconds on the monotonic clock, or None."""
-        self.task_name = f"replicate to {peer:x}"
-        self.sent_bytes = 0
-        self.dropped = 0
-        """How many messages could not be sent."""
-        self.disconnections = 0
-        """How often a stream has ended that the peer had accepted."""
-        self.round_trip_seconds = Histogram(doubling(0.0001, 16))
-        """How long the peer took to answer the probes of the transport."""
+        self.has_failed = False
+        """Whether an attempt has failed, and the peer has neither accepted a stream nor opened one since."""
+        self.is_refused = False
+        """Whether the peer has refused the last attempt because of this member's identity."""
+        self._job = "replicate to" if for_entries else "heartbeats to"
+        self.task_name = f"{self._job} {peer:x}"
         self._context = context
-        self._unreachable = unreachable
+        self._service = service
+        self._changed = changed
+        self._stream_type = "stream MsgApp v2" if for_entries else "stream Message"  # etcd's names
         self._formats = context.formats
         self._stream_format = context.formats.in_use  # as named at the beginning of the stream
         self._backoff = Backoff(context.environment.random, context.timing)
@@ -93,29 +106,17 @@ class PeerChannel:
         call = self._call
         return call is not None and not call.ended
 
-    @property
     def held_bytes(self) -> int:
-        """The number of bytes that wait to be sent."""
         return self._client.held_bytes if self._client is not None else 0
 
-    def send(self, payload: bytes, *, small: bool) -> bool:
-        """Send one message of the stream now.  Return False if it was dropped.
-
-        ``small`` is for messages without entries.  They are still sent when there is no room for others.
-        """
-        call, client = self._call, self._client
-        if call is None or client is None or call.ended:
+    def send(self, payload: bytes) -> bool:
+        call = self._call
+        if call is None or call.ended:
             return False
         if self._stream_format != self._formats.in_use:
             self._attempt.cancel()  # a new stream names the new format, so that an older peer can refuse it
             return False
-        limit = QUEUE_BYTES + _RESERVE_BYTES if small else QUEUE_BYTES
-        held = client.held_bytes
-        # A message that is larger than the limit is sent if little else waits.  Otherwise it never could be.
-        if held + len(payload) > limit and held > _RESERVE_BYTES:
-            return False
         call.send(payload)
-        self.sent_bytes += len(payload)
         return True
 
     def connect(self) -> AbstractAsyncContextManager[Client]:
@@ -125,13 +126,13 @@ class PeerChannel:
 
     def _urls_to_try(self) -> list[str]:
         """Return the URLs of the peer.  It can't talk this member out of using TLS."""
-        needs_tls = all(url.startswith(_SECURE) for url in self.urls)
+        needs_tls = uses_tls(self.urls)
         claimed = [url for url in self.claimed_urls if url.startswith(_SECURE) or not needs_tls]
         return list(dict.fromkeys([*self.urls, *claimed]))
 
     async def client(self) -> Client:
         """Return the connection of the stream.  Waits until the peer has accepted it."""
-        while self._client is None or self.active_since is None:
+        while self._client is None or not self.is_accepted:
             await self._connected.park()
         return self._client
 
@@ -155,12 +156,13 @@ class PeerChannel:
 
     def set_name(self, name: str) -> None:
         """Name the task after the peer, whose ``name`` is known once it has started."""
-        self.task_name = f"replicate to {name}"
+        self.task_name = f"{self._job} {name}"
         if self._task is not None:
             self._task.name = self.task_name
 
     def hurry(self) -> None:
         """Connect at once, instead of waiting for a pause or a slow attempt, because the peer is alive."""
+        self.has_failed = False
         if self._pausing:
             self._backoff.reset()
             self._pause.cancel()
@@ -170,7 +172,7 @@ class PeerChannel:
 
     def close(self) -> None:
         """Send nothing more, and let :meth:`run` return."""
-        self._call = None
+        self._call, self.is_accepted = None, False
         self._life.cancel()
 
     async def run(self) -> None:
@@ -206,23 +208,22 @@ class PeerChannel:
         if error is None:
             return 0.0
         self._next_url = (self._next_url + 1) % max(1, len(self._urls_to_try()))
-        if isinstance(error, StatusError) and is_refusal(error) and not self._is_outdated(error):
-            return self._context.timing.pause_after_refusal
-        return self._backoff.pause()
+        return self._context.timing.pause_after_refusal if self.is_refused else self._backoff.pause()
 
     async def _serve(self) -> Exception:
         """Make a connection and a stream.  Returns the reason when they end, or raises why they failed."""
         async with self.connect() as client:
             more = BLANK_METADATA if self._context.data_loss.is_blank() else ()
+            back = way_back_metadata(for_entries=self.for_entries) if self._context.takes_answers else ()
             self._stream_format = self._formats.in_use
-            call = client.engine.start(MESSAGES_PATH, (*self.metadata, *more))
+            call = client.engine.start(MESSAGES_PATH, (*self.metadata, *more, *back))
             call.on_progress = self._on_answer
             client.engine.on_going_away = self._attempt.cancel
             self._client, self._call = client, call
             client.wrote()
             while not call.ended:
                 await self._progress.wait()
-                if call.accepted and self.active_since is None and not call.ended:
+                if call.accepted and not self.is_accepted and not call.ended:
                     self._opened()
         return call.error or PeerError("the peer ended the stream")
 
@@ -233,12 +234,23 @@ class PeerChannel:
         on the same connection fail then, and their callers ask whether this is the reason.
         """
         call = self._call
-        if call is not None and call.error is not None:
+        if call is not None and call.error is None:
+            self._take_messages(call)
+        elif call is not None and call.error is not None:
             if says_removed(call.error):
                 self._context.on_removed()
             elif says_lost_data(call.error) and not self._is_outdated(call.error):
                 self._context.data_loss.on_refused()
-        self._progress.set()
+        if call is None or call.ended or not self.is_accepted:
+            self._progress.set()
+
+    def _take_messages(self, call: ClientCall) -> None:
+        """Pass on the messages that the peer has sent back.  One that can't be used ends the stream."""
+        try:
+            while (payload := call.take()) is not None:
+                self._service.receive_answer(self.peer, payload)
+        except StatusError as error:
+            call.fail(error)
 
     def _is_outdated(self, refusal: StatusError) -> bool:
         """Return whether the peer has refused a blank member, and this member is not blank any more.
@@ -249,26 +261,35 @@ class PeerChannel:
         return says_lost_data(refusal) and not self._context.data_loss.is_blank()
 
     def _opened(self) -> None:
-        self.active_since = self._context.now()
+        self.is_accepted = True
+        self.has_failed = self.is_refused = False
         self._backoff.reset()
-        self._log.info("peer became active")
+        self._changed(self, "")
         # Bitnami's image waits for this line, and takes it as proof that this member is still in the cluster.
-        self._log.info("established TCP streaming connection with remote peer", stream_writer_type=_STREAM)
+        self._log.info(
+            "established TCP streaming connection with remote peer", stream_writer_type=self._stream_type
+        )
         self._connected.unpark_all()
-        self._context.on_connected()
 
     def _lost(self, error: Exception | None) -> None:
         """Clean up after a connection or a failed attempt."""
-        had_sent = self._client is not None
-        was_active = self.active_since is not None
-        self._client = self._call = self.active_since = None
-        self.disconnections += was_active
+        was_accepted = self.is_accepted
+        self._client = self._call = None
+        self.is_accepted = False
+        reason = ""
         if error is not None:
-            reason = error.message if isinstance(error, StatusError) else error
-            if was_active:
-                self._log.warn("lost TCP streaming connection with remote peer", stream_writer_type=_STREAM)
-                self._log.warn("peer became inactive (message send to peer failed)", error=str(reason))
-            elif self._reports.permits(str(reason), self._context.now()):
-                self._log.warn("failed to reach the peer", urls=self.urls, error=str(reason))
-        if had_sent:
-            self._unreachable(self.peer)
+            self.is_refused = (
+                isinstance(error, StatusError) and is_refusal(error) and not self._is_outdated(error)
+            )
+            self.has_failed = not was_accepted
+            reason = error.message if isinstance(error, StatusError) else str(error)
+            if was_accepted:
+                self._log.warn(
+                    "lost TCP streaming connection with remote peer", stream_writer_type=self._stream_type
+                )
+            elif not self.for_entries and self._reports.permits(reason, self._context.now()):
+                self._log.warn("failed to reach the peer", urls=self.urls, error=reason)
+        if was_accepted and not self.for_entries:
+            self._service.answers_ended(self.peer)
+        self._changed(self, reason)
+        self.has_entries = False

@@ -7,11 +7,15 @@ call, so that no member can send in the name of another one.  All numbers are li
     messages:  MESSAGES 1 │ message …
     forward:   FORWARD 1 │ type 1 │ data
     head:      HEAD 1 │ message │ the snapshot's header
+    answer:    ANSWER 1 │ blank 1 │ format in use 1 │ newest format 1 │ messages or forward
 
     message:   type 1 │ flags 1 │ term 8 │ index 8 │ log term 8 │ commit 8 │ reject hint 8
                │ context length 2 │ entries 4 │ context │ snapshot if HAS_SNAPSHOT │ entry …
     snapshot:  index 8 │ term 8 │ length 4 │ configuration, as in its log entries
     entry:     type 1 │ length 4 │ term 8 │ data        as in the write-ahead log
+
+An answer goes back on the receiver's own call.  It has no metadata, so it begins with what the metadata would
+say about its sender (:mod:`rusd.member.peers.identity`).
 
 This is not protobuf because it has to be fast.  An entry of 120 bytes takes 0.1 µs to encode and 0.4 µs to
 decode here, and 1.5 and 1.2 µs with protobuf.  A leader sends the same entries to each of its followers, and
@@ -42,6 +46,7 @@ from rusd.raft import (
 _MESSAGES: Final = 1
 _FORWARD: Final = 2
 _HEAD: Final = 3
+_ANSWER: Final = 4
 
 _REJECT: Final = 1
 _HAS_SNAPSHOT: Final = 2
@@ -136,6 +141,18 @@ class Encoder:
 def encode_forward(forward: Forward) -> bytes:
     """Encode a forwarded proposal."""
     return bytes((_FORWARD, forward.type)) + forward.data
+
+
+def encode_answer(payload: bytes, *, is_blank: bool, uses: int, reads: int) -> bytes:
+    """Wrap a message of the stream, so that it can go back on a call of its receiver."""
+    return bytes((_ANSWER, is_blank, uses, reads)) + payload
+
+
+def decode_answer(answer: bytes) -> tuple[bytes, bool, int, int]:
+    """Return the arguments of :func:`encode_answer`.  Raises :class:`MalformedError`."""
+    if len(answer) < 4 or answer[0] != _ANSWER:
+        raise MalformedError("the answer is incomplete or has an unknown kind")
+    return answer[4:], answer[1] != 0, answer[2], answer[3]
 
 
 def decode(payload: bytes, from_: int, to: int) -> list[Message] | Forward:

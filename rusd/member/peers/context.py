@@ -30,8 +30,8 @@ LARGE_REQUEST_BYTES = 64 * 1024 * 1024
 The other member, or this one before its last start, may have had a larger ``--max-request-bytes``.
 """
 
-_FRAME_TIMEOUT = 120.0
-"""Enough for a large frame on a slow network.  A lost peer is noticed earlier, by ``read_timeout``."""
+_FRAME_TIMEOUT = 3600.0
+"""Enough for a large frame on any network.  A silent peer is noticed earlier, by ``read_timeout``."""
 
 _OVERHEAD_BYTES = 2 * 1024 * 1024
 """Room for smaller entries in the same message as the largest one."""
@@ -59,7 +59,9 @@ class PeerContext:
     listed_urls: Callable[[], Sequence[str]] = tuple
     """Returns this member's peer URLs in the list of members.  They can differ from its flags."""
     on_connected: Callable[[], None] = lambda: None
-    """Called when a peer has accepted this member's stream."""
+    """Called when messages can be sent to a peer again."""
+    takes_answers: bool = True
+    """Whether a peer that can't call this member may send its messages as answers to this member's calls."""
 
     def metadata(self, to: int) -> tuple[tuple[str, bytes], ...]:
         """Return the metadata for a call to the member ``to``."""
@@ -96,7 +98,9 @@ def peer_limits(max_request_bytes: int, timing: Timing = Timing()) -> Connection
         keepalive_min_time=None,  # after a network problem, many pings may arrive at once
         keepalive_interval=timing.ping_interval,
         keepalive_timeout=timing.read_timeout - timing.ping_interval,
-        opening_timeout=timing.read_timeout,
+        two_way=True,
+        first_bytes_timeout=max(timing.handshake_timeout, timing.connect_timeout),
+        opening_timeout=max(timing.read_timeout, timing.connect_timeout),
         settings_timeout=_FRAME_TIMEOUT,
         frame_timeout=_FRAME_TIMEOUT,
         stall_timeout=timing.write_timeout,

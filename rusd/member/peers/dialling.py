@@ -25,7 +25,9 @@ class Dialling(AbstractAsyncContextManager[Client]):
         address = address_of(self._url)
         try:
             with context.within(context.timing.connect_timeout):
-                channel = await address.connect(environment.transport, context.dialer, HTTP2)
+                channel = await address.open(environment.transport, context.dialer)
+            with context.within(context.timing.handshake_timeout):
+                channel = await address.start_tls(channel, context.dialer, HTTP2)
         except OSError as error:
             raise PeerError(f"{self._url}: {_reason(error)}") from None
         self._connection = over(

@@ -26,7 +26,10 @@ REQUEST_SECONDS = 10.0
 """For one URL; etcd's figure."""
 
 CONNECT_SECONDS = 1.0
-"""How long connecting may take of that.  A host that is down often doesn't refuse the connection."""
+"""How long connecting may take of that, without the TLS handshake.
+
+A host that is down often doesn't refuse the connection.
+"""
 
 _HEX_ID = re.compile(rb"[0-9a-fA-F]{1,16}")
 _NO_ID = 2**64
@@ -39,17 +42,20 @@ async def fetch_members(
     urls: Iterable[str],
     *,
     timeout: float = REQUEST_SECONDS,
+    connect_timeout: float = CONNECT_SECONDS,
     dialer: TlsDialer | None = None,
 ) -> tuple[int, list[Member]]:
     """Return the id of the cluster and its members, from the first of ``urls`` that answers.
 
-    ``timeout`` is in seconds, for each URL.  ``dialer`` is needed for https.
+    The timeouts are in seconds, for each URL.  ``dialer`` is needed for https.
     Raises :class:`PeerError` with etcd's message if none answers.
     """
     failures: list[str] = []
     for url in urls:
         try:
-            headers, body = await get(environment, url, "/members", timeout=timeout, dialer=dialer)
+            headers, body = await get(
+                environment, url, "/members", timeout=timeout, connect_timeout=connect_timeout, dialer=dialer
+            )
             return parse_cluster(headers, body)
         except PeerError as error:
             failures.append(f"{url}: {error}")
@@ -58,13 +64,20 @@ async def fetch_members(
 
 
 async def fetch_version(
-    environment: Environment, url: str, *, timeout: float = REQUEST_SECONDS, dialer: TlsDialer | None = None
+    environment: Environment,
+    url: str,
+    *,
+    timeout: float = REQUEST_SECONDS,
+    connect_timeout: float = CONNECT_SECONDS,
+    dialer: TlsDialer | None = None,
 ) -> tuple[str, str]:
     """Return the versions of the server and the cluster, such as ``("3.7.4", "3.7.0")``.
 
     Raises :class:`PeerError`.
     """
-    _, body = await get(environment, url, "/version", timeout=timeout, dialer=dialer)
+    _, body = await get(
+        environment, url, "/version", timeout=timeout, connect_timeout=connect_timeout, dialer=dialer
+    )
     versions = _parse(body)
     if not isinstance(versions, dict):
         raise PeerError("the answer contains no version")
@@ -75,10 +88,22 @@ async def fetch_version(
 
 
 async def fetch_downgrade_enabled(
-    environment: Environment, url: str, *, timeout: float = REQUEST_SECONDS, dialer: TlsDialer | None = None
+    environment: Environment,
+    url: str,
+    *,
+    timeout: float = REQUEST_SECONDS,
+    connect_timeout: float = CONNECT_SECONDS,
+    dialer: TlsDialer | None = None,
 ) -> bool:
     """Return whether the cluster is being downgraded.  Raises :class:`PeerError`."""
-    _, body = await get(environment, url, "/downgrade/enabled", timeout=timeout, dialer=dialer)
+    _, body = await get(
+        environment,
+        url,
+        "/downgrade/enabled",
+        timeout=timeout,
+        connect_timeout=connect_timeout,
+        dialer=dialer,
+    )
     if body not in (b"true", b"false"):
         raise PeerError("the answer is neither true nor false")
     return body == b"true"
@@ -90,6 +115,7 @@ async def get(
     path: str,
     *,
     timeout: float = REQUEST_SECONDS,
+    connect_timeout: float = CONNECT_SECONDS,
     dialer: TlsDialer | None = None,
 ) -> tuple[dict[bytes, bytes], bytes]:
     """Request ``path`` from the server at ``url``, and return the headers and the body of its answer.
@@ -99,7 +125,9 @@ async def get(
     address = address_of(url)
     deadline = environment.clock.monotonic() + timeout
     try:
-        return await finish_by(environment.clock, deadline, lambda: _ask(environment, address, path, dialer))
+        return await finish_by(
+            environment.clock, deadline, lambda: _ask(environment, address, path, dialer, connect_timeout)
+        )
     except trio.TooSlowError:
         raise PeerError(f"no answer in {timeout:g} s") from None
     except (OSError, trio.ClosedResourceError, h11.ProtocolError) as error:
@@ -107,20 +135,26 @@ async def get(
 
 
 async def _ask(
-    environment: Environment, address: PeerAddress, path: str, dialer: TlsDialer | None
+    environment: Environment,
+    address: PeerAddress,
+    path: str,
+    dialer: TlsDialer | None,
+    connect_timeout: float,
 ) -> tuple[dict[bytes, bytes], bytes]:
     clock = environment.clock
 
     async def connect() -> Channel:
-        channel = await address.connect(environment.transport, dialer, HTTP1)
+        channel = await address.open(environment.transport, dialer)
         opened.callback(channel.close)  # here, because a cancellation can drop the result
         return channel
 
     with contextlib.ExitStack() as opened:
         try:
-            channel = await finish_by(clock, clock.monotonic() + CONNECT_SECONDS, connect)
+            channel = await finish_by(clock, clock.monotonic() + connect_timeout, connect)
         except trio.TooSlowError:
-            raise PeerError(f"no connection in {CONNECT_SECONDS:g} s") from None
+            raise PeerError(f"no connection in {connect_timeout:g} s") from None
+        channel = await address.start_tls(channel, dialer, HTTP1)
+        opened.callback(channel.close)
         return await _exchange(channel, address.authority, path)
 
 

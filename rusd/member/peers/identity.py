@@ -23,6 +23,7 @@ _URLS = "x-peerurls"
 _USES = "x-rusd-peer-format"
 _READS = "x-rusd-reads-format"  # rusd 0.1.0 does not send it
 _BLANK = "x-rusd-blank"
+_WAY_BACK = "x-rusd-way-back"  # rusd 0.2.0 does not send it, and so gets no messages as answers
 
 REMOVED_TEXT = "the member has been permanently removed from the cluster"
 MISMATCH_TEXT = "cluster ID mismatch"
@@ -148,6 +149,17 @@ def identify(
     urls = metadata.get(_URLS, b"") or b""
     peer_urls = [url for url in urls.decode("latin-1").split(",") if url]
     return Caller(sender, peer_urls, uses, max(uses, _version(metadata, _READS)))
+
+
+def way_back_metadata(*, for_entries: bool) -> tuple[tuple[str, bytes], ...]:
+    """Return the metadata with which a caller offers to read entries, or other messages, in the answers."""
+    return ((_WAY_BACK, b"entries" if for_entries else b"heartbeats"),)
+
+
+def offered_way_back(call: Call) -> bool | None:
+    """Return whether the answers to ``call`` are for entries, or None if the caller reads no answers."""
+    offer = call.metadata.get(_WAY_BACK)
+    return None if offer is None else offer == b"entries"
 
 
 def is_refusal(error: StatusError) -> bool:

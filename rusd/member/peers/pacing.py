@@ -12,7 +12,9 @@ class Timing:
     """Timeouts and intervals between members, in seconds.
 
     ``connect_timeout``
-        For a connection to a peer's address.
+        For a connection to a peer's address.  As in etcd, a server adds one second to its election timeout.
+    ``handshake_timeout``
+        For the TLS handshake after that, as in etcd.
     ``read_timeout``
         A peer that sends nothing for this long, not even the answer to a ping, counts as lost.  A new
         connection works as soon as the network does.  An old one would have to wait until TCP sends the
@@ -28,12 +30,13 @@ class Timing:
     ``log_interval``
         Between two equal log lines about the same peer.
     ``snapshot_message_timeout``
-        For each message of a snapshot.
+        How long a snapshot may make no progress, although its connection works.
     ``snapshot_answer_timeout``
-        From the last message of a snapshot until the peer has stored it.
+        From the arrival of a snapshot's last message until the peer has stored it.
     """
 
-    connect_timeout: float = 1.0
+    connect_timeout: float = 2.0
+    handshake_timeout: float = 10.0
     read_timeout: float = 5.0
     ping_interval: float = 1.0
     write_timeout: float = 5.0

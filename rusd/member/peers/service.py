@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from rusd.member.peers import snapshots
-from rusd.member.peers.codec import MalformedError, decode
+from rusd.member.peers.codec import MalformedError, decode, decode_answer, encode_answer
 from rusd.member.peers.context import CALL_PREFIX, MESSAGES_PATH, PROBE_PATH, SNAPSHOT_PATH, PeerContext
 from rusd.member.peers.identity import (
     MISMATCH_TEXT,
@@ -21,11 +21,14 @@ from rusd.member.peers.identity import (
     Caller,
     RefusedError,
     identify,
+    offered_way_back,
 )
 from rusd.member.peers.pacing import LogThrottle
+from rusd.member.peers.way import Way
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.rpc.grpc import Call, Code, Registry, Requests, Responses, StatusError
+from rusd.rpc.grpc.server_call import StreamCall
 
 MAX_INCOMING_SNAPSHOTS = 2
 """Only a leader sends snapshots.  The second place is for a new leader while the old one still sends."""
@@ -49,6 +52,7 @@ class Service:
     """Handles the calls of other members.
 
     ``heard_of`` is called when a peer opens a stream of messages, and ``lost`` when its last one ends.
+    ``way_changed`` is called with the peer and the stream when any one of them begins or ends.
     ``is_welcome_at`` returns whether a peer has accepted this member's own stream.
     """
 
@@ -59,18 +63,22 @@ class Service:
         *,
         heard_of: Callable[[Caller], None],
         lost: Callable[[int], None],
+        way_changed: Callable[[int, Way], None],
         is_welcome_at: Callable[[int], bool] = lambda _peer: True,
     ) -> None:
         self.inbox: Inbox | None = None
         """Gets all messages.  While it is None, calls are refused."""
         self._context = context
+        self._here = context.identity.member_id
         self._log = context.log.of_module(__name__)
         self._is_removed = is_removed
         self._heard_of = heard_of
         self._lost = lost
+        self._way_changed = way_changed
         self._is_welcome_at = is_welcome_at
         self._reports = LogThrottle(context.timing.log_interval)
         self._feeds: dict[_MessageFeed, None] = {}
+        self._answering: set[int] = set()  # the peers that send their messages as answers
         self.received_bytes: defaultdict[int, int] = defaultdict(int)
         """How many bytes of messages came from each member."""
         self._receiving = 0
@@ -95,8 +103,55 @@ class Service:
                 feed.end(StatusError(Code.PERMISSION_DENIED, REMOVED_TEXT))
 
     def hears(self, peer: int) -> bool:
-        """Return whether ``peer`` has a stream of messages to this member."""
-        return any(feed.sender == peer for feed in self._feeds)
+        """Return whether ``peer`` has a stream of messages to this member, or answers with messages."""
+        return peer in self._answering or any(feed.sender == peer for feed in self._feeds)
+
+    def way_back(self, peer: int, *, for_entries: bool) -> Way | None:
+        """Return the latest stream of ``peer`` whose answers may carry entries, or the other messages."""
+        found = None
+        for feed in self._feeds:
+            if feed.sender == peer and feed.for_entries is for_entries:
+                found = feed
+        return found
+
+    # -- messages -----------------------------------------------------------------------
+
+    def receive(self, sender: int, payload: bytes) -> None:
+        """Pass one message of a stream on to the replica.  Raises :class:`StatusError` to end the stream."""
+        self.received_bytes[sender] += len(payload)
+        inbox = self._ready()
+        try:
+            received = decode(payload, sender, self._here)
+        except MalformedError as error:
+            raise self.malformed(sender, error) from error
+        if isinstance(received, Forward):
+            inbox.receive_forward(received)
+        else:
+            inbox.receive(received)
+
+    def receive_answer(self, sender: int, answer: bytes) -> None:
+        """Do the same for a message that came back on a call of this member.
+
+        The message is dropped if a call of its sender would be refused.
+        """
+        context = self._context
+        try:
+            payload, is_blank, uses, reads = decode_answer(answer)
+        except MalformedError as error:
+            raise self.malformed(sender, error) from error
+        has_lost_data = is_blank and context.data_loss.has_started(sender)
+        if has_lost_data or uses > context.formats.newest or self._is_removed(sender):
+            return
+        self._answering.add(sender)
+        context.formats.use(uses)
+        context.formats.connected(sender, reads)
+        self.receive(sender, payload)
+
+    def answers_ended(self, peer: int) -> None:
+        """Called when this member's own stream to ``peer`` has ended."""
+        self._answering.discard(peer)
+        if not self.hears(peer):
+            self._context.formats.disconnected(peer)
 
     # -- one call -----------------------------------------------------------------------
 
@@ -124,16 +179,21 @@ class Service:
 
     def _open(self, call: Call, end: Callable[[StatusError], None]) -> _MessageFeed:
         caller = self._identify(call)
-        feed = _MessageFeed(self, self._ready(), caller.member_id, self._context.identity.member_id, end)
+        self._ready()
+        assert isinstance(call, StreamCall)
+        feed = _MessageFeed(self, self._context, call, caller.member_id, end)
         self._feeds[feed] = None
         self._context.formats.connected(caller.member_id, caller.reads)
         self._heard_of(caller)
+        self._way_changed(caller.member_id, feed)
         return feed
 
     def closed(self, feed: _MessageFeed) -> None:
         """Forget a stream that has ended."""
         del self._feeds[feed]
+        self._way_changed(feed.sender, feed)
         if all(other.sender != feed.sender for other in self._feeds):
+            self._answering.discard(feed.sender)
             self._context.formats.disconnected(feed.sender)
             self._lost(feed.sender)
 
@@ -159,7 +219,8 @@ class Service:
             raise StatusError(Code.RESOURCE_EXHAUSTED, "too many snapshots are being received")
         self._receiving += 1
         try:
-            await snapshots.receive(requests, sender, inbox, self._context)
+            assert isinstance(call, StreamCall)
+            await snapshots.receive(call, requests, sender, inbox, self._context)
         except MalformedError as error:
             raise self.malformed(sender, error) from error
         except PeerError as failure:
@@ -169,34 +230,46 @@ class Service:
         await responses.send(b"")
 
 
-class _MessageFeed:
-    """A stream of messages from the member ``sender``.  Implements :class:`rusd.rpc.grpc.call.Feed`."""
+class _MessageFeed(Way):
+    """A stream of messages from the member ``sender``, and the way back to it.
 
-    __slots__ = ("_here", "_inbox", "_service", "end", "sender")
+    Implements :class:`rusd.rpc.grpc.call.Feed`.
+    """
 
     def __init__(
-        self, service: Service, inbox: Inbox, sender: int, here: int, end: Callable[[StatusError], None]
+        self,
+        service: Service,
+        context: PeerContext,
+        call: StreamCall,
+        sender: int,
+        end: Callable[[StatusError], None],
     ) -> None:
+        super().__init__()
+        self.is_accepted = True
         self.sender = sender
         self.end = end
+        self.for_entries = offered_way_back(call)
         self._service = service
-        self._inbox = inbox
-        self._here = here
+        self._context = context
+        self._call = call
 
     def receive(self, payload: bytes) -> None:
-        self._service.received_bytes[self.sender] += len(payload)
-        try:
-            received = decode(payload, self.sender, self._here)
-        except MalformedError as error:
-            raise self._service.malformed(self.sender, error) from error
-        if isinstance(received, Forward):
-            self._inbox.receive_forward(received)
-        else:
-            self._inbox.receive(received)
+        self._service.receive(self.sender, payload)
 
     def ended(self) -> None:
+        self.is_accepted = False
         self._service.closed(self)
         self.end = _nothing  # cuts the cycle with the call
+
+    def held_bytes(self) -> int:
+        return self._call.connection.sender.queued_bytes
+
+    def send(self, payload: bytes) -> bool:
+        if not self._call.open:
+            return False
+        formats, is_blank = self._context.formats, self._context.data_loss.is_blank()
+        self._call.send(encode_answer(payload, is_blank=is_blank, uses=formats.in_use, reads=formats.newest))
+        return True
 
 
 def _nothing(_: StatusError) -> None:

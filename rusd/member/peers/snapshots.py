@@ -11,30 +11,34 @@ out of order or from another snapshot is noticed at once, and so is a missing en
 chunks as the sender had.
 
 The sender reads the next chunk only when the last one has almost left, and the receiver reads the next piece
-only when it is needed.  HTTP/2's flow control does the rest.  The receiver answers the call when it has
-stored the snapshot.
+only when it is needed.  HTTP/2's flow control does the rest.  The receiver ends the call when it has stored
+the snapshot.
+
+On a slow network, one piece can take minutes, and buffers hide from the sender that it moves.  So the
+receiver sends an empty answer at short intervals while data arrives.  The timeouts count from the last one.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import closing
 from struct import Struct
 from typing import TYPE_CHECKING, Final, Protocol
 
 import google_crc32c
 
+from rusd.base.tasks.signal import Signal
 from rusd.member.formats import format_of_snapshot
 from rusd.member.peers.codec import Encoder, MalformedError, decode_head
 from rusd.member.peers.context import SNAPSHOT_PATH, PeerContext
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.raft import Message
-from rusd.rpc import net
 from rusd.rpc.grpc import EndOfRequests, Requests, StatusError
 
 if TYPE_CHECKING:
     from rusd.member.peers.channel import PeerChannel
     from rusd.rpc.grpc.client import ClientCall
-    from rusd.rpc.net.client import ClientStream
+    from rusd.rpc.grpc.server_call import StreamCall
 
 PIECE_BYTES = 1024 * 1024
 """The most bytes in one message.  Its checksum takes much less than a millisecond.
@@ -68,58 +72,69 @@ async def send(
 
     Raises :class:`PeerError`, :class:`StatusError` if there is no connection, and what ``chunks`` raises.
     """
-    timing = context.timing
     context.formats.use(format_of_snapshot(header))  # it can be newer than all entries in the log
     async with channel.connect() as client:
         call = client.engine.start(SNAPSHOT_PATH, channel.metadata)
-        async with net.ClientStream(call) as stream:
+        with closing(_Sender(call, context)) as sender:
             head = Encoder().head(message, header)
-            pieces, sender = Pieces(head), _Sender(call, stream, context)
+            pieces = Pieces(head)
             await sender.send(head)
             async for chunk in chunks:
                 for piece in pieces.of(chunk):
                     await sender.send(piece)
             await sender.send(pieces.end())
-            stream.end()
-            try:
-                with context.within(timing.snapshot_answer_timeout):
-                    while await stream.receive() is not None:
-                        pass
-            except TimeoutError as error:
-                raise PeerError("the peer did not confirm in time that it has stored the snapshot") from error
-            except StatusError as error:
-                raise PeerError(error.message) from error
+            await sender.finish()
 
 
 class _Sender:
-    """Sends the messages of one snapshot."""
+    """Sends the messages of one snapshot.  Its methods raise :class:`PeerError`."""
 
-    def __init__(self, call: ClientCall, stream: ClientStream, context: PeerContext) -> None:
+    def __init__(self, call: ClientCall, context: PeerContext) -> None:
         self._call = call
-        self._stream = stream
         self._context = context
+        self._progress = Signal()
+        call.on_progress = self._progress.set
 
     async def send(self, payload: bytes) -> None:
-        """Send a message.  If there was no room for it, wait until there is.  Raises :class:`PeerError`."""
-        if self._call.writable:
-            # Without a checkpoint, a busy leader sends a chunk in each pass of its event loop.  A member
-            # catches up in a quarter less time (benchmark "catch-up").
-            self._stream.send_nowait(payload)
-        else:
-            try:
-                with self._context.within(self._context.timing.snapshot_message_timeout):
-                    await self._stream.send(payload)
-            except TimeoutError as error:
-                raise PeerError("the peer has stopped reading the snapshot") from error
-        if self._stream.has_ended:
-            raise PeerError(await self._why_ended())
+        """Send a message.  If there was no room for it, wait until there is."""
+        call = self._call
+        # Without a checkpoint, a busy leader sends a chunk in each pass of its event loop.  A member
+        # catches up in a quarter less time (benchmark "catch-up").
+        had_room = call.writable
+        call.send(payload)
+        if not had_room:
+            timeout = self._context.timing.snapshot_message_timeout
+            await self._wait_until(
+                lambda: call.writable, timeout, "the peer has stopped reading the snapshot"
+            )
+        if call.error is not None:
+            raise PeerError(call.error.message)
+        if call.ended:
+            raise PeerError("the peer ended the call before it had the whole snapshot")
 
-    async def _why_ended(self) -> str:
-        try:
-            await self._stream.receive()
-        except StatusError as error:
-            return error.message
-        return "the peer ended the call before it had the whole snapshot"
+    async def finish(self) -> None:
+        """Wait until the peer has stored the snapshot."""
+        call = self._call
+        call.end()
+        complaint = "the peer did not confirm in time that it has stored the snapshot"
+        await self._wait_until(lambda: call.ended, self._context.timing.snapshot_answer_timeout, complaint)
+        if call.error is not None:
+            raise PeerError(call.error.message)
+
+    async def _wait_until(self, is_done: Callable[[], bool], timeout: float, complaint: str) -> None:
+        """Wait for as long as the peer reports progress at least every ``timeout`` seconds."""
+        while not is_done():
+            try:
+                with self._context.within(timeout):
+                    await self._progress.wait()
+            except TimeoutError as error:
+                raise PeerError(complaint) from error
+            while self._call.take() is not None:
+                pass
+
+    def close(self) -> None:
+        """Cancel the call if it is still open."""
+        self._call.cancel()
 
 
 class Pieces:
@@ -155,12 +170,14 @@ def _extended(checksum: int, last: int, piece: bytes) -> int:
 # -- receiving -------------------------------------------------------------------------
 
 
-async def receive(requests: Requests, sender: int, inbox: Inbox, context: PeerContext) -> None:
+async def receive(
+    call: StreamCall, requests: Requests, sender: int, inbox: Inbox, context: PeerContext
+) -> None:
     """Receive a snapshot and pass it on to ``inbox``.
 
     Raises :class:`PeerError` and :class:`MalformedError`.
     """
-    incoming = _Incoming(requests, context)
+    incoming = _Incoming(call, requests, context)
     head = await incoming.next_payload()
     message, header = decode_head(head, sender, context.identity.member_id)
     chunks = Chunks(incoming, Pieces(head).checksum)
@@ -168,22 +185,41 @@ async def receive(requests: Requests, sender: int, inbox: Inbox, context: PeerCo
 
 
 class _Incoming:
-    """The messages of the call, with a timeout for each."""
+    """The messages of the call."""
 
-    def __init__(self, requests: Requests, context: PeerContext) -> None:
+    def __init__(self, call: StreamCall, requests: Requests, context: PeerContext) -> None:
+        self._call = call
         self._requests = requests
         self._context = context
+        self._reported_at = context.now()
 
     async def next_payload(self) -> bytes:
-        """Return the next message.  Raises :class:`PeerError` if none arrives."""
-        try:
-            with self._context.within(self._context.timing.snapshot_message_timeout):
-                payload: bytes = await self._requests.receive()
-        except TimeoutError as error:
-            raise PeerError("the sender has stopped sending in the middle of the snapshot") from error
-        except (EndOfRequests, StatusError) as error:
-            raise PeerError("the sender ended the call before the end of the snapshot") from error
-        return payload
+        """Return the next message.  Raises :class:`PeerError` if none begins in time.
+
+        A message that has begun may take any time, because a connection that falls silent is closed.
+        """
+        context, call = self._context, self._call
+        deadline = context.now() + context.timing.snapshot_message_timeout
+        while True:
+            try:
+                with context.within(context.timing.ping_interval):
+                    payload: bytes = await self._requests.receive()
+            except TimeoutError as error:
+                if call.reader.size or call.connection.http2.unfinished:
+                    self._report_progress()
+                elif context.now() >= deadline:
+                    raise PeerError("the sender has stopped sending in the middle of the snapshot") from error
+            except (EndOfRequests, StatusError) as error:
+                raise PeerError("the sender ended the call before the end of the snapshot") from error
+            else:
+                self._report_progress()
+                return payload
+
+    def _report_progress(self) -> None:
+        now = self._context.now()
+        if now - self._reported_at >= self._context.timing.ping_interval:
+            self._reported_at = now
+            self._call.send(b"")
 
 
 class Source(Protocol):

@@ -2,10 +2,11 @@
 
 ::
 
-    replica ──▶ PeerTransport ──▶ PeerChannel (one per peer) ══ stream ══▶ Service of the peer ──▶ its replica
+    replica ──▶ PeerTransport ──▶ Peer ──▶ two PeerChannels ══ streams ══▶ the peer's Service ──▶ its replica
 
-:class:`PeerTransport` implements :class:`rusd.member.replica.peers.Peers`.  Each member opens a stream to
-each of the others, and sends only on its own streams.  Answers arrive on the peer's stream.
+:class:`PeerTransport` implements :class:`rusd.member.replica.peers.Peers`.  Each member opens two streams to
+each of the others, and usually sends only on its own streams.  :mod:`rusd.member.peers.peer` explains why
+there are two, and the exception.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ from rusd.member.peers.context import CALL_PREFIX, PROBE_PATH, PeerContext, peer
 from rusd.member.peers.identity import Caller, DataLoss, Identity, is_refusal
 from rusd.member.peers.pacing import Timing
 from rusd.member.peers.service import PeerHandler, Service
+from rusd.member.peers.way import Way
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.peers import Inbox, PeerError
-from rusd.raft import Message
+from rusd.raft import Message, MessageType
 from rusd.rpc import net
 from rusd.rpc.grpc import Code, Registry, StatusError
 from rusd.rpc.net import ConnectionLimits
@@ -37,6 +39,7 @@ from rusd.rpc.net.tls import TlsDialer
 
 if TYPE_CHECKING:
     from rusd.member.peers.channel import PeerChannel
+    from rusd.member.peers.peer import Peer
     from rusd.store.state import Member
 
 RUN_BYTES = 1024 * 1024
@@ -59,7 +62,7 @@ class PeerTransport:
     connects to peers with https URLs.
 
     ``formats`` is shared with the replica's core.  ``member_of(id)`` looks a member up in the state.
-    ``on_connected`` is called when a peer has accepted this member's stream.
+    ``on_connected`` and ``takes_answers`` are explained at :class:`~rusd.member.peers.context.PeerContext`.
     """
 
     def __init__(
@@ -78,6 +81,7 @@ class PeerTransport:
         formats: FormatAgreement | None = None,
         member_of: Callable[[int], Member | None] = lambda _member: None,
         on_connected: Callable[[], None] = lambda: None,
+        takes_answers: bool = True,
     ) -> None:
         self.limits = limits or peer_limits(1572864, timing)
         """The limits of all connections between members, also for the listeners of the peer port."""
@@ -96,6 +100,7 @@ class PeerTransport:
             formats=formats or FormatAgreement(),
             listed_urls=partial(_urls_of, member_of, identity.member_id),
             on_connected=on_connected,
+            takes_answers=takes_answers,
         )
         self._id = identity.member_id
         self._log = log.of_module(__name__).bind(local_member_id=f"{identity.member_id:x}")
@@ -106,10 +111,11 @@ class PeerTransport:
             is_removed,
             heard_of=self._heard_of,
             lost=self._lost,
-            is_welcome_at=self.can_talk_to,
+            way_changed=self._way_changed,
+            is_welcome_at=self._is_welcome_at,
         )
         self._encoder = Encoder()
-        self._channels: dict[int, PeerChannel] = {}
+        self._peers: dict[int, Peer] = {}
         self._guests: set[int] = set()  # connected, but not members as far as this member knows
         self._nursery: trio.Nursery | None = None
         self._outgoing = trio.Semaphore(MAX_OUTGOING_SNAPSHOTS)
@@ -129,8 +135,8 @@ class PeerTransport:
             async with trio.open_nursery() as self._nursery:
                 self._service.inbox = inbox
                 self._nursery.start_soon(self._timer.run, name="deadlines of calls to peers")
-                for channel in self._channels.values():
-                    self._nursery.start_soon(channel.run, name=channel.task_name)
+                for peer in self._peers.values():
+                    _start(peer, self._nursery)
                 task_status.started()
                 await self._probe_peers(self._nursery)
         finally:
@@ -142,56 +148,58 @@ class PeerTransport:
         context = self._context
         while True:
             await context.sleep_until(context.now() + PROBE_INTERVAL)
-            for channel in self._channels.values():
-                if channel.active_since is not None:
-                    nursery.start_soon(self._probe, channel, name=f"probe of {channel.peer:x}")
+            for peer in self._peers.values():
+                if peer.heartbeats.is_accepted:
+                    nursery.start_soon(self._probe, peer, name=f"probe of {peer.id:x}")
 
-    async def _probe(self, channel: PeerChannel) -> None:
+    async def _probe(self, peer: Peer) -> None:
         """Send an empty request to a peer, and record how long the answer took."""
         context = self._context
         began = context.now()
         try:
             with context.within(PROBE_INTERVAL):
-                await _call(channel, PROBE_PATH, b"", PROBE_INTERVAL)
+                await _call(peer.heartbeats, PROBE_PATH, b"", PROBE_INTERVAL)
         except (PeerError, StatusError, TimeoutError):
             return
-        channel.round_trip_seconds.observe(context.now() - began)
+        peer.round_trip_seconds.observe(context.now() - began)
 
     # -- members -------------------------------------------------------------------------
 
     def set_members(self, urls: Mapping[int, Sequence[str]]) -> None:
         """Connect to exactly these members.  ``urls`` has peer URLs by member id.  This member is ignored."""
-        for peer in [peer for peer in self._channels if peer not in urls and peer not in self._guests]:
-            self._close(peer)
-        for peer, peer_urls in urls.items():
-            if peer == self._id:
+        for gone in [known for known in self._peers if known not in urls and known not in self._guests]:
+            self._close(gone)
+        for member_id, peer_urls in urls.items():
+            if member_id == self._id:
                 continue
-            self._guests.discard(peer)
-            channel = self._channels.get(peer)
-            if channel is None:
-                self._open(peer, peer_urls)
-            else:
+            self._guests.discard(member_id)
+            peer = self._peers.get(member_id) or self._open(member_id, peer_urls)
+            member = self._member_of(member_id)
+            for channel in peer.channels:
                 channel.move(peer_urls)
-            member = self._member_of(peer)
-            if member is not None and member.name:
-                self._channels[peer].set_name(member.name)
-        for peer in [peer for peer in self._guests if self._is_removed(peer)]:
-            self._close(peer)
+                if member is not None and member.name:
+                    channel.set_name(member.name)
+        for gone in [guest for guest in self._guests if self._is_removed(guest)]:
+            self._close(gone)
         self._service.expel_removed()
 
     def active_since(self, peer: int) -> float | None:
         """Return since when ``peer`` has been connected, on the monotonic clock, or None if it is not."""
-        channel = self._channels.get(peer)
-        return None if channel is None else channel.active_since
+        known = self._peers.get(peer)
+        return None if known is None else known.active_since
 
     def can_talk_to(self, peer: int) -> bool:
         """Return whether messages can be sent to ``peer`` and received from it."""
         return self.active_since(peer) is not None and self._service.hears(peer)
 
+    def _is_welcome_at(self, peer: int) -> bool:
+        known = self._peers.get(peer)
+        return known is not None and known.heartbeats.is_accepted
+
     @property
-    def channels(self) -> Mapping[int, PeerChannel]:
-        """The connections to the peers, with the counts that the metrics show.  Only to be read."""
-        return self._channels
+    def channels(self) -> Mapping[int, Peer]:
+        """The peers, with the counts that the metrics show.  Only to be read."""
+        return self._peers
 
     @property
     def received_bytes(self) -> Mapping[int, int]:
@@ -200,38 +208,44 @@ class PeerTransport:
 
     @property
     def held_bytes(self) -> int:
-        """The number of bytes that wait for slow peers."""
-        return sum(channel.held_bytes for channel in self._channels.values())
+        """The number of bytes that wait for slow peers on this member's own connections."""
+        return sum(channel.held_bytes() for peer in self._peers.values() for channel in peer.channels)
 
-    def _open(self, peer: int, urls: Sequence[str]) -> None:
-        from rusd.member.peers.channel import (
-            PeerChannel,  # a member that is alone never needs the client role
-        )
+    def _open(self, member: int, urls: Sequence[str]) -> Peer:
+        from rusd.member.peers.peer import Peer  # a member that is alone never needs the client role
 
-        channel = self._channels[peer] = PeerChannel(peer, urls, self._context, self._unreachable)
-        self._log.info("added remote peer", remote_peer_id=f"{peer:x}", remote_peer_urls=list(urls))
+        peer = self._peers[member] = Peer(member, urls, self._context, self._service, self._unreachable)
+        self._log.info("added remote peer", remote_peer_id=f"{member:x}", remote_peer_urls=list(urls))
         if self._nursery is not None:
-            self._nursery.start_soon(channel.run, name=channel.task_name)
+            _start(peer, self._nursery)
+        return peer
 
-    def _close(self, peer: int) -> None:
-        self._guests.discard(peer)
-        self._channels.pop(peer).close()
-        self._log.info("removed remote peer", removed_remote_peer_id=f"{peer:x}")
+    def _close(self, member: int) -> None:
+        self._guests.discard(member)
+        for channel in self._peers.pop(member).channels:
+            channel.close()
+        self._log.info("removed remote peer", removed_remote_peer_id=f"{member:x}")
 
     def _heard_of(self, caller: Caller) -> None:
-        """A peer has opened its stream.
+        """A peer has opened a stream.
 
         The peer may be unknown here.  A new member, for example, does not know the other members until it
-        gets the log.  To answer the leader, it has to use the URLs that the leader gives for itself.
+        gets the log.  To call the leader, it has to use the URLs that the leader gives for itself.
         """
-        channel = self._channels.get(caller.member_id)
-        if channel is not None:
+        peer = self._peers.get(caller.member_id)
+        if peer is None:
+            if not caller.peer_urls or len(self._guests) >= MAX_GUESTS:
+                return
+            self._guests.add(caller.member_id)
+            peer = self._open(caller.member_id, caller.peer_urls)
+        for channel in peer.channels:
             channel.claimed_urls = tuple(caller.peer_urls)
             channel.hurry()
-        elif caller.peer_urls and len(self._guests) < MAX_GUESTS:
-            self._guests.add(caller.member_id)
-            self._open(caller.member_id, caller.peer_urls)
-            self._channels[caller.member_id].claimed_urls = tuple(caller.peer_urls)
+
+    def _way_changed(self, member: int, way: Way) -> None:
+        peer = self._peers.get(member)
+        if peer is not None and self._service.inbox is not None:
+            peer.way_changed(way, "the peer's stream has ended")
 
     def _lost(self, peer: int) -> None:
         """Disconnect from a peer whose last stream has ended, if it is not known as a member."""
@@ -245,32 +259,35 @@ class PeerTransport:
     # -- sending -----------------------------------------------------------------------------
 
     def send(self, messages: Iterable[Message]) -> None:
-        """Send each message to its receiver, in order.  Messages that can't be sent now are dropped."""
-        runs: dict[int, list[Message]] = {}
+        """Send each message to its receiver.  Messages that can't be sent now are dropped.
+
+        Appends keep their order, and so do the other messages.  But these can overtake appends.
+        """
+        appends: dict[int, list[Message]] = {}
+        others: dict[int, list[Message]] = {}
         for message in messages:
+            runs = appends if message.type is MessageType.APPEND_ENTRIES else others
             runs.setdefault(message.to, []).append(message)
-        for peer, run in runs.items():
-            channel = self._channels.get(peer)
-            if channel is None or not channel.is_open:
-                self._dropped(peer, run)
-            elif len(run) == 1:
-                self._send_run(channel, run)
+        for member, run in others.items():
+            self._send_run(member, run, for_entries=False)
+        for member, run in appends.items():
+            if len(run) == 1:
+                self._send_run(member, run, for_entries=True)
             else:
                 for part in _parts(run):
-                    self._send_run(channel, part)
+                    self._send_run(member, part, for_entries=True)
 
-    def _send_run(self, channel: PeerChannel, run: list[Message]) -> None:
-        small = not _has_entries(run)
-        if not channel.send(self._encoder.messages(run), small=small):
-            self._dropped(channel.peer, run)
-
-    def _dropped(self, peer: int, run: Sequence[Message]) -> None:
-        """Tell the replica about lost entries.  Raft repeats all other messages by itself."""
-        channel = self._channels.get(peer)
-        if channel is not None:
-            channel.dropped += len(run)
-        if _has_entries(run):
-            self._unreachable(peer)
+    def _send_run(self, member: int, run: list[Message], *, for_entries: bool) -> None:
+        """Send ``run`` as one message, or tell the replica about lost entries.  Raft repeats all the rest."""
+        has_entries = for_entries and _has_entries(run)
+        peer = self._peers.get(member)
+        if peer is not None:
+            way = peer.way(for_entries=for_entries)
+            if way is not None and peer.send(way, self._encoder.messages(run), has_entries=has_entries):
+                return
+            peer.dropped += len(run)
+        if has_entries:
+            self._unreachable(member)
 
     def forward(self, forwards: Iterable[Forward]) -> Sequence[Forward]:
         """Send proposals to the leader.  Returns those that could not be sent."""
@@ -283,10 +300,11 @@ class PeerTransport:
         return unsent
 
     def _forward(self, forward: Forward) -> bool:
-        channel = self._channels.get(forward.to)
-        if channel is None or not channel.is_open:
+        peer = self._peers.get(forward.to)
+        if peer is None:
             return False
-        return channel.send(encode_forward(forward), small=False)
+        way = peer.way(for_entries=True)
+        return way is not None and peer.send(way, encode_forward(forward), has_entries=True)
 
     async def send_snapshot(self, message: Message, header: bytes, chunks: AsyncIterator[bytes]) -> None:
         """Send a snapshot, and return when the peer has stored and installed it.
@@ -314,10 +332,15 @@ class PeerTransport:
             raise PeerError(f"member {peer:x} has not answered in {timeout:g} s") from error
 
     def _channel(self, peer: int) -> PeerChannel:
-        channel = self._channels.get(peer)
-        if channel is None:
+        known = self._peers.get(peer)
+        if known is None:
             raise PeerError(f"member {peer:x} is unknown")
-        return channel
+        return known.heartbeats
+
+
+def _start(peer: Peer, nursery: trio.Nursery) -> None:
+    for channel in peer.channels:
+        nursery.start_soon(channel.run, name=channel.task_name)
 
 
 def _urls_of(member_of: Callable[[int], Member | None], member_id: int) -> Sequence[str]:

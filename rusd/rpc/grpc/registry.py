@@ -157,7 +157,7 @@ class Registry:
 
         ``handler(call, end)`` is called once for a call.  It returns a :class:`~rusd.rpc.grpc.call.Feed`, or
         raises :class:`StatusError`.  ``end`` ends the call with a status, at any time.  The client is told at
-        once that its call was accepted, and nothing more.  It may send for as long as it likes.
+        once that its call was accepted.  It may send for as long as it likes.
         """
         self._add(Method(path, HandlerKind.FEED, bytes, handler, CallCounts(), open_ended=True))
 

@@ -71,6 +71,12 @@ class ConnectionLimits:
 
     With ``math.inf``, it stays, and only ``buffered_bytes`` and the keepalive pings apply.
     """
+    two_way: bool = False
+    """Whether both ends send much without being asked, as members do.
+
+    Then reading never waits for writing, because both ends would wait for each other.  An end that only
+    receives pings too, and that counts as taking bytes, because buffers hide a slow reader's progress.
+    """
     http_idle_timeout: float = 300.0
     """From the end of one HTTP/1.1 response to the end of the next request."""
     max_body_bytes: int = 4 * 1024 * 1024

@@ -13,6 +13,7 @@ and closes it too.
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -70,6 +71,8 @@ class Link:
         self._log = log.of_module(__name__)
         self._left: list[bytes] = []  # taken from the sender, not taken by the socket
         self._left_bytes = 0
+        self._pause_bytes = sys.maxsize if limits.two_way else limits.output_bytes
+        self._turns_before_stall = 0
         self._writing = False
         self._stall: Deadline | None = None  # set as long as the writer runs
         self._room = Signal()
@@ -129,7 +132,7 @@ class Link:
 
     def _read(self) -> bool:
         """Serve a turn for the poller; return False if the reading task must go on instead."""
-        if self._left_bytes > self._limits.output_bytes:  # `paused`, without a call
+        if self._left_bytes > self._pause_bytes:  # `paused`, without a call
             self._more = False
             return False
         try:
@@ -186,7 +189,7 @@ class Link:
     @property
     def paused(self) -> bool:
         """Whether reading is suspended, because too much is left to write."""
-        return self._left_bytes > self._limits.output_bytes
+        return self._left_bytes > self._pause_bytes
 
     def flush(self) -> None:
         """Send what can be sent without waiting.  A writer task takes care of the rest."""
@@ -232,7 +235,7 @@ class Link:
 
     def _collect(self) -> None:
         """Take more from the sender, up to the bound.  The rest waits in its streams."""
-        while not self.paused and (data := self._sender.data_to_send()):
+        while self._left_bytes <= self._limits.output_bytes and (data := self._sender.data_to_send()):
             self._keep(data)
 
     async def _write(self) -> None:
@@ -265,11 +268,15 @@ class Link:
     def _watch_progress(self) -> None:
         if self._stall is not None:
             self._deadlines.cancel(self._stall)
+        self._turns_before_stall = self.turns
         deadline = self._clock.monotonic() + self._limits.stall_timeout
         if deadline < math.inf:
             self._stall = self._deadlines.add(deadline, self._on_stalled)
 
     def _on_stalled(self) -> None:
+        if self._limits.two_way and self.turns != self._turns_before_stall:
+            self._watch_progress()
+            return
         self._log.warn("closing a connection that takes no data", remote_addr=self._channel.peer)
         self.close()
 

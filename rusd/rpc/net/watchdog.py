@@ -82,6 +82,7 @@ class Watchdog:
         self._turns = 0  # at the last look
         self._turns_before_ping = 0
         self._quiet_since = 0.0
+        self._pinged_at = 0.0
         interval, timeout = limits.keepalive_interval, limits.keepalive_timeout
         self._pinging = interval > 0 and timeout > 0
         self._pause = limits.frame_timeout / _LOOKS_PER_FRAME
@@ -91,7 +92,7 @@ class Watchdog:
 
     def start(self) -> None:
         """Begin to watch."""
-        self._quiet_since = self._clock.monotonic()
+        self._quiet_since = self._pinged_at = self._clock.monotonic()
         self._schedule("opening", self._limits.opening_timeout, self._check_opening)
         self._schedule("look", self._pause, self._look)
 
@@ -147,11 +148,17 @@ class Watchdog:
         if self._traffic.turns != self._turns:
             self._turns = self._traffic.turns
             self._quiet_since = now
+            if self._limits.two_way and now - self._pinged_at >= self._limits.keepalive_interval:
+                self._ping(now)  # the peer's own pings may wait behind its data, so it would hear nothing
         elif now - self._quiet_since >= self._limits.keepalive_interval and "ping" not in self._entries:
             self._turns_before_ping = self._turns
-            self._http2.ping(_PING)
-            self._wrote()
+            self._ping(now)
             self._await_answer()
+
+    def _ping(self, now: float) -> None:
+        self._pinged_at = now
+        self._http2.ping(_PING)
+        self._wrote()
 
     def _await_answer(self) -> None:
         if self._relieved is not None:

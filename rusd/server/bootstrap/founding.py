@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import attrs
 
@@ -63,22 +63,27 @@ class PeerQueries(Protocol):
 
 
 class HttpPeerQueries:
-    """Asks over HTTP at the peer ports."""
+    """Asks over HTTP at the peer ports.  A question has ``connect_timeout`` seconds more than its timeout."""
 
-    def __init__(self, environment: Environment, dialer: TlsDialer | None = None) -> None:
+    def __init__(
+        self, environment: Environment, dialer: TlsDialer | None = None, connect_timeout: float = 1.0
+    ) -> None:
         self._environment = environment
         self._dialer = dialer
+        self._connect_timeout = connect_timeout
+
+    def _options(self, timeout: float) -> dict[str, Any]:
+        connect = self._connect_timeout
+        return {"timeout": timeout + connect, "connect_timeout": connect, "dialer": self._dialer}
 
     async def fetch_members(self, url: str, timeout: float) -> tuple[int, Sequence[Member]]:
-        return await peers.fetch_members(self._environment, [url], timeout=timeout, dialer=self._dialer)
+        return await peers.fetch_members(self._environment, [url], **self._options(timeout))
 
     async def fetch_version(self, url: str, timeout: float) -> tuple[str, str]:
-        return await peers.fetch_version(self._environment, url, timeout=timeout, dialer=self._dialer)
+        return await peers.fetch_version(self._environment, url, **self._options(timeout))
 
     async def fetch_downgrade_enabled(self, url: str, timeout: float) -> bool:
-        return await peers.fetch_downgrade_enabled(
-            self._environment, url, timeout=timeout, dialer=self._dialer
-        )
+        return await peers.fetch_downgrade_enabled(self._environment, url, **self._options(timeout))
 
 
 @frozen

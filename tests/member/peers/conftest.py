@@ -124,8 +124,12 @@ class Node:
 
     async def until_active(self, *others: Node) -> None:
         """Wait until ``others`` have let this one in."""
-        while any(self.transport.active_since(other.id) is None for other in others):
+        while not all(self._is_let_in_by(other) for other in others):
             await trio.sleep(0.001)
+
+    def _is_let_in_by(self, other: Node) -> bool:
+        peer = self.transport.channels.get(other.id)
+        return peer is not None and all(channel.is_accepted for channel in peer.channels)
 
 
 class PeerCluster:
@@ -226,7 +230,7 @@ def append(from_: int, to: int, index: int = 0, data: bytes = b"x", count: int =
         term=1,
         index=index,
         log_term=1,
-        entries=entries,
+        entries=entries or (),
         commit=0,
     )
 

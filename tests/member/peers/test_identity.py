@@ -63,9 +63,9 @@ async def test_a_removed_member_is_told_so_on_its_open_stream_and_on_every_new_o
         a.removed.add(2)
         a.transport.set_members({})
         await b.inbox.until(lambda: 1 in b.inbox.lost)
-        assert b.told_removed == [None]
+        assert b.told_removed
         await trio.sleep(20)
-        assert len(b.told_removed) >= 2
+        assert len(b.told_removed) > 2
         assert a.logged("rejected stream from remote peer because it was removed")
         assert not any(REMOVED_TEXT in line for line in a.sink.lines)
         assert a.transport.active_since(2) is None
@@ -108,7 +108,7 @@ async def test_the_first_bytes_of_every_connection_name_the_sender_to_a_proxy(
         async with trio.open_nursery() as nursery:
             message = Message(type=MessageType.INSTALL_SNAPSHOT, from_=0xA1, to=2, term=1)
             nursery.start_soon(a.transport.send_snapshot, message, b"", Endless())
-            for _ in range(2):  # a stream of messages and a snapshot, in any order
+            for _ in range(3):  # two streams of messages and a snapshot, in any order
                 channel = await listener.accept()
                 await channel.wait_readable()
                 assert read_head(channel.try_receive(100_000)).sender == "a1"
@@ -119,8 +119,7 @@ async def test_the_first_bytes_of_every_connection_name_the_sender_to_a_proxy(
 async def test_what_can_not_be_read_ends_the_stream_and_reaches_nobody(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
-        channel = a.transport._channels[2]
-        channel.send(b"\x01garbage", small=True)
+        a.transport.channels[2].heartbeats.send(b"\x01garbage")
         await a.inbox.until(lambda: 2 in a.inbox.lost)
         assert not b.inbox.messages
         assert b.logged("a peer sent a malformed message") == 1

@@ -53,7 +53,7 @@ async def test_a_connection_that_takes_too_long_to_make_is_made_anew_when_the_pe
         b.transport.set_members({1: [a.url]})
         await a.until_active(b)
         assert trio.current_time() - began < 0.2
-        assert len(cluster.network.attempts) == attempts + 2
+        assert len(cluster.network.attempts) == attempts + 4
 
 
 async def test_urls_are_tried_in_turn(kit: Any, autojump_clock: Any) -> None:
@@ -61,7 +61,13 @@ async def test_urls_are_tried_in_turn(kit: Any, autojump_clock: Any) -> None:
         a, b = await cluster.start(1), await cluster.start(2)
         a.transport.set_members({2: ["http://127.0.0.1:1", "http://127.0.0.1:2", b.url]})
         await a.until_active(b)
-        assert [port for _, name, port in cluster.network.attempts if name == "n1"] == [1, 2, b.port]
+        assert [port for _, name, port in cluster.network.attempts if name == "n1"][:5] == [
+            1,
+            1,
+            2,
+            2,
+            b.port,
+        ]
 
 
 async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_connections(kit: Any) -> None:

@@ -50,7 +50,7 @@ async def test_a_snapshot_arrives_as_it_was_sent_chunk_by_chunk(kit: Any, autoju
         assert b.inbox.snapshots == [(INSTALL, b"header", sent)]
         assert not b.inbox.messages
         await trio.sleep(5)
-        assert b.server.connections == 1  # its connection is gone, that of the messages stays
+        assert b.server.connections == 2  # its connection is gone, and those for messages stay
 
 
 @pytest.mark.parametrize("was_started", [True, False])

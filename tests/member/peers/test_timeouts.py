@@ -14,11 +14,11 @@ async def assert_given_up_after(cluster: Cluster, seconds: float) -> None:
     """Check that the leader gives its peer up then, and not before."""
     log = (await cluster.leader()).sink
     cluster.network.part([("a", "b"), ("b", "a")])
-    inactive = "peer became inactive (message send to peer failed)"
+    lost = "lost TCP streaming connection with remote peer"
     await trio.sleep(seconds - 1)
-    assert not log.events(inactive)
+    assert not log.events(lost)
     await trio.sleep(2)
-    assert log.events(inactive)
+    assert log.events(lost)
 
 
 @pytest.mark.parametrize("timeout", [5.0, 20.0])

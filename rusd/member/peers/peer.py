@@ -1,0 +1,116 @@
+"""One other member: the streams to it, and the choice among them.
+
+There are two connections to each peer, as in etcd.  One carries entries and forwarded proposals.  The other
+one carries heartbeats, votes and answers, so that these never wait behind large values on a slow network.
+Two streams on one connection would not do, because they would share the socket's buffer.
+
+So a heartbeat can overtake entries.  That is safe, because its commit index covers only entries that the peer
+has acknowledged.  Appends keep their order, also those without entries.
+
+If this member can't call the peer, but the peer has called it, the messages go back as answers to the peer's
+calls.  So two members work together as long as one of them can call the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from rusd.base.histogram import Histogram, doubling
+from rusd.member.peers.channel import PeerChannel, uses_tls
+from rusd.member.peers.context import PeerContext
+from rusd.member.peers.service import Service
+from rusd.member.peers.way import Way
+
+QUEUE_BYTES: Final = 32 * 1024 * 1024
+"""The most bytes that wait on one stream.  Raft does not send more without an acknowledgement."""
+
+_LITTLE_BYTES: Final = 1024 * 1024
+
+
+class Peer:
+    """The member with the id ``member``.  ``unreachable`` is called when sent messages may be lost."""
+
+    def __init__(
+        self,
+        member: int,
+        urls: Sequence[str],
+        context: PeerContext,
+        service: Service,
+        unreachable: Callable[[int], None],
+    ) -> None:
+        self.id = member
+        self.heartbeats = PeerChannel(member, urls, context, service, self.way_changed, for_entries=False)
+        self.entries = PeerChannel(member, urls, context, service, self.way_changed, for_entries=True)
+        self.channels = (self.heartbeats, self.entries)
+        self.active_since: float | None = None
+        """Since when heartbeats can be sent to the peer, in seconds on the monotonic clock, or None."""
+        self.sent_bytes = 0
+        self.dropped = 0
+        """How many messages could not be sent."""
+        self.disconnections = 0
+        """How often the peer has become inactive."""
+        self.round_trip_seconds = Histogram(doubling(0.0001, 16))
+        """How long the peer took to answer the probes of the transport."""
+        self._context = context
+        self._service = service
+        self._unreachable = unreachable
+        self._log = context.log.of_module(__name__).bind(
+            local_member_id=f"{context.identity.member_id:x}", remote_peer_id=f"{member:x}"
+        )
+
+    def way(self, *, for_entries: bool) -> Way | None:
+        """Return the best stream for entries, or for the other messages.  Returns None if there is none."""
+        own, other = (self.entries, self.heartbeats) if for_entries else (self.heartbeats, self.entries)
+        if own.is_accepted:
+            return own
+        way = self._accepted_way(own)
+        if way is None and own.has_failed:
+            way = self._accepted_way(other)
+        if way is None and own.is_open:
+            return own  # the peer will probably accept it
+        return way
+
+    def _accepted_way(self, channel: PeerChannel) -> Way | None:
+        """Return ``channel`` if the peer has accepted it, or else the peer's own stream of the same kind.
+
+        The peer's stream is used only after a failed attempt, because a change of streams reorders appends.
+        """
+        if channel.is_accepted:
+            return channel
+        if not channel.has_failed or self.heartbeats.is_refused:
+            return None
+        if uses_tls(channel.urls) and not uses_tls(self._context.identity.peer_urls):
+            return None  # the caller may have come without TLS
+        return self._service.way_back(self.id, for_entries=channel.for_entries)
+
+    def send(self, way: Way, payload: bytes, *, has_entries: bool) -> bool:
+        """Send one message on ``way`` now.  Return False if it was dropped."""
+        held = way.held_bytes()
+        # A message that is larger than the limit is sent if little else waits.  Otherwise it never could be.
+        if held + len(payload) > QUEUE_BYTES and held > _LITTLE_BYTES:
+            return False
+        if not way.send(payload):
+            return False
+        way.has_entries = way.has_entries or has_entries
+        self.sent_bytes += len(payload)
+        return True
+
+    def way_changed(self, way: Way, reason: str) -> None:
+        """Called when a stream to or from the peer was accepted, or has ended because of ``reason``."""
+        has_lost = way.has_entries and not way.is_accepted
+        is_active = self._accepted_way(self.heartbeats) is not None
+        if is_active and self.active_since is None:
+            self.active_since = self._context.now()
+            self._log.info("peer became active")
+            self._context.on_connected()
+        elif not is_active and self.active_since is not None:
+            self.active_since = None
+            self.disconnections += 1
+            has_lost = True
+            if reason:
+                self._log.warn("peer became inactive (message send to peer failed)", error=reason)
+        elif way is self.entries and way.is_accepted and is_active:
+            self._context.on_connected()
+        if has_lost:
+            self._unreachable(self.id)

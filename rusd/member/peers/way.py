@@ -1,0 +1,21 @@
+"""The base class of the streams on which a member sends to a peer."""
+
+from __future__ import annotations
+
+
+class Way:
+    """One stream to a peer: a call of this member, or the answers to a call of the peer."""
+
+    def __init__(self) -> None:
+        self.is_accepted = False
+        """Whether the stream is open, and the member that was called has accepted it."""
+        self.has_entries = False
+        """Whether entries or proposals were sent on the stream.  They may be lost when it ends."""
+
+    def held_bytes(self) -> int:
+        """Return the number of bytes that wait to be sent."""
+        raise NotImplementedError
+
+    def send(self, payload: bytes) -> bool:
+        """Send one message of the stream now.  Return False if the stream has ended."""
+        raise NotImplementedError

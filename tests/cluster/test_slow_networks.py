@@ -1,0 +1,173 @@
+"""Members on links that are slow, or on which only one of two members can make connections."""
+
+from __future__ import annotations
+
+import math
+import random
+
+import pytest
+import trio
+
+from chaos.certificates import Authority
+from etcdpb import rpc_pb2
+from rusd.store.state import RequestKind
+from rusd.testing import MemoryTransport
+from tests.support.cluster import running_cluster
+
+MBIT = 125_000
+LARGE_BUFFERS = 4 * 1024 * 1024
+"""Linux lets a socket's buffer grow to this size."""
+
+
+class Links(MemoryTransport):
+    """A network whose links between members a test can slow down, and on which some members can't call."""
+
+    def __init__(self, buffer_bytes=64 * 1024):
+        super().__init__(buffer_bytes=buffer_bytes, bandwidth=lambda: self.rate, latency=lambda: self.delay)
+        self.rate, self.delay = math.inf, 0.0
+        self.barred = set()  # (calling machine, peer port)
+
+    async def connect(self, host, port, *, machine=""):
+        if (machine, port) in self.barred:
+            await trio.lowlevel.checkpoint()
+            raise ConnectionRefusedError
+        return await super().connect(host, port, machine=machine)
+
+
+def peer_port(name):
+    return 20_001 + 10 * "abc".index(name)
+
+
+def value(size):
+    return random.Random(size).randbytes(size)
+
+
+async def put(machine, key, data):
+    """Write without a client, whose own connection would be slow too."""
+    request = rpc_pb2.PutRequest(key=key, value=data)
+    await machine.replica.propose_and_wait(RequestKind.PUT, request)
+
+
+def sent_bytes(sender, receiver):
+    return sender.components.replication.network.channels[receiver.id].sent_bytes
+
+
+def complaints(cluster):
+    lines = ("lost TCP streaming connection with remote peer", "failed to send a snapshot")
+    return [event for one in cluster.machines.values() for line in lines for event in one.sink.events(line)]
+
+
+@pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
+@pytest.mark.parametrize("through", ["leader", "follower"])
+async def test_large_values_cause_no_election(autojump_clock, through, buffer_bytes):
+    links = Links(buffer_bytes)
+    async with running_cluster("a", "b", network=links) as cluster:
+        leader, (follower,) = await cluster.leader(), await cluster.followers()
+        term, links.rate = leader.replica.term, MBIT
+        await put(leader if through == "leader" else follower, b"k", value(400_000))
+        assert (leader.replica.is_leader, leader.replica.term) == (True, term)
+
+
+async def test_a_read_does_not_wait_behind_a_large_value(autojump_clock):
+    links = Links()
+    async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
+        leader = await cluster.leader()
+        links.rate = MBIT
+        nursery.start_soon(put, leader, b"k", value(600_000))
+        await trio.sleep(0.5)
+        with trio.fail_after(0.1):
+            await leader.replica.wait_linearizable()
+
+
+@pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
+async def test_a_member_that_catches_up_gets_each_entry_once(autojump_clock, buffer_bytes):
+    links = Links(buffer_bytes)
+    async with running_cluster("a", "b", "c", network=links) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await cluster.stop(follower.name)
+        await trio.sleep(1)
+        await put(leader, b"k", value(1_000_000))
+        before, known = sent_bytes(leader, follower), len(complaints(cluster))
+        links.rate = MBIT / 2
+        await cluster.start(follower.name)
+        await cluster.agree()
+        assert sent_bytes(leader, follower) - before < 1_100_000
+        assert len(complaints(cluster)) == known
+
+
+@pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
+async def test_a_snapshot_that_moves_is_never_begun_again(autojump_clock, buffer_bytes):
+    links = Links(buffer_bytes)
+    settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1}
+    async with running_cluster("a", "b", "c", network=links, **settings) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await cluster.stop(follower.name)
+        await trio.sleep(3)
+        for number in range(20):
+            await put(leader, b"k%d" % number, value(100_000))
+        await cluster.until(lambda: leader.replica.core.node.log.base_index > 15)
+        known, links.rate = len(complaints(cluster)), 0.6 * MBIT
+        await cluster.start(follower.name)
+        await cluster.agree()
+        assert len(leader.sink.events("sending merged snapshot")) == 1
+        assert len(complaints(cluster)) == known
+
+
+async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, tmp_path):
+    authority = Authority(tmp_path)
+    issued = authority.issue("member")
+    tls = {"peer_cert_file": issued.cert, "peer_key_file": issued.key, "peer_trusted_ca_file": authority.cert}
+    links = Links()
+    links.delay = 0.6
+    settings = {name: str(path) for name, path in tls.items()}
+    settings |= {"heartbeat_interval": 1000, "election_timeout": 10_000}
+    async with running_cluster("a", "b", network=links, **settings) as cluster:
+        await put(cluster["a"], b"k", b"v")
+        assert not complaints(cluster)
+
+
+@pytest.mark.parametrize(
+    "barred",
+    [
+        pytest.param({("a", "c"), ("b", "c")}, id="c can't be called"),
+        pytest.param({("c", "a"), ("c", "b")}, id="c can't call"),
+        pytest.param({("a", "b"), ("b", "c"), ("c", "a")}, id="calls go in a circle"),
+    ],
+)
+async def test_two_members_work_together_if_one_can_call_the_other(autojump_clock, barred):
+    links = Links()
+    links.barred = {(caller, peer_port(called)) for caller, called in barred}
+    async with running_cluster("a", "b", "c", network=links) as cluster:
+        for successor in cluster.machines.values():
+            await (await cluster.leader()).replica.leadership.transfer(successor.id)
+            for machine in cluster.machines.values():
+                await machine.put(b"k", machine.name.encode())
+                await successor.replica.wait_linearizable()
+        await cluster.agree()
+
+
+async def test_large_values_pass_each_other_on_one_connection(autojump_clock):
+    links = Links()
+    links.barred = {("a", peer_port("b"))}
+    async with running_cluster("a", "b", network=links) as cluster:
+        await cluster.leader()
+        async with trio.open_nursery() as nursery:
+            for name in "abab":
+                nursery.start_soon(put, cluster[name], b"k", value(1_000_000))
+        assert not complaints(cluster)
+
+
+async def test_a_member_that_has_lost_its_data_can_not_take_part_through_its_answers(autojump_clock):
+    links = Links()
+    async with running_cluster("a", "b", "c", network=links) as cluster:
+        leader, (lost, other) = await cluster.leader(), await cluster.followers()
+        await cluster.agree()
+        await cluster.stop(lost.name)
+        # It can't call, so no member tells it that it has lost its data.
+        links.barred = {(lost.name, peer_port(name)) for name in "abc"}
+        cluster.add_machine(lost.name)
+        blank = await cluster.launch(lost.name)
+        await cluster.stop(leader.name)
+        await trio.sleep(20)
+        assert blank.sink.events("peer became active")
+        assert not other.replica.leader_id
