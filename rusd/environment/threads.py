@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import select
+import socket
 import threading
 from collections.abc import Callable
-from queue import SimpleQueue
 from typing import Protocol, TypeVar
 
 import trio
@@ -55,17 +56,18 @@ class StandbyThread:
     """A thread for calls that usually return at once, but may hang.  It makes one call at a time.
 
     The event loop blocks for the usual time of a call, because that is cheaper than being woken through Trio.
-    Make this object in the event loop, and end it with :meth:`aclose`.
+    End the thread with :meth:`aclose`.
+
+    The two threads wake each other through a pair of sockets, because sending releases the interpreter first.
+    With a lock or a queue, the thread that is woken would fall asleep again to wait for the interpreter.
     """
 
     def __init__(self, name: str) -> None:
-        self._token = trio.lowlevel.current_trio_token()
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._returned = threading.Lock()  # released once for each call
-        self._returned.acquire()
+        self._near, self._far = socket.socketpair()
+        self._function: Callable[[], None] | None = None  # set until the caller has seen the call return
         self._error: BaseException | None = None
-        self._is_calling = False
-        self._wake: trio.Event | None = None  # what a task waits for, if one does
+        self._returns = select.poll()
+        self._returns.register(self._near, select.POLLIN)
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
@@ -74,11 +76,11 @@ class StandbyThread:
 
         Returns False if it is still running.  Then await :meth:`finish` before the next call.
         """
-        self._is_calling = True
-        self._calls.put(function)
-        if not self._returned.acquire(True, seconds):
+        self._function = function
+        self._near.send(b"?")
+        if not self._returns.poll(seconds * 1000):
             return False
-        self._is_calling = False
+        self._take_return()
         self._raise_error()
         return True
 
@@ -90,19 +92,22 @@ class StandbyThread:
     async def aclose(self) -> None:
         """Wait for a call that is still running, even if cancelled, and end the thread."""
         await self._wait()
-        self._calls.put(None)
+        self._near.shutdown(socket.SHUT_WR)
         self._thread.join()
+        self._near.close()
+        self._far.close()
 
     async def _wait(self) -> None:
-        # The event is made before the lock is tried, so that no wake-up is lost.  A wake-up can belong to the
-        # previous call, so the lock is tried again after each.
-        while self._is_calling:
-            self._wake = trio.Event()
-            if self._returned.acquire(False):
-                self._is_calling, self._wake = False, None
-            else:
-                with trio.CancelScope(shield=True):
-                    await self._wake.wait()
+        if self._function is None:
+            return
+        if not self._returns.poll(0):
+            with trio.CancelScope(shield=True):
+                await trio.lowlevel.wait_readable(self._near)
+        self._take_return()
+
+    def _take_return(self) -> None:
+        self._near.recv(1)
+        self._function = None
 
     def _raise_error(self) -> None:
         if self._error is not None:
@@ -110,14 +115,13 @@ class StandbyThread:
             raise error
 
     def _serve(self) -> None:
-        while (function := self._calls.get()) is not None:
+        while self._far.recv(1):
             try:
-                function()
+                assert self._function is not None
+                self._function()
             except BaseException as error:
                 self._error = error
-            self._returned.release()
-            if (wake := self._wake) is not None:
-                self._token.run_sync_soon(wake.set)
+            self._far.send(b"!")
 
 
 def processor_wait() -> float | None:
