@@ -59,6 +59,9 @@ class Progress:
     ``paused``
         In the state PROBE: whether the leader waits for an answer before it sends the next
         append.  An answer to the last append or to a heartbeat ends the wait.
+    ``awaited``
+        The last entry that a client of the peer waits for.  The peer is told at once when it
+        is committed, even if the leader expects more entries.
     ``log_kept_after``
         While the peer receives a snapshot, the leader keeps all entries after this index.
         If the peer receives no snapshot, the value is None.
@@ -75,6 +78,7 @@ class Progress:
         "_max_messages",
         "_probed",
         "active",
+        "awaited",
         "flow",
         "log_kept_after",
         "match",
@@ -89,6 +93,7 @@ class Progress:
         self.flow = Flow.PROBE
         self.active = self.was_active = True  # assume that the peer is up until the next check
         self.paused = False
+        self.awaited = 0
         self.log_kept_after: int | None = None
         self._commit_sent = 0  # the highest commit index that the peer has been told
         self._probed = 0  # in the state PROBE: the value of ``next`` at which entries were sent last

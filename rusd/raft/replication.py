@@ -92,18 +92,18 @@ class Replication(Membership):
 
     def owes_appends(self) -> bool:
         """Return whether an append should be sent to any peer now."""
-        last, commit = self.log.last_index, self._commit_to_announce()
-        return any(progress.is_owed(last, commit) for progress in self._progress.values())
+        last = self.log.last_index
+        return any(peer.is_owed(last, self._commit_to_announce(peer)) for peer in self._progress.values())
 
     def replicate(self) -> None:
         """Send appends to all peers that need them, up to the limits for unacknowledged appends."""
         for peer, progress in self._progress.items():
-            while progress.is_owed(self.log.last_index, self._commit_to_announce()):
+            while progress.is_owed(self.log.last_index, self._commit_to_announce(progress)):
                 self.send_append(peer, progress)
 
-    def _commit_to_announce(self) -> int:
+    def _commit_to_announce(self, progress: Progress) -> int:
         """Return the commit index that is worth an append without entries."""
-        return 0 if self.expects_entries else self.commit_index
+        return min(progress.awaited, self.commit_index) if self.expects_entries else self.commit_index
 
     def send_append(self, peer: int, progress: Progress) -> None:
         """Send ``peer`` one append (§5.3), or a snapshot (§7).

@@ -51,12 +51,16 @@ async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_c
 
 
 @pytest.mark.parametrize("through_leader", [True, False])
-async def test_a_leader_defers_the_commit_index_only_while_it_has_a_client_of_its_own(
-    autojump_clock: MockClock, through_leader: bool
+@pytest.mark.parametrize("earlier_writes", [20, 100])
+async def test_only_a_streak_of_writes_defers_the_commit_index_and_never_to_a_follower_that_waits(
+    autojump_clock: MockClock, earlier_writes: int, through_leader: bool
 ) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (follower, other) = await roles(cluster)
-        await cluster.agree()
+        await trio.sleep(1)
+        for _ in range(earlier_writes):
+            await leader.replica.propose_and_wait(RequestKind.PUT, PutRequest(key=b"earlier"))
+        await trio.testing.wait_all_tasks_blocked()
         channel, began = leader.components.replication.network.channels[other.id], trio.current_time()
         results: list[object] = []
         proposer = leader if through_leader else follower
@@ -70,8 +74,10 @@ async def test_a_leader_defers_the_commit_index_only_while_it_has_a_client_of_it
         await trio.testing.wait_all_tasks_blocked()
         before = channel.sent_bytes
         leader.replica.end_turns()
-        assert len(results) == through_leader
-        assert (channel.sent_bytes == before) is through_leader
+        assert (channel.sent_bytes == before) is (earlier_writes == 100)
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(results) == 1
+        leader.replica.end_pass()
         await trio.testing.wait_all_tasks_blocked()
         assert other.state.store.get(b"k") is not None
         assert trio.current_time() == began  # so no heartbeat has told it

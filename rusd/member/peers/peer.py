@@ -21,9 +21,13 @@ from rusd.member.peers.channel import PeerChannel, uses_tls
 from rusd.member.peers.context import PeerContext
 from rusd.member.peers.service import Service
 from rusd.member.peers.way import Way
+from rusd.raft import Message
 
 QUEUE_BYTES: Final = 32 * 1024 * 1024
 """The most bytes that wait on one stream.  Raft does not send more without an acknowledgement."""
+
+REPEAT_SECONDS: Final = 0.02
+"""An acknowledgement is not sent again within this time."""
 
 _LITTLE_BYTES: Final = 1024 * 1024
 
@@ -52,6 +56,8 @@ class Peer:
         """How often the peer has become inactive."""
         self.round_trip_seconds = Histogram(doubling(0.0001, 16))
         """How long the peer took to answer the probes of the transport."""
+        self._acknowledged_term = self._acknowledged_index = 0
+        self._acknowledged_at = 0.0
         self._context = context
         self._service = service
         self._unreachable = unreachable
@@ -96,8 +102,25 @@ class Peer:
         self.sent_bytes += len(payload)
         return True
 
+    def is_repetition(self, response: Message) -> bool:
+        """Return whether the answer to an append says what the peer was told a moment ago.
+
+        A leader announces each commit with an append, and has no use for the answer.  Leaving it out saves a
+        fifth of the messages.  If the leader does need it, it asks again after its next heartbeat.
+        """
+        if response.reject:
+            return False
+        now = self._context.now()
+        is_same = response.index == self._acknowledged_index and response.term == self._acknowledged_term
+        if is_same and now < self._acknowledged_at + REPEAT_SECONDS:
+            return True
+        self._acknowledged_term, self._acknowledged_index = response.term, response.index
+        self._acknowledged_at = now
+        return False
+
     def way_changed(self, way: Way, reason: str) -> None:
         """Called when a stream to or from the peer was accepted, or has ended because of ``reason``."""
+        self._acknowledged_term = 0  # it may be lost
         has_lost = way.has_entries and not way.is_accepted
         is_active = self._accepted_way(self.heartbeats) is not None
         if is_active and self.active_since is None:

@@ -266,6 +266,10 @@ class PeerTransport:
         appends: dict[int, list[Message]] = {}
         others: dict[int, list[Message]] = {}
         for message in messages:
+            if message.type is MessageType.APPEND_RESPONSE:
+                peer = self._peers.get(message.to)
+                if peer is not None and peer.is_repetition(message):
+                    continue
             runs = appends if message.type is MessageType.APPEND_ENTRIES else others
             runs.setdefault(message.to, []).append(message)
         for member, run in others.items():

@@ -202,6 +202,9 @@ class Core:
             if forward.type != EntryType.CONFIGURATION:
                 proposal.decode(forward.data)
             self._append(forward.type, forward.data)
+            progress = self.node.progress.get(forward.from_)
+            if progress is not None:
+                progress.awaited = self.node.log.last_index
 
     def take_forwards(self) -> list[Forward]:
         """Return the proposals that the network has to send to the leader, and clear the list."""

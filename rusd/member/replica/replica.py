@@ -39,6 +39,7 @@ from rusd.member.replica.leadership import Leadership
 from rusd.member.replica.message_checks import ConfirmedEntries, problem_with
 from rusd.member.replica.peers import NoPeers, PeerError, Peers
 from rusd.member.replica.raft_log_lines import RaftLogLines
+from rusd.member.replica.streak import Streak
 from rusd.member.replica.writer import LogWriter, SyncPolicy
 from rusd.raft import FOUNDING_TERM, Message, MessageType, Role
 
@@ -139,6 +140,9 @@ class Replica:
         self._work = Signal()  # wakes the main task
         self._collecting = False  # whether proposals are being collected for one batch; see begin_turns()
         self._has_collected = False  # whether wake() was called while proposals were being collected
+        self._has_peers = False
+        self._streak = Streak()  # only with peers
+        self._owes_commit = False  # whether followers have yet to learn the commit index; see end_turns()
         self._failure: BaseException | None = None  # the main task raises this error, which ends the server
         self._apply_work = Signal()  # wakes the task that applies entries
         self._applying = False  # whether _apply_in_background() is applying entries now
@@ -531,20 +535,32 @@ class Replica:
         if not self._has_collected:
             return
         self._has_collected = False
-        if self._failure is not None:
-            return
-        # A client that gets its answer now often sends its next write at once.  The append for that write can
-        # carry the new commit index, which gives a lone client a sixth more writes (benchmark "cluster").
-        # Otherwise, the main task sends the index in the next pass of the event loop.
+        # In a streak, the next write comes soon, and its append can carry the new commit index.  That saves
+        # each follower a message, and gives a lone client a sixth more writes (benchmark "cluster").  Outside
+        # a streak, the followers are told before the client, because tests often read from a follower next.
         node = self.core.node
-        node.expects_entries = self.core.has_proposals
-        try:
-            self._carry_out()
-        except BaseException as error:
-            self._fail(error)
+        node.expects_entries = self._owes_commit = self.expects_peers()
+        self._carry_out_here()
         node.expects_entries = False
-        if node.owes_appends():
-            self._work.set()
+
+    def expects_peers(self) -> bool:
+        """Return whether this member has peers and writes follow each other, but none waits for the disk."""
+        return self._streak.holds(self._clock.monotonic()) and not self._writer.is_busy
+
+    def end_pass(self) -> None:
+        """Send the commit index that :meth:`end_turns` has held back, because no write has come."""
+        if self._owes_commit:
+            self._owes_commit = False
+            if self.core.node.owes_appends():
+                self._carry_out_here()
+
+    def _carry_out_here(self) -> None:
+        """Call :meth:`_carry_out` outside the main task."""
+        if self._failure is None:
+            try:
+                self._carry_out()
+            except BaseException as error:
+                self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
         """Have the main task raise ``error``."""
@@ -569,6 +585,8 @@ class Replica:
                 self._status_changed()
             if ready is None:
                 break
+            if ready.entries and self._has_peers:
+                self._streak.extend(self._clock.monotonic())
             self._do(self._ready_steps(ready))
         if core.forwards:
             core.return_forwards(self._peers.forward(core.take_forwards()))
@@ -678,6 +696,7 @@ class Replica:
             positions = node.configurations_after(max(applied, node.log.base_index))
             urls |= configuration_changes.urls_of_added(node.log.slice(at, at)[0] for at in positions)
         urls.pop(node.id, None)
+        self._has_peers = bool(urls)
         self._peers.set_members(urls)
 
     # -- applying ------------------------------------------------------------------------------

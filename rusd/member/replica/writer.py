@@ -121,6 +121,11 @@ class LogWriter:
         """The number of bytes that this process has written to the log file."""
         return self._wal.bytes_written
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether :meth:`run` waits for a thread that uses the log."""
+        return self._thread_has_log
+
     def write(self, ready: Ready) -> bool:
         """Write and sync the batch in ``ready``, or begin to.
 

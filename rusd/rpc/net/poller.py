@@ -10,6 +10,9 @@ If few clients are active, the task also polls for a little while before it slee
 asleep and being woken costs as much as a request.  Meanwhile it yields the processor to other processes, one
 of which may be the client.  Where nothing comes in that time, it tries less and less often.
 
+A member of a cluster waits for its peers several times in each write.  While writes follow each other and no
+other task has work, the task sleeps in its own epoll, because a pass of Trio costs as much as a message.
+
 The answers of several turns are sent together, after the last of these turns.  To send wakes the client, and
 leaves little of the server's code and data in the processor's caches.  Sends that follow each other share
 these costs.
@@ -32,6 +35,7 @@ from typing import Final, Protocol
 
 import trio
 
+from rusd.base.tasks.neighbours import Neighbours
 from rusd.environment import Channel
 from rusd.rpc.http2.floods import no_time
 from rusd.rpc.net.flusher import Flushable
@@ -51,6 +55,12 @@ class BatchObserver(Protocol):
 
     def end_turns(self) -> None:
         """Those turns are over.  This must not raise."""
+
+    def expects_peers(self) -> bool:
+        """Return whether a message from another member will probably come very soon."""
+
+    def end_pass(self) -> None:
+        """No more turns follow before other tasks have run.  This must not raise."""
 
 
 class _Epoll(Protocol):
@@ -75,6 +85,11 @@ class _NoObserver:
 
     def end_turns(self) -> None: ...
 
+    def expects_peers(self) -> bool:
+        return False
+
+    def end_pass(self) -> None: ...
+
 
 _MOST_TURNS: Final = 128
 """Turns between two checkpoints, because other tasks need theirs too, above all the log's writer."""
@@ -91,6 +106,9 @@ _FEW_TURNS: Final = 2
 
 _POLLING_SECONDS: Final = 0.001
 """The longest time to poll for one batch.  After so long with polled batches, other tasks run, too."""
+
+_WAITING_SECONDS: Final = 0.002
+"""The same two times while the task sleeps in its own epoll, which it does only if other tasks are idle."""
 
 _MOST_POLLED_BATCHES: Final = 8
 """Other tasks also run after so many polled batches, because much of their work needs several passes."""
@@ -132,6 +150,7 @@ class Poller:
         self._batches_to_skip = 0  # before the next try
         self._next_yield = float("-inf")  # the earliest time to yield the processor
         self._epoll: _Epoll | None = None
+        self._neighbours: Neighbours | None = None  # made late, because it slows down each switch of tasks
 
     def _open(self) -> _Epoll | None:
         """Return the epoll, if the system has one.  It is opened late, because many pollers never run."""
@@ -147,17 +166,39 @@ class Poller:
         try:
             while True:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-                polled, since = 0, self._now()
-                while self._call_turns(epoll) and self._may_poll():
+                polled, since = 0, self._begin_pass()
+                while self._call_turns(epoll) and ((waits := self._may_wait()) or self._may_poll()):
                     polled += 1
+                    longest = _WAITING_SECONDS if waits else _POLLING_SECONDS
                     # Before the polling, so that the other tasks run while the client reads its answer.
-                    if polled > _MOST_POLLED_BATCHES or self._now() - since > _POLLING_SECONDS:
+                    if polled > _MOST_POLLED_BATCHES or self._now() - since > longest:
+                        self._observer.end_pass()
                         await trio.lowlevel.checkpoint()
-                        polled, since = 0, self._now()
-                    if not self._poll(epoll):
+                        polled, since = 0, self._begin_pass()
+                    if not (self._wait(epoll) if waits and self._may_wait() else self._poll(epoll)):
                         break
+                self._observer.end_pass()
         finally:
             self._close(epoll)
+
+    def _begin_pass(self) -> float:
+        """Note that this task runs again, and return the time."""
+        if self._neighbours is not None:
+            self._neighbours.begin_pass()
+        return self._now()
+
+    def _may_wait(self) -> bool:
+        """Return whether to sleep in the epoll, which lets no other task run."""
+        if not self._observer.expects_peers():
+            return False
+        if self._neighbours is None:
+            self._neighbours = Neighbours()
+        return self._neighbours.are_idle
+
+    def _wait(self, epoll: _Epoll) -> bool:
+        """Sleep in the epoll for a little while; return whether something can be read."""
+        self._ready.extend(epoll.poll(_WAITING_SECONDS, _MOST_TURNS))
+        return bool(self._ready)
 
     def _may_poll(self) -> bool:
         """Return whether to poll after this batch, and count the batch if not."""
@@ -271,6 +312,8 @@ class Poller:
         """Let every channel be waited for by its own task from now on."""
         for descriptor in list(self._attended):
             self._dismiss(descriptor)
+        if self._neighbours is not None:
+            self._neighbours.close()
         trio.lowlevel.notify_closing(epoll.fileno())
         epoll.close()
 

@@ -83,6 +83,11 @@ async def test_members_talk_over_sockets_with_one_poller_for_all_of_a_members_co
         def end_turns(self) -> None:
             story.append(")")
 
+        def expects_peers(self):
+            return True
+
+        def end_pass(self): ...
+
     class Box:
         def __init__(self, answer: Any) -> None:
             self.receive = answer

@@ -9,7 +9,7 @@ import trio
 
 from rusd.member.peers import PeerError
 from rusd.member.replica.forwarding import Forward
-from rusd.raft import EntryType
+from rusd.raft import EntryType, Message, MessageType
 from rusd.rpc.grpc import Code, StatusError
 from tests.support.task_order import seed_task_order
 
@@ -29,6 +29,19 @@ async def test_messages_arrive_whole_and_in_order(kit: Any, autojump_clock: Any)
         assert b.inbox.messages == sent[:2]
         assert c.inbox.messages == sent[2:]
         assert not a.inbox.lost
+
+
+async def test_an_acknowledgement_is_repeated_only_after_a_while(kit, autojump_clock):
+    def response(index, **fields):
+        return Message(type=MessageType.APPEND_RESPONSE, from_=1, to=2, term=1, index=index, **fields)
+
+    async with kit.running() as cluster:
+        a, b = await cluster.join(1, 2)
+        a.transport.send([response(5), response(5), response(6), response(6, reject=True), response(6)])
+        await trio.sleep(0.1)
+        a.transport.send([response(6)])
+        await trio.sleep(0.1)
+        assert b.inbox.messages == [response(5), response(6), response(6, reject=True), response(6)]
 
 
 async def test_what_is_sent_in_one_turn_leaves_in_it(kit: Any, autojump_clock: Any) -> None:

@@ -170,6 +170,11 @@ async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
         def end_turns(self) -> None:
             peer.send(b"x")
 
+        def expects_peers(self):
+            return False
+
+        def end_pass(self): ...
+
     def turn() -> bool:
         channel.try_receive(1)
         turns.append(passes)
@@ -184,6 +189,55 @@ async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
         passes += 1
     # Trio runs the tasks of a pass in random order, so two passes of the poller can have the same number.
     assert 1 < max(Counter(turns).values()) <= 2 * most_turns
+
+
+@pytest.mark.parametrize("has_busy_neighbour", [False, True])
+async def test_it_sleeps_in_its_own_epoll_only_while_no_other_task_has_work(
+    nursery, pairs, monkeypatch, has_busy_neighbour
+):
+    channel, peer = pairs[0]
+    done, story = trio.Event(), []
+
+    class Epoll:
+        def __init__(self, real=select.epoll):
+            self._real = real()
+
+        def __getattr__(self, name):
+            return getattr(self._real, name)
+
+        def poll(self, timeout, most):
+            story.extend(["sleep"] * (timeout > 0))
+            return self._real.poll(timeout, most)
+
+    class Member:
+        def begin_turns(self): ...
+
+        def end_turns(self):
+            peer.send(b"x")
+
+        def expects_peers(self):
+            return True
+
+        def end_pass(self):
+            story.append("end of pass")
+
+    def turn():
+        channel.try_receive(1)
+        story.append("turn")
+        if story.count("turn") == 100:
+            done.set()
+        return not done.is_set()
+
+    monkeypatch.setattr(select, "epoll", Epoll)
+    poller = Poller(Member())
+    nursery.start_soon(poller.run)
+    nursery.start_soon(poller.attend, channel, turn)
+    peer.send(b"x")
+    while has_busy_neighbour and not done.is_set():
+        await trio.lowlevel.checkpoint()
+    await done.wait()
+    assert ("sleep" in story) is not has_busy_neighbour
+    assert story.count("end of pass") >= 10
 
 
 @pytest.mark.parametrize(("yield_seconds", "expected"), [(0.0001, 50), (0.003, 1)])
