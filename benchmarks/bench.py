@@ -54,6 +54,7 @@ class Sizes:
     deleted: int = 100_000  # "growth": keys that are deleted with one request
     missed: int = 200_000  # "catch-up": writes while the member is down
     kills: int = 7  # "failover"
+    slow_puts: int = 6  # "slow-links": puts of each size
     settle_seconds: float = 2.0
 
 
@@ -72,6 +73,7 @@ QUICK = Sizes(
     grown=10_000,
     missed=15_000,
     kills=2,
+    slow_puts=1,
     deleted=1_000,
     settle_seconds=0.5,
 )
@@ -99,10 +101,10 @@ class Bench:
         self._servers += 1
         return Server(subject, self.folder / f"server-{self._servers}")
 
-    def cluster(self, subject: Subject) -> Cluster:
+    def cluster(self, subject: Subject, peer_urls: Sequence[str] = ()) -> Cluster:
         """Return a new cluster of three members, which are not started yet."""
         self._servers += 1
-        return Cluster(subject, self.folder / f"cluster-{self._servers}")
+        return Cluster(subject, self.folder / f"cluster-{self._servers}", peer_urls)
 
     def calls(self, of_a_full_run: int) -> int:
         """Return how many calls to make.  ``of_a_full_run`` is their number in a full run."""

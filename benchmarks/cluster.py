@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import subprocess
+import sys
 from collections.abc import Iterator
 
 from benchmarks.bench import Bench, Part, Shape
@@ -17,6 +20,7 @@ READERS = Shape(64, 1)
 # Numbers of calls that take about four seconds.
 _WRITES = {Shape(1, 1): 4_000, Shape(16, 1): 20_000, Shape(64, 1): 30_000, Shape(4, 64): 60_000}
 _READS = 60_000
+_LONE_WRITES = 1_500
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
@@ -42,8 +46,36 @@ def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
             raise BenchmarkError("another leader was elected during the measurement")
 
 
+def measure_lone_writer(bench: Bench, subject: Subject) -> Iterator[Reading]:
+    """Puts of one client through the leader and through a follower, also on a busy machine."""
+    with bench.cluster(subject) as cluster:
+        leader = cluster.leader()
+        ways = {"the leader": leader, "a follower": cluster.followers()[0]}
+        calls = bench.calls(_LONE_WRITES)
+        for loops, beside in ((0, ""), (2, ", beside two busy loops")):
+            for way, member in ways.items():
+                with _busy_loops(loops):
+                    outcome = _run(bench, cluster.through(member), "put", Shape(1, 1), calls, keys=calls // 2)
+                yield from readings(f"cluster: PUT 1x1 through {way}{beside}", outcome, TABLE)
+        if cluster.leader() is not leader:
+            raise BenchmarkError("another leader was elected during the measurement")
+
+
+@contextlib.contextmanager
+def _busy_loops(count: int) -> Iterator[None]:
+    """Run processes that only compute.  They also end when this process does."""
+    loop = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: sum(range(100_000))"
+    with contextlib.ExitStack() as stack:
+        for _ in range(count):
+            stack.callback(stack.enter_context(subprocess.Popen([sys.executable, "-c", loop])).kill)
+        yield
+
+
 def _run(bench: Bench, target: Through, op: str, shape: Shape, calls: int, **flags: Flag) -> Outcome:
     return run_calls(bench, target, op, shape, calls=calls, warmup=round(calls * WARMUP_SHARE), **flags)
 
 
-PARTS = (Part("cluster", "three members: PUT; GET through the leader and through a follower", measure),)
+PARTS = (
+    Part("cluster", "three members: PUT; GET through the leader and through a follower", measure),
+    Part("lone-writer", "three members: one client's PUT, also on a busy machine", measure_lone_writer),
+)

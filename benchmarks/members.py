@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from types import TracebackType
@@ -26,22 +27,25 @@ _STATUS = "/etcdserverpb.Maintenance/Status"
 
 @attrs.frozen
 class Status:
-    """The answer to a Status call: ids of the member and its leader, and the applied index."""
+    """The answer to a Status call: ids of the member and its leader, the applied index and the term."""
 
     member: int
     leader: int
     applied: int
+    term: int
 
 
 class Cluster:
     """Three members.
 
     As a context manager, it starts them and waits for a leader.  Afterwards it kills them and
-    deletes their data.
+    deletes their data.  The members advertise ``peer_urls``, if these are given.
     """
 
-    def __init__(self, subject: Subject, folder: Path) -> None:
+    def __init__(self, subject: Subject, folder: Path, peer_urls: Sequence[str] = ()) -> None:
         self.members = [Server(subject, folder / f"n{number}", f"n{number}") for number in range(SIZE)]
+        for member, url in zip(self.members, peer_urls, strict=False):
+            member.advertised_peer_url = url
         for member in self.members:
             member.initial_cluster = [f"{each.name}={each.peer_url}" for each in self.members]
 
@@ -129,4 +133,4 @@ async def status(member: Server, timeout: float = 1.0) -> Status | None:
             answer = rpc_pb2.StatusResponse.FromString(await client.unary(_STATUS, request, timeout=timeout))
     except (StatusError, OSError):
         return None
-    return Status(answer.header.member_id, answer.leader, answer.raftAppliedIndex)
+    return Status(answer.header.member_id, answer.leader, answer.raftAppliedIndex, answer.raftTerm)

@@ -102,7 +102,7 @@ def _line(cells: Sequence[str]) -> str:
 def _number(value: float | None, unit: str) -> str:
     if value is None:
         return NOTHING
-    text = significant(value)
+    text = f"{value:,.0f}" if not unit and value == int(value) else significant(value)  # a count
     return f"{text}{unit}" if unit.startswith("/") else f"{text} {unit}".rstrip()
 
 

@@ -12,6 +12,7 @@ from benchmarks import (
     member_down,
     memory,
     new_cluster,
+    slow_links,
     start,
     tls,
     watches,
@@ -30,5 +31,6 @@ PARTS: tuple[Part, ...] = (
     *growth.PARTS,
     *new_cluster.PARTS,
     *cluster.PARTS,
+    *slow_links.PARTS,
     *member_down.PARTS,
 )

@@ -168,7 +168,7 @@ def test_a_quick_run_measures_rusd(tmp_path: Path, capsys: pytest.CaptureFixture
 def test_a_quick_run_measures_a_cluster(tmp_path: Path) -> None:
     program("go")
     written = tmp_path / "readings.json"
-    parts = "cluster,failover,catch-up-idle,catch-up"
+    parts = "cluster,lone-writer,slow-links,failover,catch-up-idle,catch-up"
     words = ["--quick", "--pure", "--servers=rusd", f"--only={parts}", "--clients=4x64"]
     assert command.main([*words, f"--json={written}", f"--directory={tmp_path}"]) == 0
     readings = {
@@ -178,6 +178,9 @@ def test_a_quick_run_measures_a_cluster(tmp_path: Path) -> None:
     for row in ("PUT 4x64", "GET 64x1 through the leader", "GET 64x1 through a follower"):
         assert readings[f"cluster: {row}", "calls"] > 0
         assert readings[f"cluster: {row}, deadline and token", "calls"] > 0
+    assert readings["cluster: PUT 1x1 through a follower, beside two busy loops", "calls"] > 0
+    assert readings["1 Mbit/s, 100 ms, 400,000 bytes", "time of a put"] > 3200
+    assert readings["1 Mbit/s, 100 ms, 400,000 bytes", "elections"] == 0
     assert readings["time to the first write through another member, longest", ""] > 0
     assert readings["time until it has caught up, without load", ""] > 0
     assert readings["time until it has caught up, while clients write", ""] > 0
