@@ -52,7 +52,7 @@ MODULES_FOR_LATER = (
     "rusd.rpc.net.http1",
     "rusd.rpc.net.web",
     "rusd.rpc.net.websocket",
-    "rusd.member.peers.channel",
+    "rusd.member.peers.peer",
 )
 """Modules that are imported by the first request that needs them, for example a snapshot."""
 

@@ -7,6 +7,7 @@ module outside of :mod:`rusd.config` reads it from a ``config``, for more than a
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -100,7 +101,7 @@ def test_a_flag_without_effect_is_accepted_with_a_warning(name: str, ask: Ask) -
 @pytest.mark.parametrize("name", GATES)
 def test_a_feature_gate_is_used_or_says_that_it_has_no_effect(name: str) -> None:
     sources = [path for path in PACKAGE.rglob("*.py") if PACKAGE / "config" not in path.parents]
-    used = any(f'"{name}" in ' in path.read_text() for path in sources)
+    used = any(re.search(f'"{name}" (not )?in ', path.read_text()) for path in sources)
 
     assert used != bool(GATES[name].no_effect)
 
