@@ -27,7 +27,7 @@ def tasks(url: str) -> str:
 def paths(tree: str) -> set[str]:
     """Return each task with its ancestors, without the ports and names that differ from run to run."""
     found, above = set(), []
-    for line in re.sub(r"[\d.]+:\d+|(?<=replicate to )\w+", "X", tree).splitlines():
+    for line in re.sub(r"[\d.]+:\d+|(?<=replicate to )\w+|(?<=heartbeats to )\w+", "X", tree).splitlines():
         name = line.lstrip("│├└─ ")
         above[(len(line) - len(name)) // 3 :] = [re.sub(r" \(\d+ tasks\)", "", name)]
         found.add(" / ".join(above))
