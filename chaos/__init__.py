@@ -8,8 +8,10 @@ Start reading with ``runs/run``.  Each row imports only from the rows under it:
 ``reports/``
     The HTML page with the result, the film, and JUnit XML.
 ``runs/``
-    One complete run: start a cluster, send requests, play faults, let it recover.  ``shrink`` searches for
-    the smallest set of faults that still fails.
+    One complete run: start a cluster, send requests, play faults, let it recover.  ``aiming`` makes such a
+    run for each scenario, and ``shrink`` searches for the smallest set of faults that still fails.
+``scenarios/``
+    Short stories that each aim at one promise.
 ``checkers/``
     The checks that compare the history with the model.
 ``faults/``, ``workloads/``
@@ -30,6 +32,7 @@ To extend it:
 * A fault is a class in ``faults/``.  Its method ``plan`` makes all random choices, so that the same seed
   always leads to the same faults.  Its method ``play`` starts the fault, waits, and ends it in a ``finally``
   block.  A row in ``faults/preview.py`` describes its plan.
+* A scenario is an async function in ``scenarios/``: see ``docs/chaos/scenarios.md``.
 * A workload is an async function in ``workloads/``.  It takes a client session and a random number generator.
 * A check is a function that takes the history of a run and returns the errors that it finds.  Add it to the
   list in ``checkers/judge.py``.

@@ -11,49 +11,55 @@ import argparse
 import math
 import os
 import random
+import re
 import shlex
 import shutil
 import signal
 import sys
 import tempfile
 import traceback
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import TypeVar
 
 import attrs
 import trio
 
 from rusd.base.arguments import Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
-from rusd.teaching import viewer
 
 from . import history
 from .checkers.judge import Verdict, judge
-from .checkers.repeats import find_doubts
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
 from .faults.schedule import format_selection, parse_selection
 from .members.server import NoServerError, find_server
-from .reports import recording, report
+from .reports.junit import write_junit
+from .reports.results import REPORT, as_played, indented, tell_findings, tell_played, tell_result, write_pages
+from .runs.aiming import Aiming
 from .runs.progress import Progress
-from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, run
-from .runs.shrink import MOST_RUNS, Failure, Search, Trial, describe, find_failure
-from .words import alike, counted, listed
+from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, run
+from .runs.shrink import MOST_RUNS, Failure, Search, Trial, find_failure
+from .scenarios import SCENARIOS, Scenario
+from .scenarios.base import ScenarioError
+from .scenarios.files import load
+from .words import counted, listed
 from .workloads import WORKLOADS
 
 PASSED, BROKEN, NOTHING = 0, 1, 2
-SHOWN = 20
-SHOWN_DOUBTS = 3
-REPORT = "report.html"
-RECORDING = "recording.html"
 TRIAL, SMALLEST = "trial", "smallest"
 """The subfolders of ``--shrink``: for the current run, and for the smallest one that has failed."""
 COMMAND_SECONDS = 600.0
+_NOT_REPEATED = ("--shrink", "--only", "--duration", "--scenarios", "--junit")
+"""The options that a command loses if it repeats only a part of a test."""
+_T = TypeVar("_T")
 
 EPILOG = """\
 Examples:
-  rusd chaos --duration 30s                       test three members of rusd
+  rusd chaos                                      test rusd: scenarios, then random faults
+  rusd chaos --duration 30s                       play only random faults
+  rusd chaos --scenarios deposed-leader           play one scenario
   rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
   rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
   rusd chaos --command ./my-tests.sh              test your own program
@@ -119,6 +125,7 @@ def make_parser() -> Parser:
         help="where to write the report, the history and the logs; a folder that is not empty gets a new"
         " subfolder (default: a temporary folder)",
     )
+    add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
     add(
         "--shrink",
         nargs="?",
@@ -160,20 +167,28 @@ def _add_cluster_flags(parser: Parser) -> None:
 
 def _add_fault_flags(parser: Parser) -> None:
     add = parser.add_argument_group("the faults").add_argument
+    scenarios = add(
+        "--scenarios",
+        metavar="NAMES",
+        help="play these scenarios, written like --faults, or those in your FILE.py; random faults then"
+        " follow only with --faults or --duration (default: all, or none with --faults, --only, --duration,"
+        " --command or --serve-clients)",
+    )
+    offer(scenarios, lambda: ["all", "none", *SCENARIOS])
     add(
         "--duration",
         metavar="TIME",
         type=seconds,
-        help="how long the test runs, such as 30, 30s or 5m (default: 60s, or at most 10m with --command)",
+        help="how long the random faults go on, such as 30, 30s or 5m (default: 60s, or at most 10m with"
+        " --command)",
     )
     faults = add(
         "--faults",
         metavar="NAMES",
-        default="all",
         help="names with commas between them, or all, or none; all,-kill is all except kill (default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
-    add("--list-faults", action="store_true", help="list all faults and workloads")
+    add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
     add(
         "--seed",
         metavar="N",
@@ -196,18 +211,24 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
     is_random = options.seed is None
     if is_random:
         options.seed = random.SystemRandom().randrange(1_000_000)
+    if options.junit is not None and (options.junit.is_dir() or not os.access(options.junit.parent, os.W_OK)):
+        parser.error(f"--junit needs a file that can be written, not {options.junit}")
     try:
         settings = _settings(options, replay_command(given, options.seed))
-        impossible = obstacles([fault.name for fault in settings.faults], settings.server)
+        scenarios, has_random_faults = _parts(options)
+        impossible = obstacles([fault.name for fault in settings.faults], settings.server, tls=settings.tls)
         left_out = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
         possible = [fault for fault in settings.faults if fault.name not in impossible]
         settings = attrs.evolve(settings, faults=possible)
         plans = settings.plans
     except (ValueError, NoServerError) as error:
         parser.error(str(error))
+    except ScenarioError as error:
+        return _give_up(str(error), options.junit, progress)
+    if not (has_random_faults or options.show_schedule):
+        settings, left_out = attrs.evolve(settings, duration=0.0, faults=(), workloads=()), []
     if left_out and not possible:
-        progress.say("\n  ".join(["NOT RUN: none of these faults is possible", *left_out]), is_error=True)
-        return NOTHING
+        return _give_up("\n".join(["none of these faults is possible", *left_out]), options.junit, progress)
     if options.show_schedule:
         for line in left_out:
             progress.say(line, is_error=True)
@@ -216,6 +237,20 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         for line in preview(plans, settings.nodes):
             progress.say(line)
         return PASSED
+    return _start(parser, options, given, settings=settings, scenarios=scenarios, left_out=left_out)
+
+
+def _start(
+    parser: Parser,
+    options: argparse.Namespace,
+    given: Sequence[str],
+    *,
+    settings: Settings,
+    scenarios: Sequence[Scenario],
+    left_out: Sequence[str],
+) -> int:
+    """Play a valid command line in a new folder, and return the exit status."""
+    progress = Progress()
     try:
         folder = _new_folder(options.report)
     except OSError as error:
@@ -225,17 +260,60 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
     for line in left_out:
         progress.say(line)
+    test = _Test(attrs.evolve(settings, folder=folder), given, progress)
     try:
         with _terminate_as_interrupt():
-            return _run_in(attrs.evolve(settings, folder=folder), given, options.shrink, progress)
+            status = test.play(scenarios, options.shrink)
+            if options.junit is not None:
+                write_junit(options.junit, test.results, folder)
+            return status
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs of this tool.  They must not lead to exit status 1, which means that the
         # cluster has broken a promise.
-        progress.say(f"NOT RUN: {_indented(_reason(error, progress))}", is_error=True)
-        return NOTHING
+        return _give_up(_reason(error, progress), options.junit, progress, test.results, folder)
     finally:
-        if options.report is None and not (folder / REPORT).exists():
+        has_failed = any(one.outcome == history.VIOLATED for one in test.results)
+        if options.report is None and not has_failed and not (folder / REPORT).exists():
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _give_up(
+    reason: str,
+    junit: Path | None,
+    progress: Progress,
+    results: Sequence[history.Played] = (),
+    folder: Path = Path(),
+) -> int:
+    progress.say(f"NOT RUN: {indented(reason)}", is_error=True)
+    if junit is not None:
+        with suppress(OSError):  # that may be the reason
+            write_junit(junit, results, folder, reason)
+    return NOTHING
+
+
+def _parts(options: argparse.Namespace) -> tuple[list[Scenario], bool]:
+    """Return the scenarios, and whether random faults follow.  Choosing one part leaves out the other."""
+    about_faults = (options.faults, options.only, options.duration, options.command)
+    wants_faults = options.serve_clients or any(value is not None for value in about_faults)
+    if options.scenarios is None:
+        return [] if wants_faults else list(SCENARIOS.values()), True
+    scenarios = choose_scenarios(options.scenarios)
+    return scenarios, wants_faults or not scenarios
+
+
+def choose_scenarios(text: str) -> list[Scenario]:
+    """Return the scenarios that ``text`` selects.  It is as for :func:`choose`, and may have files.
+
+    Raises :class:`ValueError` and :class:`ScenarioError`.
+    """
+    names, own = [], []
+    for word in (part.strip() for part in text.split(",")):
+        if found := re.fullmatch(r"(.+\.py)(?::(.+))?", word):
+            known = load(found[1])
+            own += [known[name] for name in choose(found[2] or "all", known, "scenario")]
+        else:
+            names.append(word)
+    return [*(SCENARIOS[name] for name in choose(",".join(names), SCENARIOS, "scenario")), *own]
 
 
 def _settings(options: argparse.Namespace, command: str) -> Settings:
@@ -258,7 +336,7 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         raise ValueError("--shrink must start your application again and again, so give it as --command")
     faults = [
         FAULTS[name]
-        for name in choose(options.faults, FAULTS)
+        for name in choose("all" if options.faults is None else options.faults, FAULTS)
         if (options.tls or name not in TLS_FAULTS) and (serve_clients or name not in APPLICATION_FAULTS)
     ]
     wanted = "none" if serve_clients else options.workloads or "all"
@@ -312,31 +390,91 @@ def _new_folder(chosen: Path | None) -> Path:
         number += 1
 
 
-def _run_in(settings: Settings, given: Sequence[str], shrink_runs: int | None, progress: Progress) -> int:
-    happened, verdict = _play(settings, progress)
-    _write_pages(happened, verdict, settings.folder)
-    _tell_findings(happened, verdict, progress)
-    if shrink_runs and (failure := find_failure(happened, verdict)) is not None:
-        progress.say(f"Shrinking, with at most {counted(shrink_runs, 'run')}.  Ctrl-C keeps the best so far.")
-        shrunk = _Shrinking(settings, given, failure, progress).search(shrink_runs)
-        happened.records.append(shrunk)
-        with (settings.folder / HISTORY).open("a") as file:
-            file.write(history.to_line(shrunk))
-        _write_pages(happened, verdict, settings.folder)
-    elif shrink_runs:
-        progress.say("  The run has not failed, so there is nothing to shrink.")
-    return _tell_result(happened, verdict, settings.folder, progress)
+class _Test:
+    """All that one command line plays.  ``results`` has the parts that have ended."""
+
+    def __init__(self, settings: Settings, given: Sequence[str], progress: Progress) -> None:
+        self.results: list[history.Played] = []
+        self._settings = settings
+        self._given = given
+        self._progress = progress
+
+    def play(self, scenarios: Sequence[Scenario], shrink_runs: int | None) -> int:
+        """Play the scenarios, and then the random faults if they have a duration.  Return the exit status."""
+        settings, progress = self._settings, self._progress
+        later: list[history.Record] = []
+        if scenarios:
+            aiming = Aiming(settings, self._command_of, self._keep, self._tell)
+            later += trio.run(_until_terminated, aiming.play, scenarios, progress)
+        if settings.duration:
+            happened, verdict = _play(settings, progress)
+            write_pages(happened, verdict, settings.folder)
+            self.results.append(as_played(verdict))
+            if scenarios:
+                tell_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
+            tell_findings(happened, verdict, progress)
+            later += self._shrink(happened, verdict, shrink_runs)
+        else:
+            happened, later = history.History(), [head(settings), *later]
+        if later:
+            happened.records += later
+            with (settings.folder / HISTORY).open("a") as file:
+                file.writelines(map(history.to_line, later))
+            verdict = judge(happened)
+            write_pages(happened, verdict, settings.folder)
+        tell_result(happened, verdict, settings.folder, progress)
+        return _status(verdict)
+
+    def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:
+        if runs and (failure := find_failure(happened, verdict)) is not None:
+            self._progress.say(
+                f"Shrinking, with at most {counted(runs, 'run')}.  Ctrl-C keeps the best so far."
+            )
+            return [_Shrinking(self._settings, self._given, failure, self._progress).search(runs)]
+        if runs:
+            self._progress.say("  The run has not failed, so there is nothing to shrink.")
+        return []
+
+    def _command_of(self, scenario: Scenario) -> str:
+        others = ("--faults", "--command", "--serve-clients", "--workloads", "--report")
+        kept = _without(self._given, *_NOT_REPEATED, *others)
+        return replay_command([*kept, f"--scenarios={scenario.selector}"], self._settings.seed)
+
+    def _keep(self, happened: history.History, verdict: Verdict, settings: Settings) -> str:
+        write_pages(happened, verdict, settings.folder)
+        _tidy(verdict, settings.folder)
+        return REPORT
+
+    def _tell(self, played: history.Played) -> None:
+        self.results.append(played)
+        tell_played(played, self._settings.folder, self._progress)
+
+
+def _status(verdict: Verdict) -> int:
+    return BROKEN if verdict.violations else NOTHING if verdict.untested else PASSED
 
 
 def _play(settings: Settings, progress: Progress) -> tuple[history.History, Verdict]:
     """Run the test and check it."""
-    happened = trio.run(_run_until_terminated, settings, progress)
+    happened = trio.run(_until_terminated, run, settings, progress)
     progress.begin("checking")
     verdict = judge(happened)
-    if not verdict.violations:
-        for data in settings.folder.glob(f"{MEMBERS}/*/data"):
-            shutil.rmtree(data, ignore_errors=True)  # keep the logs; the data only helps after a failure
+    _tidy(verdict, settings.folder)
     return happened, verdict
+
+
+def _tidy(verdict: Verdict, folder: Path) -> None:
+    if not verdict.violations:
+        for data in folder.glob(f"{MEMBERS}/*/data"):
+            shutil.rmtree(data, ignore_errors=True)  # keep the logs; the data only helps after a failure
+
+
+def _without(given: Sequence[str], *options: str) -> list[str]:
+    """Return the command line ``given`` without these options and their values."""
+    dropped = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for option in options:
+        dropped.add_argument(option, nargs="?")
+    return dropped.parse_known_args(make_parser().with_usual_names(given))[1]
 
 
 class _Shrinking:
@@ -387,7 +525,7 @@ class _Shrinking:
         happened, verdict = _play(settings, self._progress)
         failure = find_failure(happened, verdict, self._failure.kind)
         if failure is not None:
-            _write_pages(happened, verdict, self._folder)
+            write_pages(happened, verdict, self._folder)
         names = listed(f"{plan.fault} at {plan.at:.1f} s" for plan in settings.schedule) or "no fault"
         result = "failed" if failure else "failed in another way" if verdict.violations else "did not fail"
         self._progress.say(f"  run {self._count} with {names}: {result}")
@@ -398,28 +536,28 @@ class _Shrinking:
         self._folder.rename(self._settings.folder / SMALLEST)
 
     def _command(self, trial: Trial) -> str:
-        replaced = argparse.ArgumentParser(add_help=False)
-        for option in ("--shrink", "--only", "--duration"):
-            replaced.add_argument(option, nargs="?")
-        _, kept = replaced.parse_known_args(make_parser().with_usual_names(self._given))
+        kept = _without(self._given, *_NOT_REPEATED)
         words = [*kept, f"--duration={trial.duration:g}", f"--only={format_selection(trial.only)}"]
         return replay_command(words, self._settings.seed)
 
 
 @contextmanager
 def _terminate_as_interrupt(handler: Callable[..., object] = signal.default_int_handler) -> Iterator[None]:
-    """Let SIGTERM end the block as Ctrl-C does, so that no server and no data is left."""
-    before = signal.signal(signal.SIGTERM, handler)
+    """Let SIGTERM and SIGHUP end the block as Ctrl-C does, so that no process and no data is left."""
+    is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    numbers = [signal.SIGTERM] if is_under_nohup else [signal.SIGTERM, signal.SIGHUP]
+    before = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, former in before.items():
+            signal.signal(number, former)
 
 
-async def _run_until_terminated(settings: Settings, progress: Progress) -> history.History:
+async def _until_terminated(work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
     token = trio.lowlevel.current_trio_token()
     with trio.CancelScope() as scope, _terminate_as_interrupt(lambda *_: token.run_sync_soon(scope.cancel)):
-        return await run(settings, progress)
+        return await work(*arguments)
     raise KeyboardInterrupt
 
 
@@ -427,7 +565,7 @@ def _reason(error: BaseException, progress: Progress) -> str:
     """Return why a run has no result.  Print the traceback if this is a bug of this tool."""
     if BaseExceptionGroup("", [error]).subgroup(KeyboardInterrupt) is not None:
         return "interrupted"
-    if not isinstance(error, NotStartedError):
+    if not isinstance(error, NotStartedError | ScenarioError):
         progress.say("".join(traceback.format_exception(error)).rstrip(), is_error=True)
     return str(error)
 
@@ -438,52 +576,13 @@ def _check(file: Path) -> int:
         with file.open() as lines:
             happened = history.read(lines)
         verdict = judge(happened)
-        _write_pages(happened, verdict, folder)
+        write_pages(happened, verdict, folder)
     except (OSError, UnicodeDecodeError, history.FormatError) as error:
         progress.say(f"NOT CHECKED: {error}", is_error=True)
         return NOTHING
-    _tell_findings(happened, verdict, progress)
-    return _tell_result(happened, verdict, folder, progress)
-
-
-def _write_pages(happened: history.History, verdict: Verdict, folder: Path) -> None:
-    command = "" if verdict.run is None else verdict.run.command
-    pages = {
-        REPORT: report.render(happened, verdict, command, recording=RECORDING),
-        RECORDING: viewer.page(recording.record(happened, verdict, back=REPORT)),
-    }
-    for name, page in pages.items():
-        (folder / name).write_text(page, encoding="utf-8", errors="replace")
-
-
-def _tell_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:
-    groups = alike(verdict.to_show, lambda violation: f"{violation.rule} {violation.text}")
-    for first, *others in groups[:SHOWN]:
-        at = "" if first.at is None else f" at {first.at:.3f} s"
-        more = f", and {len(others)} more like it" if others else ""
-        progress.say(f"  {first.rule}{at}{more}: {_indented(first.text)}")
-    if groups[SHOWN:]:
-        progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
-    doubts = find_doubts(happened)[:SHOWN_DOUBTS] if verdict.violations else []
-    for noticed in (*verdict.refusals, *verdict.troubles, *doubts):
-        progress.say(f"  noticed: {_indented(str(noticed))}")
-
-
-def _indented(text: str) -> str:
-    """Indent all lines but the first, so that none from a member's log looks like a line of this tool."""
-    return text.replace("\n", "\n      ")
-
-
-def _tell_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> int:
-    """Print the last lines, and return the exit status."""
-    for shrunk in happened.of(history.Shrunk):
-        progress.say(f"  shrunk:  {describe(shrunk)}")
-        progress.say(f"           {shrunk.command}")
-    progress.say(f"  report:  {folder / REPORT}")
-    if verdict.run is not None and verdict.run.command:
-        progress.say(f"  again:   {verdict.run.command}")
-    progress.say(verdict.line())
-    return BROKEN if verdict.violations else NOTHING if verdict.untested else PASSED
+    tell_findings(happened, verdict, progress)
+    tell_result(happened, verdict, folder, progress)
+    return _status(verdict)
 
 
 def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
@@ -512,6 +611,9 @@ def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
 
 
 def _list(progress: Progress) -> int:
+    progress.say("scenarios:")
+    for scenario in SCENARIOS.values():
+        progress.say(f"  {scenario.name:20} {scenario.title}")
     progress.say("faults:")
     for fault in FAULTS.values():
         progress.say(f"  {fault.name:12} {fault.summary}")

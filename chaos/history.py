@@ -32,6 +32,11 @@ STALL = "stall"
 """The name of a fault that was not planned: this tool could not run for a while."""
 COMMAND = "command"
 """The rule that the command of the user must succeed."""
+EXIT = "exit"
+"""The rule that no member exits without a fault."""
+HELD, VIOLATED, NOT_REACHED, LEFT_OUT = "held", "violated", "not reached", "left out"
+MARKS = {HELD: "✓", VIOLATED: "✗", NOT_REACHED: "?", LEFT_OUT: "-"}
+"""The outcomes of a scenario, and their signs."""
 ALLOWED, FORBIDDEN = "allowed", "forbidden"
 """Notes of operations for the check of access control: whether the user has the right to them."""
 
@@ -42,6 +47,8 @@ class Run:
 
     With an ``application``, the clients of a user change keys.  Their requests are :class:`Call`
     records, which the checks do not judge.  ``flags`` are those that the user has given to every member.
+    ``scenario`` is the title of the scenario that was played in place of random faults.  ``duration`` is 0 if
+    the history only sums up scenarios, in :class:`Played` records.
     """
 
     seed: int
@@ -56,6 +63,8 @@ class Run:
     application: bool = False
     stale_reads: bool = False
     flags: tuple[str, ...] = ()
+    scenario: str = ""
+    is_rusd: bool = False
 
 
 @attrs.frozen(cache_hash=True)
@@ -292,6 +301,40 @@ class Shrunk:
     cut_short: str = ""
 
 
+@attrs.frozen
+class Aim:
+    """How often the scenario of this history has ``reached`` its situation, or else why it has ``missed``."""
+
+    reached: str
+    missed: str = ""
+
+
+@attrs.frozen
+class Played:
+    """The result of a scenario, which has had a cluster and a history of its own.
+
+    ``outcome`` is ``HELD``, ``VIOLATED``, ``NOT_REACHED`` or ``LEFT_OUT``.  ``detail`` says how often the
+    situation was reached, what broke the ``rule``, or why nothing was shown.  ``report`` is the relative
+    path of its page, and ``command`` repeats it alone.
+    """
+
+    name: str
+    title: str
+    outcome: str
+    detail: str
+    rule: str = ""
+    seconds: float = 0.0
+    report: str = ""
+    command: str = ""
+
+    @property
+    def summary(self) -> str:
+        """The detail, as it is shown next to the title."""
+        if self.outcome in (NOT_REACHED, LEFT_OUT):
+            return f"{self.outcome}, because {self.detail}"
+        return f"{self.rule}: {self.detail}" if self.rule else self.detail
+
+
 Record = (
     Run
     | Operation
@@ -311,6 +354,8 @@ Record = (
     | Traffic
     | Output
     | Shrunk
+    | Aim
+    | Played
 )
 
 _R = TypeVar("_R")

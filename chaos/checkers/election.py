@@ -12,7 +12,7 @@ from .verdict import Violation
 
 def check(history: History) -> list[Violation]:
     """Compare the leaders that all members have named for each term."""
-    if any(run.server != "rusd" for run in history.of(Run)):
+    if any(run.server != "rusd" and not run.is_rusd for run in history.of(Run)):
         return []
     leaders: dict[int, Status] = {}
     violations = []

@@ -7,7 +7,7 @@ from collections import Counter
 
 import attrs
 
-from ..history import IMPOSSIBLE, End, Fault, History, Load, Run, Trouble
+from ..history import HELD, IMPOSSIBLE, MARKS, VIOLATED, Aim, End, Fault, History, Load, Played, Run, Trouble
 from ..words import alike, counted
 from . import access, durability, election, hashes, lease, linearize, lock, log, replay, totals, watch
 from .usage import Usage, describe_outcomes, why_untested
@@ -20,7 +20,8 @@ class Verdict:
 
     ``faults`` are the names of those that have happened, and ``seconds`` is how long the clients really
     ran.  ``usage`` is that of an application.  ``untested`` says why a run without violations proves nothing.
-    ``refusals`` say which faults turned out to be impossible, and why.
+    ``refusals`` say which faults turned out to be impossible, and why.  ``scenarios`` are those that were
+    played before the run.  If the run is itself a scenario, ``reached`` counts its situations.
     """
 
     run: Run | None
@@ -32,6 +33,8 @@ class Verdict:
     usage: Usage | None = None
     untested: str = ""
     refusals: tuple[str, ...] = ()
+    scenarios: tuple[Played, ...] = ()
+    reached: str = ""
 
     @property
     def passed(self) -> bool:
@@ -55,16 +58,39 @@ class Verdict:
         return lost + [one for one in ordered if one not in lost]
 
     @property
+    def is_summary(self) -> bool:
+        """Whether there were only scenarios, and no random faults."""
+        return bool(self.scenarios) and self.run is not None and not self.run.duration
+
+    @property
+    def unplayed(self) -> list[str]:
+        """The kinds of random fault that were chosen, but were not drawn or had no effect."""
+        if self.run is None or self.run.scenario:
+            return []
+        return [name for name in self.run.faults if name not in self.faults]
+
+    @property
     def work(self) -> str:
         """How much the clients have done, in words."""
+        parts = []
+        if self.scenarios:
+            counts = Counter(one.outcome for one in self.scenarios)
+            outcomes = ", ".join(f"{counts[outcome]} {outcome}" for outcome in MARKS if counts[outcome])
+            parts.append(f"{counted(len(self.scenarios), 'scenario')} ({outcomes})")
         if self.usage is not None:
-            return str(self.usage)
-        return f"{counted(self.outcomes.total(), 'operation')} ({describe_outcomes(self.outcomes)})"
+            parts.append(str(self.usage))
+        elif not self.is_summary:
+            parts.append(
+                f"{counted(self.outcomes.total(), 'operation')} ({describe_outcomes(self.outcomes)})"
+            )
+        return " and ".join(parts)
 
     def line(self) -> str:
         """Return the result as one line."""
         about = ""
-        if self.run is not None:
+        if self.run is not None and self.is_summary:
+            about = f" {self.run.server} seed={self.run.seed}{' tls' * self.run.tls}"
+        elif self.run is not None:
             faults = ",".join(self.faults) or "none"
             seconds = round(self.seconds, 1 if self.seconds < 10 else 0)
             about = (
@@ -94,6 +120,13 @@ def _check_requests(history: History, whole: log.Log) -> list[Violation]:
     ]
 
 
+def has_failed(history: History) -> bool:
+    """Return whether a history that is not complete yet has a violation that no later record can undo."""
+    whole = log.build(history)
+    is_fatal = any(trouble.fatal for trouble in history.of(Trouble))
+    return bool(is_fatal or whole.violations or durability.check(history, whole) or election.check(history))
+
+
 def judge(history: History) -> Verdict:
     """Run all checks."""
     runs = history.of(Run)
@@ -106,11 +139,22 @@ def judge(history: History) -> Verdict:
     violations += election.check(history)
     troubles = history.of(Trouble)
     violations += [Violation(trouble.rule, trouble.text, trouble.at) for trouble in troubles if trouble.fatal]
-    if not history.of(End) and not any(trouble.fatal for trouble in troubles):
+    scenarios = tuple(history.of(Played))
+    is_summary = bool(scenarios) and not any(run.duration for run in runs)
+    if not is_summary and not history.of(End) and not any(trouble.fatal for trouble in troubles):
         violations.append(Violation("recovery", "the run was interrupted, so its history is incomplete"))
     played = [fault for fault in history.of(Fault) if fault.number]
     impossible = [f"{one.name} was {one.detail}" for one in played if one.detail.startswith(IMPOSSIBLE)]
     untested = "none of the faults was possible" if impossible and len(impossible) == len(played) else ""
+    for aim in history.of(Aim):
+        untested = aim.missed and f"its situation was not reached, because {aim.missed}"
+    if is_summary and not any(one.outcome == HELD for one in scenarios):
+        untested = "no scenario has reached its situation"
+    violations += [
+        Violation(one.rule, f'in the scenario "{one.title}": {one.detail}')
+        for one in scenarios
+        if one.outcome == VIOLATED
+    ]
     return Verdict(
         run=runs[0] if runs else None,
         violations=tuple(violations),
@@ -121,6 +165,8 @@ def judge(history: History) -> Verdict:
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
         untested="" if violations else why_untested(history) or untested,
         refusals=_once_each(impossible),
+        scenarios=scenarios,
+        reached="".join(aim.reached for aim in history.of(Aim)),
     )
 
 

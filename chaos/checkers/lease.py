@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from ..history import FAILED, OK, Fault, History, Operation, Skew, Status
-from ..model import PUT, Grant, KeepAlive, Revoke
+from ..model import PUT, Grant, KeepAlive, Range, Revoke
 from .log import Log
 from .verdict import Violation, settled
 
@@ -60,7 +60,44 @@ def check(history: History, log: Log, ends: Mapping[int, int]) -> list[Violation
         if at is not None:
             violations += _check_end(lease, leases[lease], revision, at, skews)
             violations += _check_late(lease, leases[lease], at, faults=faults, statuses=statuses, skews=skews)
-    return violations + _check_revoked(leases, log)
+    return violations + _check_revoked(leases, log) + _check_overdue(history, leases)
+
+
+def overdue_after(ttl: int) -> float:
+    """Return after how many calm seconds a lease must be gone.
+
+    A new leader adds an election timeout to the TTL, which is less than another TTL.
+    """
+    return 2 * ttl + LATE_SECONDS
+
+
+def _check_overdue(history: History, leases: Mapping[int, _Lease]) -> list[Violation]:
+    """Check that no read finds a key of a lease long after its last renewal, fault and election."""
+    unrest = [(fault.begun, fault.ended) for fault in history.of(Fault)]
+    seen: dict[int, tuple[int, int]] = {}
+    for status in history.of(Status):
+        if status.leader < 0 or seen.get(status.member) != (status.leader, status.term):
+            unrest.append((status.at, status.at))
+        seen[status.member] = (status.leader, status.term)
+    found: dict[int, Violation] = {}
+    for one in history.operations:
+        if not isinstance(one.request, Range) or one.request.serializable or one.answer is None:
+            continue
+        keys = one.answer.results[0] if one.answer.results else None
+        for key in keys if isinstance(keys, tuple) else ():
+            asked = leases.get(key.lease)
+            if asked is None or not asked.renewals or key.lease in found:
+                continue
+            calm = one.invoked - max(
+                [asked.doubtful, *(end for begin, end in unrest if begin <= one.invoked)]
+            )
+            if calm > overdue_after(ttl := max(map(_ttl, asked.renewals))):
+                text = (
+                    f"lease {key.lease:x} has a TTL of {ttl} s, but its key {key.key} still existed after"
+                    f" {calm:.1f} s without a renewal, a fault or an election"
+                )
+                found[key.lease] = Violation("lease", text, one.returned, (one.id,))
+    return list(found.values())
 
 
 def _drift(skews: Sequence[Skew], begin: float, end: float, *, is_slow: bool) -> float:

@@ -21,7 +21,8 @@ PATIENCE_SECONDS = 0.2
 class Session:
     """One client.  It sends one request at a time, and records each one.
 
-    With access control, ``root`` sends requests of the same client as the user root.
+    With access control, ``root`` sends requests of the same client as the user root.  A client
+    that ``stays`` never changes to another member.
     """
 
     def __init__(
@@ -33,7 +34,11 @@ class Session:
         interval: Callable[[], float],
         *,
         root: Session | None = None,
+        stays: bool = False,
     ) -> None:
+        self.has_sent = False
+        """Whether the latest request has left the client."""
+        self._stays = stays
         self.root = root or self
         self.process = process
         self._workload = workload
@@ -81,8 +86,9 @@ class Session:
         except CallError as failure:
             outcome, error = (FAILED if isinstance(failure, Failed) else UNKNOWN), str(failure)
             if isinstance(failure, Unclear) or error.startswith("not sent"):
-                self._client.move()
+                self._client.move(member if self._stays else None)
         finally:
+            self.has_sent = not error.startswith("not sent")
             returned = None if outcome == UNKNOWN else self._recorder.now()
             self._recorder.add(
                 Operation(

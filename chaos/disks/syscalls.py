@@ -125,7 +125,7 @@ class DiskGate:
     def __init__(self, cache: PageCache | None = None) -> None:
         self._cache = cache
         self.is_stuck = False
-        """Whether syncs never end.  Set this only before the process is killed."""
+        """Whether syncs don't end, until :meth:`release`."""
         self.got_stuck = trio.Event()
         self.delay = 0.0
         """The additional time of each call, in seconds."""
@@ -135,11 +135,18 @@ class DiskGate:
         """The number of calls that were delayed or have failed."""
         self._here, self._there = socket.socketpair()
         self._serving = trio.CancelScope()
+        self._stuck: list[tuple[int, Call]] = []
 
     def prepare(self) -> Callable[[], None]:
         """Return the function that the new process has to call before it executes the server."""
         there, names = self._there, _SYNCS if self._cache is None else _NUMBERS
         return lambda: _install(there, names)
+
+    def release(self) -> None:
+        """Let the syncs continue that are stuck, and all later ones."""
+        stuck, self._stuck, self.is_stuck = self._stuck, [], False
+        for listener, call in stuck:
+            self._answer(listener, call)
 
     def close(self) -> None:
         """Close a gate that is not used after all, or whose process has exited."""
@@ -160,6 +167,7 @@ class DiskGate:
             with self._serving:
                 await self._listen(listener)
         finally:
+            self._stuck.clear()
             os.close(listener)
 
     async def _listen(self, listener: int) -> None:
@@ -188,6 +196,8 @@ class DiskGate:
     def _answer(self, listener: int, call: Call) -> None:
         if self.is_stuck and call.name in _SYNCS:
             self.got_stuck.set()
+            self.held += 1
+            self._stuck.append((listener, call))
             return
         failed = self.error if call.name in _CAN_FAIL else 0
         self.held += bool(failed)

@@ -11,6 +11,7 @@ from typing import Protocol
 import attrs
 import trio
 
+from etcdpb import rpc_pb2
 from rusd.environment import Environment
 
 from ..clients.client import Client, opened
@@ -21,6 +22,7 @@ from ..history import MISSED, Recorder, Status
 from ..members.cluster import Cluster
 from ..model import Compact
 
+_STATUS = "/etcdserverpb.Maintenance/Status"
 FIRST_PROCESS = 1000
 """The number of the first client that belongs to a fault.  Clients of workloads start at 1."""
 
@@ -66,6 +68,20 @@ class Stage:
     processes: Iterator[int] = attrs.field(factory=lambda: itertools.count(FIRST_PROCESS))
     statuses: dict[int, Status] = attrs.Factory(dict)
     compacted: int = 1
+    fault_ended: trio.lowlevel.ParkingLot = attrs.Factory(trio.lowlevel.ParkingLot)
+    """Its tasks are woken whenever a random fault ends."""
+
+    async def status(self, client: Client, member: int, timeout: float) -> Status:
+        """Ask ``member`` for its status, and record that.  Raises :class:`CallError`."""
+        answer = await client.call(_STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout)
+        leader = self.cluster.proxy.directory.ids.get(f"{answer.leader:x}", -1)
+        now, last = self.recorder.now(), self.statuses.get(member)
+        status = Status(member, now, leader, answer.raftTerm, answer.raftIndex, answer.header.revision)
+        # A scenario asks many times a second.
+        if last is None or (last.leader, last.term) != (leader, status.term) or now - last.at >= timeout / 2:
+            self.statuses[member] = status
+            self.recorder.add(status)
+        return status
 
     def leader(self) -> int | None:
         """Return the leader that the member with the latest term names, or None."""

@@ -7,18 +7,22 @@ from collections.abc import Collection
 from ..disks import syscalls
 from ..members.cluster import Equipment
 from ..members.server import Server, is_rusd
+from ..network import sender
 
 _OF_DISKS = frozenset({"slow-disk", "full-disk", "bad-disk", "power-loss"})
+_OF_LINKS = frozenset({"partition", "delay", "rate", "reset", "half-open"})
 _INSIDE_RUSD = frozenset({"clock", "crash-point"})
 
 
-def obstacles(names: Collection[str], server: Server) -> dict[str, str]:
+def obstacles(names: Collection[str], server: Server, *, tls: bool = False) -> dict[str, str]:
     """Return the faults among ``names`` that can't work here, each with the reason."""
     found: dict[str, str] = {}
     if (wanted := _OF_DISKS.intersection(names)) and not syscalls.available():
         found |= dict.fromkeys(wanted, "it needs seccomp user notification, which Linux has since 5.5")
     if (wanted := _INSIDE_RUSD.intersection(names)) and not is_rusd(server):
         found |= dict.fromkeys(wanted, f"it works only inside rusd, and the server is {server.name}")
+    if tls and (wanted := _OF_LINKS.intersection(names)) and not sender.knows_owners():
+        found |= dict.fromkeys(wanted, "with --tls, only Linux's /proc tells which member has sent what")
     return dict(sorted(found.items()))
 
 

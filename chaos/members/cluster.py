@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import signal
 import subprocess
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -40,6 +40,8 @@ STOP_SECONDS = 15.0
 POLL_SECONDS = 0.02
 EXIT_POLL_SECONDS = 0.05
 LAST_WORDS_BYTES = 1024 * 1024
+
+_OUTER_CAUSES = ("failpoint panic", "address already in use", "no space left on device")
 
 ClusterError = StartError
 """Raised if a member cannot be started."""
@@ -85,6 +87,12 @@ class Member(ServerProcess):
     """Whether it is listed in ``--initial-cluster`` of the members that are started from now on."""
     may_panic: bool = False
     """Whether a fault waits for it to die at a crash point."""
+    is_harmed: bool = False
+    """Whether a fault has ever given it a reason to exit, such as a failed sync or a damaged file."""
+    is_signalled: bool = False
+    """Whether a fault has told its latest process to end."""
+    own_flags: Sequence[str] = ()
+    """Flags for this member alone.  Those for all members win over them."""
     cache: PageCache | None = None
     clocks: Clocks | None = None
     gofail_port: int = 0
@@ -96,6 +104,14 @@ class Member(ServerProcess):
     def peer_url(self) -> str:
         """The URL that the other members use."""
         return f"{self.scheme}://127.0.0.1:{self.proxy_port}"
+
+    def has_excuse(self) -> bool:
+        """Return whether the exit of its latest process may have a cause outside the server."""
+        if self.is_harmed or self.is_signalled or self.certificate != MEMBER:
+            return True
+        # SIGKILL is from the user, or from a kernel that is out of memory.
+        is_killed = self.process is not None and self.process.returncode == -signal.SIGKILL
+        return is_killed or any(cause in self.last_words().lower() for cause in _OUTER_CAUSES)
 
     def last_words(self) -> str:
         """Return the error with which its latest process has ended, or else the end of its log."""
@@ -181,7 +197,8 @@ class Cluster:
         member.initial_cluster = [f"{one.name}={one.peer_url}" for one in self.members if one.belongs]
         member.advertised_client_port = member.application_port
         gate = DiskGate(member.cache) if self._gate_nursery is not None else None
-        more = [*self._more, *self.security.flags(member.certificate)]
+        more = [*member.own_flags, *self._more, *self.security.flags(member.certificate)]
+        member.is_signalled = False
         member.log_start = member.log_path.stat().st_size if member.log_path.exists() else 0
         member.launch(more, None if gate is None else gate.prepare())
         self._change(index, RUNNING)
@@ -219,6 +236,7 @@ class Cluster:
         member.wanted = False
         if not member.running:
             return
+        member.is_signalled = True
         member.send_signal(number)
         # Without the shield, a cancelled fault would find the dying process running, and not start it again.
         with trio.CancelScope(shield=number == signal.SIGKILL):
@@ -260,6 +278,7 @@ class Cluster:
 
     def let_end(self, index: int) -> None:
         """Allow the member to exit, until it is launched again."""
+        self.members[index].is_harmed = True
         self.members[index].wanted = False
 
     async def ends(self, index: int, seconds: float) -> bool:
@@ -389,14 +408,15 @@ async def running(
     security: Security | None = None,
     on_change: OnChange = lambda _member, _state: None,
     equipment: Equipment | None = None,
+    own_flags: Mapping[int, Sequence[str]] | None = None,
 ) -> AsyncIterator[Cluster]:
     """Start a new cluster.  It may not answer yet.  Data and logs are in ``folder``.
 
     If ``gated``, the tool controls the disks of the members (see :mod:`chaos.disks.syscalls`).
     If not ``proxied``, the members communicate directly, which is faster, but faults of the
     network are impossible.  For an ``application``, each member gets a second port for
-    clients, behind a proxy.  ``more`` are additional flags for every member.  ``security`` is for
-    a cluster with TLS or access control.
+    clients, behind a proxy.  ``more`` are additional flags for every member, and ``own_flags`` for
+    some, by index.  ``security`` is for a cluster with TLS or access control.
     """
     security = security or Security()
     listeners = await open_listeners(size) if proxied else []
@@ -411,6 +431,7 @@ async def running(
             folder / f"n{index}",
             f"n{index}",
             security.scheme,
+            own_flags=(own_flags or {}).get(index, ()),
         )
         for index in range(size)
     ]

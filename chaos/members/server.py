@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import os
 import subprocess
@@ -44,10 +45,14 @@ def is_rusd(server: Program) -> bool:
     """Return whether ``server`` is this rusd, or says in its version that it is another one."""
     if server.command == this_rusd().command:
         return True
-    command, environment = [*server.command, "--version"], {**os.environ, **server.environment}
+    return _says_rusd(server.command, tuple(server.environment.items()))
+
+
+@functools.cache  # because it blocks, and each scenario asks while others run
+def _says_rusd(command: tuple[str, ...], variables: tuple[tuple[str, str], ...]) -> bool:
     try:
         return b"(rusd " in subprocess.check_output(
-            command, env=environment, stderr=subprocess.STDOUT, timeout=30
+            [*command, "--version"], env=os.environ | dict(variables), stderr=subprocess.STDOUT, timeout=30
         )
     except (OSError, subprocess.SubprocessError):
         return False

@@ -36,6 +36,10 @@ class Link:
     def __init__(self) -> None:
         self._rules: list[Rule] = []
         self._changed = trio.Event()
+        self._drips = 0
+        self._waiting = 0
+        self.passed = 0
+        """How many bytes have passed."""
 
     @property
     def held(self) -> bool:
@@ -50,6 +54,15 @@ class Link:
         """Remove ``rule``.  Data that it has delayed or held continues."""
         if rule in self._rules:
             self._rules.remove(rule)
+        self._wake()
+
+    def drip(self) -> int:
+        """Let the pieces of data pass that are being held, but none behind them.  Return their number."""
+        self._drips += 1
+        self._wake()
+        return self._waiting
+
+    def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
@@ -61,8 +74,14 @@ class Link:
             # If the rule is removed during the pause, the pause ends, too.
             with trio.move_on_after(pause):
                 await self._changed.wait()
-        while self.held:
-            await self._changed.wait()
+        drips = self._drips
+        self._waiting += 1
+        try:
+            while self.held and drips == self._drips:
+                await self._changed.wait()
+        finally:
+            self._waiting -= 1
+        self.passed += size
 
 
 class Network:

@@ -21,6 +21,7 @@ import hpack
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD_BYTES = 16 * 1024
+_TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 _HEADERS_FRAME = 1
 _CONTINUATION_FRAME = 9
 _PADDED, _PRIORITY, _END_HEADERS = 0x8, 0x20, 0x4
@@ -93,12 +94,21 @@ def _field(block: bytes) -> str:
 # -- by process ------------------------------------------------------------------
 
 
+def knows_owners() -> bool:
+    """Return whether :func:`owner_of_port` works on this system."""
+    try:
+        with open(_TABLES[0]):
+            return True
+    except OSError:
+        return False
+
+
 def owner_of_port(port: int, pids: Mapping[int, int], tables: Iterable[str] | None = None) -> int | None:
     """Return the member whose process owns the local ``port``, or None.  Works on Linux only.
 
     ``pids`` maps each member to its process id.
     """
-    inode = _inode(port, tables or ("/proc/net/tcp", "/proc/net/tcp6"))
+    inode = _inode(port, tables or _TABLES)
     if inode is None:
         return None
     wanted = f"socket:[{inode}]"

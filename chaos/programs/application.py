@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
+import platform
 import re
 import signal
 import subprocess
@@ -17,6 +20,7 @@ from ..words import counted, cut
 
 STOP_SECONDS = 5.0
 DRAIN_SECONDS = 1.0
+POLL_SECONDS = 0.05
 LINE_BYTES = 64 * 1024
 """A longer line is passed on in pieces."""
 TERMINATED = "still ran at the end of the time"
@@ -82,9 +86,22 @@ async def _stop(process: trio.Process, family: Family) -> None:
     family.send(signal.SIGTERM)
     with trio.move_on_after(STOP_SECONDS):
         await process.wait()
+        # A shell ends at once, but the program that it has started may need its time.
+        while await trio.to_thread.run_sync(_lives, family):
+            await trio.sleep(POLL_SECONDS)
     await trio.to_thread.run_sync(family.kill)
     with trio.move_on_after(STOP_SECONDS):
         await process.wait()
+
+
+def _lives(family: Family) -> bool:
+    """Return whether a process of the command is left.  Only Linux lists them, others know the group."""
+    if platform.system() == "Linux":
+        return bool(family.send(0))
+    with contextlib.suppress(OSError):
+        os.killpg(family.leader, 0)
+        return True
+    return False
 
 
 class Transcript:

@@ -13,11 +13,30 @@ import shlex
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from html import escape
+from urllib.parse import quote
 
 from ..checkers.judge import Verdict
 from ..checkers.repeats import Doubt, find_doubts
 from ..checkers.verdict import Violation
-from ..history import COMMAND, FAILED, OK, UNKNOWN, Call, Fault, History, Load, Output, Shrunk, Traffic
+from ..history import (
+    COMMAND,
+    FAILED,
+    HELD,
+    LEFT_OUT,
+    MARKS,
+    NOT_REACHED,
+    OK,
+    UNKNOWN,
+    VIOLATED,
+    Call,
+    Fault,
+    History,
+    Load,
+    Output,
+    Played,
+    Shrunk,
+    Traffic,
+)
 from ..runs.shrink import describe
 from ..words import alike, counted, cut, listed
 from . import drawing
@@ -59,7 +78,9 @@ table { border-collapse: collapse; }
 td, th { padding: .2em 1em .2em 0; text-align: left; vertical-align: top; }
 th { border-bottom: 1px solid #bbb; vertical-align: bottom; }
 .numbers :is(td, th) + :is(td, th) { text-align: right; font-variant-numeric: tabular-nums; }
-.faults td:last-child { overflow-wrap: anywhere; }
+.scenarios { max-width: 72rem; margin-bottom: .5em; } .scenarios td:nth-child(2) { width: 40%; }
+.scenarios .held { color: #2a7d2e; } .scenarios .violated { color: #b3261e; }
+:is(.faults, .scenarios) td:last-child { overflow-wrap: anywhere; }
 .legend { display: flex; flex-wrap: wrap; gap: .2em 1.2em; padding: 0; margin: .5em 0; list-style: none; }
 .legend { font-size: .87em; } .legend svg { vertical-align: -2px; margin-right: .35em; }
 .zoom { display: flex; gap: .6em; align-items: center; margin: .4em 0; }
@@ -116,6 +137,7 @@ _MEANINGS = {
     "certificate": "A member with a wrong certificate was accepted",
     "hash": "Members have different data",
     "election": "Members named different leaders for the same term",
+    "exit": "A member exited without a fault",
 }
 """What a violation of a rule means.  The violations of other rules explain themselves."""
 
@@ -170,6 +192,19 @@ class _Page:
             *self._first_screen(),
             self._links(),
             f'<p class="about">{escape(verdict.line())}</p></header>',
+            _section("Scenarios", _scenario_table(verdict.scenarios)),
+            *(() if verdict.is_summary else self._run(end)),
+            _section("Repeat this run", f"<pre>{escape(command)}</pre>" if command else ""),
+            "</body></html>\n",
+        ]
+        return "\n".join(part for part in parts if part)
+
+    def _run(self, end: float) -> list[str]:
+        """Return the parts that show the run itself, up to the time ``end``."""
+        history, verdict = self._history, self._verdict
+        unplayed = f"<p>Not played: {escape(', '.join(verdict.unplayed))}.</p>" if verdict.unplayed else ""
+        return [
+            '<h2 id="random">Random faults</h2>' if verdict.scenarios else "",
             overview(history, verdict.violations, end),
             self._legend(),
             _folded(
@@ -187,12 +222,9 @@ class _Page:
             _section("Output", _output(history.of(Output))),
             _section("Calls" if history.has_application else "Workloads", self._figures() + self._calls()),
             _section("Connections", _connections(history.of(Traffic))),
-            _section("Faults", _fault_table(self._faults)),
+            _section("Faults", _fault_table(self._faults) + unplayed),
             _section("Not counted as faults", _fault_table(self._no_faults)),
-            _section("Repeat this run", f"<pre>{escape(command)}</pre>" if command else ""),
-            "</body></html>\n",
         ]
-        return "\n".join(part for part in parts if part)
 
     # -- the first screen ---------------------------------------------------------------
 
@@ -200,6 +232,9 @@ class _Page:
         verdict = self._verdict
         if self._command:
             yield f"<p><code>{escape(cut(self._command, LONGEST_TEXT))}</code></p>"
+        if verdict.run is not None and verdict.run.scenario:
+            reached = f" ({escape(verdict.reached)})" if verdict.reached else ""
+            yield f"<p>Scenario: <b>{escape(verdict.run.scenario)}</b>{reached}</p>"
         if verdict.untested:
             yield f"<p>Its success proves nothing, because {escape(verdict.untested)}.</p>"
         if not self._violations:
@@ -234,7 +269,11 @@ class _Page:
         first, run = self._violations[0].at, self._verdict.run
         if run is not None and run.flags:
             yield f"The members ran with <code>{escape(cut(shlex.join(run.flags), LONGEST_TEXT))}</code>."
-        if run is not None and run.stale_reads:
+        if any(one.outcome == VIOLATED for one in self._verdict.scenarios):
+            yield "Each scenario has a report of its own."
+        elif run is not None and run.scenario:
+            yield 'Its steps are in the table <a href="#faults">Faults</a>.'
+        elif run is not None and run.stale_reads:
             yield "With --stale-reads, a proxy in front of n0 returns outdated values on purpose."
         elif not any(first is None or fault.begun <= first for fault in self._faults):
             tried = any(one.number and (first is None or one.begun <= first) for one in self._no_faults)
@@ -246,7 +285,8 @@ class _Page:
 
     def _links(self) -> str:
         links = [(self._recording, "Play this run like a film")] if self._recording else []
-        links.append(("#timeline", "Timeline"))
+        if not self._verdict.is_summary:
+            links.append(("#timeline", "Timeline"))
         if self._history.of(Output):
             links.append(("#output", "Output"))
         if self._history.of(Call):
@@ -323,6 +363,33 @@ def _one_of_each_first(violations: Sequence[Violation]) -> list[Violation]:
     firsts = [same[0] for same in alike(violations, lambda one: f"{one.rule} {one.text}")]
     chosen = set(map(id, firsts))
     return [*firsts, *(one for one in violations if id(one) not in chosen)]
+
+
+def _scenario_table(scenarios: Sequence[Played]) -> str:
+    """Return the results of scenarios.  Those that have held are last, and folded."""
+
+    def table(chosen: Iterable[Played]) -> str:
+        rows = ""
+        for one in chosen:
+            title = (
+                f'<a href="{escape(quote(one.report))}">{escape(one.title)}</a>'
+                if one.report
+                else escape(one.title)
+            )
+            again = f"<br><code>{escape(one.command)}</code>" if one.command and one.outcome != HELD else ""
+            rows += (
+                f'<tr><td class="{one.outcome.split()[0]}">{MARKS[one.outcome]}</td><td>{title}</td>'
+                f"<td>{escape(cut(one.summary, LONGEST_TEXT))}{again}</td></tr>\n"
+            )
+        return f'<table class="scenarios">{rows}</table>' if rows else ""
+
+    text = table(
+        one for outcome in (VIOLATED, NOT_REACHED, LEFT_OUT) for one in scenarios if one.outcome == outcome
+    )
+    if held := [one for one in scenarios if one.outcome == HELD]:
+        summary = f"<summary>{counted(len(held), 'scenario')} without a violation</summary>"
+        text += f"<details>{summary}{table(held)}</details>"
+    return text
 
 
 def _fault_table(faults: Iterable[Fault]) -> str:

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import trio
 
 from etcdpb import rpc_pb2
 
 from ..clients.client import CallError
 from ..faults import Stage
-from ..history import STALL, Fault, Hash, Recorder, Status, Trouble
+from ..history import STALL, Fault, Hash, Recorder, Trouble
 
 STATUS_SECONDS = 0.5
 LOOK_SECONDS = 0.25
 STALL_SECONDS = 1.0
-_STATUS = "/etcdserverpb.Maintenance/Status"
 _HASH = "/etcdserverpb.Maintenance/HashKV"
 HASH_SECONDS = 30.0
 
@@ -24,22 +25,9 @@ async def watch_status(stage: Stage, member: int) -> None:
         async with stage.client(member) as client:
             while True:
                 try:
-                    answer = await client.call(
-                        _STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout=STATUS_SECONDS
-                    )
+                    await stage.status(client, member, STATUS_SECONDS)
                 except CallError:
                     break
-                leader = stage.cluster.proxy.directory.ids.get(f"{answer.leader:x}", -1)
-                status = Status(
-                    member,
-                    stage.recorder.now(),
-                    leader,
-                    answer.raftTerm,
-                    answer.raftIndex,
-                    answer.header.revision,
-                )
-                stage.statuses[member] = status
-                stage.recorder.add(status)
                 await trio.sleep(STATUS_SECONDS)
         await trio.sleep(STATUS_SECONDS)
 
@@ -58,21 +46,23 @@ async def watch_self(recorder: Recorder) -> None:
             recorder.add(Fault(STALL, begun, recorder.now(), f"the tool itself stood still for {late:.1f} s"))
 
 
-async def compare_hashes(stage: Stage, revision: int) -> None:
-    """Record the hash of every member at ``revision``.  A missing hash is recorded as a :class:`Trouble`.
+async def compare_hashes(stage: Stage, revision: int, members: Sequence[int] | None = None) -> None:
+    """Record the hash of ``members``, or of all, at ``revision``.
 
+    A missing hash is recorded as a :class:`Trouble`.
     Hashes can be compared only between members that were compacted at the same revision.
     This function therefore waits until that is so.
     """
-    hashes: list[Hash | None] = [None] * stage.cluster.size
+    members = range(stage.cluster.size) if members is None else members
+    hashes: list[Hash | None] = [None] * len(members)
     with trio.move_on_after(HASH_SECONDS):
         while True:
-            hashes = [await _hash(stage, member, revision) for member in range(stage.cluster.size)]
+            hashes = [await _hash(stage, member, revision) for member in members]
             known = [one for one in hashes if one is not None]
             if len(known) == len(hashes) and len({one.compacted for one in known}) == 1:
                 break
             await trio.sleep(STATUS_SECONDS)
-    for member, found in enumerate(hashes):
+    for member, found in zip(members, hashes, strict=True):
         if found is None:
             stage.recorder.add(
                 Trouble(stage.recorder.now(), f"n{member} did not return its hash at revision {revision}")

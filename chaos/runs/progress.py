@@ -99,12 +99,22 @@ class Progress:
             self._is_drawn = False
 
 
+class Silent(Progress):
+    """Shows no phases.  This is for runs that happen side by side."""
+
+    def draw(self, detail: str = "") -> None:
+        """Do nothing."""
+
+
 def _write(file: TextIO, text: str) -> None:
     encoding = file.encoding or "utf-8"
+    if "utf" not in encoding.lower():
+        text = text.replace("✓", "+").replace("✗", "x")  # or both would become the sign for "not reached"
     try:
         file.write(text.encode(encoding, errors="replace").decode(encoding))
         file.flush()
-    except BrokenPipeError:
-        # As in `rusd chaos | head -1`.  The run goes on, and Python's flush at exit must not fail either.
+    except OSError:
+        # As in `rusd chaos | head -1`, or if the terminal is closed.  The run must be able to go on or to
+        # clean up, and Python's flush at exit must not fail either.
         with open(os.devnull, "w") as nowhere:
             os.dup2(nowhere.fileno(), file.fileno())

@@ -10,19 +10,23 @@ The order at the end matters, because the history must be complete before it can
 
 from __future__ import annotations
 
+import itertools
 import random
 import shlex
 import shutil
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import attrs
 import trio
 
+from etcdpb import rpc_pb2
 from rusd.environment import Environment, real_environment
 
+from ..checkers.judge import has_failed
 from ..clients.client import Address, CallError, opened
 from ..clients.session import Session, pacing
 from ..clients.stale_reads import serve_stale_reads
@@ -30,17 +34,21 @@ from ..clients.watching import Watcher
 from ..faults import FAULTS, Fault, Plan, Stage, equipment_for
 from ..faults.disk import gates_needed
 from ..faults.schedule import Selection, make_schedule, select
-from ..history import COMMAND, MISSED, Cut, End, History, Life, Load, Recorder, Run, Trouble
+from ..history import COMMAND, EXIT, MISSED, Aim, Cut, End, History, Life, Load, Recorder, Run, Trouble
 from ..history import Fault as FaultRecord
 from ..members.cluster import START_SECONDS, Cluster, Member, running
 from ..members.security import Certificates, Right, Security, User
-from ..members.server import Server
+from ..members.server import Server, is_rusd
 from ..model import WHOLE, Range
 from ..programs.application import Transcript, play_application
 from ..programs.calls import Taps
+from ..scenarios.base import PATIENT_FLAGS, LeftOut, NotReached, Scenario
+from ..scenarios.files import mistake
+from ..scenarios.scene import PREFIX, Scene
 from ..words import counted, listed
 from ..workloads import Workload
 from .observe import compare_hashes, watch_self, watch_status
+from .probes import ask_every_member
 from .progress import Progress
 
 READY_SECONDS = START_SECONDS
@@ -48,6 +56,13 @@ RECOVERY_SECONDS = 60.0
 DRAIN_SECONDS = 30.0
 FAULT_PATIENCE_SECONDS = 60.0
 RETRY_SECONDS = 0.2
+SCENARIO_SECONDS = 90.0
+READERS_RATE = 24.0
+"""Low, because several scenarios share the processors."""
+CALM_SECONDS = 6.0
+"""How long after a scenario the members may keep the flags that it has given them."""
+LAST_CHANCE_SECONDS = 3.0
+"""How long a run that has failed still waits for the cluster to recover."""
 MEMBERS = "members"
 """The subfolder with the data and logs of the members."""
 CERTIFICATES = "certificates"
@@ -73,7 +88,8 @@ class Settings:
     application of the user.  It is the shell command ``application``, if that is given.  ``revival_seconds``
     is the time between two checks for members that have exited without a fault.  With ``only``, just these
     faults of the seed happen.  The output of the application is printed if ``echo`` is true.  The
-    workloads stop before the end of ``duration`` if ``until`` returns true for the history so far.
+    workloads stop before the end of ``duration`` if ``until`` returns true for the history so far.  A
+    ``scenario`` takes the place of the workloads and the random faults: see :mod:`chaos.runs.aiming`.
     """
 
     server: Server
@@ -95,6 +111,13 @@ class Settings:
     only: Selection | None = None
     echo: bool = True
     until: Callable[[History], bool] = lambda _history: False
+    scenario: Scenario | None = None
+
+    @property
+    def roles(self) -> list[int]:
+        """The members in the order in which a scenario gets them."""
+        name = "" if self.scenario is None else self.scenario.name
+        return random.Random(f"roles {self.seed} {name}").sample(range(self.nodes), self.nodes)
 
     @property
     def schedule(self) -> tuple[Plan, ...]:
@@ -114,13 +137,15 @@ class Settings:
         needed = dict.fromkeys(flag for fault in self.faults for flag in fault.flags)
         # The last flag counts, and the user may choose how often there are snapshots.
         defaults = [flag for flag in needed if flag.startswith("--snapshot-")]
+        if self.scenario is not None:
+            defaults += self.scenario.flags
         return [*defaults, *self.flags, *(flag for flag in needed if flag not in defaults)]
 
 
 async def run(settings: Settings, progress: Progress | None = None) -> History:
     """Play a run.  Return its history, which is also in ``history.jsonl`` in the run's folder.
 
-    Raises :class:`NotStartedError`.
+    Raises :class:`NotStartedError`, and for a scenario :class:`LeftOut` and :class:`ScenarioError`.
     """
     progress = progress or Progress()
     progress.begin("starting")
@@ -128,12 +153,13 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
     settings.folder.mkdir(parents=True, exist_ok=True)
     members = settings.folder / MEMBERS
     shutil.rmtree(members, ignore_errors=True)  # left by an earlier run with the same folder
-    problem = ""
+    problem: Exception | None = None
+    patient = [settings.roles[place] for place in settings.scenario.patient] if settings.scenario else []
     environment = real_environment()
     certificates = Certificates(settings.folder / CERTIFICATES, environment) if settings.tls else None
     with (settings.folder / HISTORY).open("w") as file:
         recorder = Recorder(lambda: round(time.monotonic() - began, 6), file)
-        recorder.add(_head(settings))
+        recorder.add(head(settings))
         async with (
             running(
                 settings.server,
@@ -144,6 +170,7 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
                 gated=gates_needed({fault.name for fault in settings.faults}),
                 equipment=equipment_for({fault.name for fault in settings.faults}, settings.server),
                 application=settings.serve_clients,
+                own_flags=dict.fromkeys(patient, PATIENT_FLAGS),
                 security=Security(certificates, has_users=settings.auth),
                 on_change=lambda member, state: recorder.add(Life(member, recorder.now(), state)),
             ) as cluster,
@@ -158,12 +185,13 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
             )
             problem = await _Running(settings, cluster, recorder, environment, progress).play(nursery)
             nursery.cancel_scope.cancel()
-    if problem:
-        raise NotStartedError(problem)
+    if problem is not None:
+        raise problem
     return recorder.history
 
 
-def _head(settings: Settings) -> Run:
+def head(settings: Settings) -> Run:
+    """Return the first record of a run."""
     return Run(
         seed=settings.seed,
         nodes=settings.nodes,
@@ -177,6 +205,8 @@ def _head(settings: Settings) -> Run:
         application=settings.serve_clients,
         stale_reads=settings.stale_reads,
         flags=tuple(settings.flags),
+        scenario=settings.scenario.title if settings.scenario else "",
+        is_rusd=is_rusd(settings.server),
     )
 
 
@@ -184,6 +214,10 @@ def _exit_of(member: Member, circumstances: str = "") -> str:
     status = member.process.returncode if member.process else 0
     how = f"signal {-status}" if status < 0 else f"status {status}"
     return f"n{member.index} exited{circumstances} ({how}): {member.last_words()}"
+
+
+def _first(error: Exception) -> Exception:
+    return _first(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
 class _Running:
@@ -205,15 +239,43 @@ class _Running:
         self._is_over = trio.Event()
         self._silent: set[int] = set()
         """The members that have not answered yet in :meth:`_serving`."""
+        self._members = list(range(cluster.size))
+        """The members that must answer in the end."""
+        self._playing = trio.CancelScope()
         self._stage = Stage(cluster, recorder, environment, gates=cluster.gates)
 
-    async def play(self, nursery: trio.Nursery) -> str:
+    async def play(self, nursery: trio.Nursery) -> Exception | None:
         """Play the run from the start of the cluster to the comparison of hashes.
 
-        Returns an error text if the cluster did not start, else an empty string.
+        Returns the error if there is nothing to check, because a nursery would wrap a raised one.
         ``nursery`` runs background tasks until the caller cancels it.
         """
-        members = range(self._cluster.size)
+        if problem := await self._start():
+            return NotStartedError(problem)
+        if self._settings.stale_reads:
+            target = self._cluster.addresses[0]
+            rng = random.Random(f"liar {self._settings.seed}")
+            port = await nursery.start(serve_stale_reads, self._environment, target, rng)
+            self._cluster.detours[0] = Address(target.host, port)
+        error = None
+        async with trio.open_nursery() as observers, AsyncExitStack() as stack:
+            watchers = [await self._everything(stack, member) for member in self._members]
+            self._stage.full_watchers = watchers
+            for member in self._members:
+                observers.start_soon(watch_status, self._stage, member, name=f"status of n{member}")
+                observers.start_soon(watchers[member].run, name=f"watch all keys at n{member}")
+            observers.start_soon(self._revive, name="revive members")
+            observers.start_soon(watch_self, self._recorder, name="notice stalls")
+            if self._settings.scenario is None:
+                await self._load()
+                await self._unless_failed(self._recover)
+            else:
+                error = await self._play_scenario(self._settings.scenario, observers)
+            observers.cancel_scope.cancel()
+        return error
+
+    async def _start(self) -> str:
+        """Wait until the cluster can be used.  Return why it can't, or an empty text."""
         if not await self._serving(READY_SECONDS, patient=False):
             if died := self._cluster.died():
                 return f"the cluster did not start, because {_exit_of(died[0])}"
@@ -221,22 +283,6 @@ class _Running:
             return f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.last_words()}"
         if self._settings.auth and not await self._enable_access_control():
             return f"access control could not be enabled on n0: {self._cluster.members[0].last_words()}"
-        if self._settings.stale_reads:
-            target = self._cluster.addresses[0]
-            rng = random.Random(f"liar {self._settings.seed}")
-            port = await nursery.start(serve_stale_reads, self._environment, target, rng)
-            self._cluster.detours[0] = Address(target.host, port)
-        async with trio.open_nursery() as observers, AsyncExitStack() as stack:
-            watchers = [await self._everything(stack, member) for member in members]
-            self._stage.full_watchers = watchers
-            for member in members:
-                observers.start_soon(watch_status, self._stage, member, name=f"status of n{member}")
-                observers.start_soon(watchers[member].run, name=f"watch all keys at n{member}")
-            observers.start_soon(self._revive, name="revive members")
-            observers.start_soon(watch_self, self._recorder, name="notice stalls")
-            await self._load()
-            await self._recover()
-            observers.cancel_scope.cancel()
         return ""
 
     async def _enable_access_control(self) -> bool:
@@ -272,6 +318,8 @@ class _Running:
                     for _ in range(workload.clients):
                         process += 1
                         clients.start_soon(self._play_client, workload, process, name=f"client {process}")
+                if self._settings.workloads:
+                    clients.start_soon(ask_every_member, self._stage, self._settings.rate, name="probes")
                 if self._settings.serve_clients:
                     await self._serve_application()
                 else:
@@ -361,6 +409,7 @@ class _Running:
             detail = f"{MISSED}: it failed with {error}"
         finally:
             self._recorder.add(FaultRecord(plan.fault, begun, self._recorder.now(), detail, number))
+            self._stage.fault_ended.unpark_all()
 
     async def _revive(self) -> None:
         """Restart members that have exited without a fault, until cancelled."""
@@ -370,15 +419,108 @@ class _Running:
 
     def _launch_dead(self) -> None:
         for member in self._cluster.died():
-            self._trouble(_exit_of(member, " without a fault"))
+            text, is_violation = _exit_of(member, " without a fault"), not member.has_excuse()
+            self._recorder.add(Trouble(self._recorder.now(), text, is_violation, EXIT))
+            if is_violation:
+                self._playing.cancel()
             self._cluster.launch(member.index)
+
+    # -- a scenario -----------------------------------------------------------------------------
+
+    async def _play_scenario(self, scenario: Scenario, observers: trio.Nursery) -> Exception | None:
+        """Play the scenario, and let the cluster recover.  Return the error if there is nothing to check."""
+        settings, begun = self._settings, self._recorder.now()
+        missed, error = "a member exited", None
+        rng = random.Random(f"scenario {settings.seed} {scenario.name}")
+        try:
+            async with trio.open_nursery() as nursery:
+                scene = Scene(
+                    self._stage,
+                    nursery,
+                    observers,
+                    members=settings.roles,
+                    rng=rng,
+                    user_flags=settings.flags,
+                )
+                with self._playing, scene.within("the scenario did not end", SCENARIO_SECONDS):
+                    await scene.elect(scene.members[0])
+                    await scene.write(scene.members[0], 2)
+                    await scene.read(*scene.members)
+                    if scenario.readers:
+                        readers = partial(
+                            ask_every_member, self._stage, READERS_RATE, prefix=PREFIX, writes=False
+                        )
+                        nursery.start_soon(readers, name="probes")
+                    await scenario.play(scene)
+                    missed = "it ended without a call of reached()"
+                nursery.cancel_scope.cancel()
+        except ExceptionGroup as group:
+            error = _first(group)
+            if isinstance(error, NotReached):
+                missed, error = str(error), None
+            elif not isinstance(error, LeftOut):
+                if not scenario.file:
+                    raise
+                error = mistake(scenario.file, group)
+        if error is not None:
+            return error
+        self._recorder.add(Aim(scene.describe_hits(), "" if scene.hits else missed))
+        self._recorder.add(Load(begun, self._recorder.now()))
+        scene.end_faults()
+
+        async def end() -> None:
+            await self._return_to_normal(scene)
+            await self._recover(scene)
+
+        await self._unless_failed(end)
+        return None
+
+    async def _return_to_normal(self, scene: Scene) -> None:
+        """Forget removed members, and restart patient ones if they hold up an election."""
+        self._members = [member for member in self._members if member not in scene.half_replaced]
+        if not await self._serving(CALM_SECONDS):
+            for member in self._members:
+                if self._cluster.members[member].own_flags:
+                    await scene.kill(member)
+                    scene.start(member)
+        if not scene.maybe_removed:
+            return
+        request, answer = rpc_pb2.MemberListRequest(linearizable=True), rpc_pb2.MemberListResponse
+        with trio.move_on_after(RECOVERY_SECONDS):
+            for asked in itertools.cycle(self._members):
+                if found := await scene.call(asked, "Cluster/MemberList", request, answer):
+                    ids = {one.ID for one in found.members}
+                    gone = {member for member in scene.maybe_removed if scene.id_of(member) not in ids}
+                    self._members = [member for member in self._members if member not in gone]
+                    return
+                await trio.sleep(RETRY_SECONDS)
 
     # -- the end ------------------------------------------------------------------------------
 
-    async def _recover(self) -> None:
+    async def _unless_failed(self, recover: Callable[[], Awaitable[None]]) -> None:
+        """Call ``recover``, but end it early if the run has failed already.
+
+        Members that disagree may never recover, and waiting a minute for them would show nothing new.
+        """
+
+        async def give_up() -> None:
+            await trio.sleep(LAST_CHANCE_SECONDS)
+            while not has_failed(self._recorder.history):
+                await trio.sleep(LAST_CHANCE_SECONDS)
+            await trio.sleep(LAST_CHANCE_SECONDS)
+            if not self._recorder.history.of(End):
+                self._recorder.add(End(self._recorder.now(), 0))
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(give_up, name="give up after a violation")
+            await recover()
+            nursery.cancel_scope.cancel()
+
+    async def _recover(self, scene: Scene | None = None) -> None:
         """End all faults, wait until all members answer and all watchers have caught up, compare hashes."""
         self._launch_dead()
-        for index in range(self._cluster.size):
+        for index in self._members:
             self._cluster.resume(index)
             self._cluster.launch(index)
         if not await self._serving(RECOVERY_SECONDS):
@@ -388,16 +530,29 @@ class _Running:
             return
         revision = 0
         with trio.move_on_after(RECOVERY_SECONDS):
+            if scene is not None:
+                await self._write_last(scene)
             revision = await self._read_revision()
         if not revision:
             self._trouble("a member stopped answering after all faults had ended", fatal=True)
             return
+        watchers = [self._stage.full_watchers[member] for member in self._members]
+        if scene is not None:
+            watchers += [one for one in scene.watchers if one.key == PREFIX and not one.drop]
         with trio.move_on_after(DRAIN_SECONDS):
-            while any(watcher.next <= revision for watcher in self._stage.full_watchers):
-                await trio.sleep(RETRY_SECONDS)
-        names = tuple(watcher.name for watcher in self._stage.full_watchers)
+            while any(watcher.next <= revision for watcher in watchers):
+                await trio.sleep(RETRY_SECONDS / 4)
+        names = tuple(watcher.name for watcher in watchers)
         self._recorder.add(End(self._recorder.now(), revision, names))
-        await compare_hashes(self._stage, revision)
+        await compare_hashes(self._stage, revision, self._members)
+
+    async def _write_last(self, scene: Scene) -> None:
+        """Write once more, because a lost write is proven only if its revision is used again."""
+        for member in itertools.cycle(self._members):
+            if await scene.do(member, scene.put()) is not None:
+                return
+            if "space exceeded" in self._recorder.history.operations[-1].error:
+                return  # the user has given a small quota
 
     async def _read_revision(self) -> int:
         """Return the latest revision, by reading all keys through every member.
@@ -407,7 +562,7 @@ class _Running:
         revision = 0
         async with self._stage.client(0) as client:
             session = Session(0, "last look", client, self._recorder, lambda: 0.0)
-            for member in range(self._cluster.size):
+            for member in self._members:
                 answer = None
                 while answer is None:
                     client.move(member)
@@ -420,10 +575,10 @@ class _Running:
 
         If not ``patient``, give up as soon as a member has exited.
         """
-        self._silent = set(range(self._cluster.size))
+        self._silent = set(self._members)
         with trio.move_on_after(seconds) as scope:
             async with trio.open_nursery() as nursery:
-                for member in range(self._cluster.size):
+                for member in self._members:
                     nursery.start_soon(self._wait_for, member, None if patient else scope)
         return not scope.cancelled_caught
 

@@ -1,0 +1,15 @@
+"""rusd with one planted bug: ``python -m benchmarks.chaos_bugs.server BUG FLAGS``."""
+
+from __future__ import annotations
+
+import sys
+
+from . import bugs
+
+BUGS = {one.name: one for one in bugs.BUGS}
+
+if __name__ == "__main__":
+    from rusd.cli import main
+
+    BUGS[sys.argv[1]].plant()
+    main(["rusd", *sys.argv[2:]])

@@ -1,0 +1,48 @@
+"""The file of ``--junit``: the result in the XML format that CI systems read."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from xml.etree.ElementTree import Element, SubElement, indent, tostring
+
+from rusd.base.printable import printable
+
+from ..history import HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Played
+
+_NAME = "rusd chaos"
+_TAGS = {HELD: "system-out", VIOLATED: "failure", NOT_REACHED: "skipped", LEFT_OUT: "skipped"}
+
+
+def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str = "") -> None:
+    """Write one test for each result.  Their reports are in ``folder``.
+
+    ``error`` says why the run has no verdict.  Raises :class:`OSError`.
+    """
+    suite = Element("testsuite", name=_NAME, time=f"{sum(one.seconds for one in results):.3f}")
+
+    def add(name: str, seconds: float, tag: str, text: str) -> Element:
+        case = SubElement(suite, "testcase", classname=_NAME, name=printable(name), time=f"{seconds:.3f}")
+        lines = [printable(line) for line in text.split("\n")]  # XML can't have control characters
+        content = SubElement(case, tag, {} if tag == _TAGS[HELD] else {"message": lines[0]})
+        content.text = "\n".join(lines)
+        return content
+
+    for one in results:
+        links = f"\nreport: {folder / one.report}\nagain:  {one.command}" if one.report else ""
+        content = add(one.name, one.seconds, _TAGS[one.outcome], one.summary + links)
+        if one.rule:
+            content.set("type", one.rule)
+    if error:
+        add("the run", 0.0, "error", error)
+    for attribute, tag in {
+        "tests": "testcase",
+        "failures": "failure",
+        "errors": "error",
+        "skipped": "skipped",
+    }.items():
+        suite.set(attribute, str(len(suite.findall(f".//{tag}"))))
+    root = Element("testsuites")
+    root.append(suite)
+    indent(root)
+    path.write_bytes(tostring(root, encoding="utf-8", xml_declaration=True) + b"\n")

@@ -1,0 +1,92 @@
+"""Hands a result to the user: writes the pages, and prints the lines."""
+
+from __future__ import annotations
+
+import textwrap
+from pathlib import Path
+
+from rusd.teaching import viewer
+
+from .. import history
+from ..checkers.judge import Verdict
+from ..checkers.repeats import find_doubts
+from ..history import HELD, LEFT_OUT, MARKS, NOT_REACHED, VIOLATED, Played
+from ..runs.progress import Progress
+from ..runs.shrink import describe
+from ..words import alike, counted
+from . import recording, report
+
+SHOWN = 20
+SHOWN_DOUBTS = 3
+TITLE_CHARACTERS = 51
+REPORT = "report.html"
+RECORDING = "recording.html"
+
+
+def write_pages(happened: history.History, verdict: Verdict, folder: Path) -> None:
+    """Write the report and the film into ``folder``.  A summary of scenarios has no film."""
+    command = "" if verdict.run is None else verdict.run.command
+    pages = {
+        REPORT: report.render(happened, verdict, command, recording="" if verdict.is_summary else RECORDING)
+    }
+    if not verdict.is_summary:
+        pages[RECORDING] = viewer.page(recording.record(happened, verdict, back=REPORT))
+    for name, page in pages.items():
+        (folder / name).write_text(page, encoding="utf-8", errors="replace")
+
+
+def tell_findings(happened: history.History, verdict: Verdict, progress: Progress) -> None:
+    """Print the violations, and what else was noticed."""
+    groups = alike(verdict.to_show, lambda violation: f"{violation.rule} {violation.text}")
+    for first, *others in groups[:SHOWN]:
+        at = "" if first.at is None else f" at {first.at:.3f} s"
+        more = f", and {len(others)} more like it" if others else ""
+        progress.say(f"  {first.rule}{at}{more}: {indented(first.text)}")
+    if groups[SHOWN:]:
+        progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
+    doubts = find_doubts(happened)[:SHOWN_DOUBTS] if verdict.violations else []
+    for noticed in (*verdict.refusals, *verdict.troubles, *doubts):
+        progress.say(f"  noticed: {indented(str(noticed))}")
+
+
+def indented(text: str) -> str:
+    """Indent all lines but the first, so that none from a member's log looks like a line of this tool."""
+    return text.replace("\n", "\n      ")
+
+
+def tell_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> None:
+    """Print the last lines."""
+    if verdict.unplayed:
+        text = f"not played: {', '.join(verdict.unplayed)}"
+        progress.say(
+            textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 14, break_on_hyphens=False)
+        )
+    for shrunk in happened.of(history.Shrunk):
+        progress.say(f"  shrunk:  {describe(shrunk)}")
+        progress.say(f"           {shrunk.command}")
+    progress.say(f"  report:  {folder / REPORT}")
+    if verdict.run is not None and verdict.run.command:
+        progress.say(f"  again:   {verdict.run.command}")
+    progress.say(verdict.line())
+
+
+def tell_played(played: Played, folder: Path, progress: Progress) -> None:
+    """Print the line of a scenario.  Unless it has held, also print where to look and how to repeat it."""
+    title = played.name if played.outcome == LEFT_OUT else played.title
+    progress.say(f"  {MARKS[played.outcome]} {title:{TITLE_CHARACTERS}} {indented(played.summary)}")
+    if played.report and played.outcome != HELD:
+        progress.say(f"      report:  {folder / played.report}")
+        progress.say(f"      again:   {played.command}")
+
+
+def as_played(verdict: Verdict) -> Played:
+    """Return the result of a run with random faults in the form of a scenario's."""
+    assert verdict.run is not None
+    name, title = "random-faults", f"random faults for {verdict.seconds:.0f} s"
+    outcome, rule = HELD, ""
+    detail = str(verdict.usage or counted(verdict.outcomes.total(), "operation"))
+    if verdict.violations:
+        outcome, rule, detail = VIOLATED, verdict.to_show[0].rule, verdict.to_show[0].text
+    elif verdict.untested:
+        outcome, detail = NOT_REACHED, verdict.untested
+    return Played(name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command)

@@ -1,0 +1,152 @@
+"""Play scenarios side by side.  Each gets a run of its own, with a new cluster and a folder."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+
+import attrs
+import trio
+
+from rusd.testing.process import UNKNOWN_FLAG
+
+from ..checkers.judge import Verdict, judge
+from ..faults import FAULTS, obstacles
+from ..history import HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
+from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
+from ..words import counted
+from .progress import Progress, Silent
+from .run import NotStartedError, Settings, run
+
+SCENARIOS = "scenarios"
+"""The subfolder with the folders of the scenarios."""
+RETRY_SECONDS = 80.0
+"""Until then, a scenario that has not reached its situation gets a second try."""
+
+Keep = Callable[[History, Verdict, Settings], str]
+"""Writes the pages of a scenario's run, and returns the name of its report."""
+
+
+def at_once() -> int:
+    """Return how many scenarios run at the same time.  They mostly wait."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return min(8, 2 * cores + 1)
+
+
+class Aiming:
+    """Plays scenarios with the server, the seed and the flags of ``settings``.
+
+    ``command_of`` returns the command that repeats a scenario.  ``tell`` gets each result at once.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        command_of: Callable[[Scenario], str],
+        keep: Keep,
+        tell: Callable[[Played], None],
+    ) -> None:
+        self._settings = settings
+        self._command_of = command_of
+        self._keep = keep
+        self._tell = tell
+        self._began = time.monotonic()
+        self._has_started = False
+        self._results: dict[int, Played] = {}
+        self._error: Exception | None = None
+
+    async def play(self, scenarios: Sequence[Scenario], progress: Progress) -> list[Played]:
+        """Return the results in the order of ``scenarios``.
+
+        Raises :class:`ScenarioError`, and :class:`NotStartedError` if no cluster at all can be started.
+        """
+        progress.begin("scenarios")
+        waiting = deque(enumerate(scenarios))
+
+        async def work() -> None:
+            while waiting:
+                number, scenario = waiting.popleft()
+                try:
+                    self._results[number] = await self._play(scenario, number)
+                except (ScenarioError, NotStartedError) as error:
+                    self._error = self._error or error
+                    return nursery.cancel_scope.cancel()
+                self._tell(self._results[number])
+            return None
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(progress.follow, lambda: f"{len(self._results)} of {len(scenarios)} done")
+            async with trio.open_nursery() as workers:
+                for _ in range(at_once()):
+                    workers.start_soon(work, name="play scenarios")
+            nursery.cancel_scope.cancel()
+        if self._error is not None:
+            raise self._error
+        return [played for _, played in sorted(self._results.items())]
+
+    async def _play(self, scenario: Scenario, number: int) -> Played:
+        began = time.monotonic()
+        folder = scenario.name if not scenario.file else f"{scenario.name}-{number + 1}"  # names may repeat
+        settings = attrs.evolve(
+            self._settings,
+            scenario=scenario,
+            nodes=scenario.members,
+            faults=[FAULTS[name] for name in scenario.needs],
+            workloads=(),
+            folder=self._settings.folder / SCENARIOS / folder,
+            command=self._command_of(scenario),
+            revival_seconds=0.1,
+            stale_reads=False,
+            auth=False,  # a login needs a majority, so a client could not ask a member that is cut off
+            serve_clients=False,
+            application="",
+            only=None,
+        )
+        try:
+            self._check_needs(scenario)
+            played = await self._try(scenario, settings, is_last=False)
+            if played is None or (played.outcome == NOT_REACHED and began < self._began + RETRY_SECONDS):
+                played = await self._try(scenario, settings, is_last=True)
+        except LeftOut as reason:
+            return Played(scenario.name, scenario.title, LEFT_OUT, str(reason))
+        assert played is not None
+        return attrs.evolve(played, seconds=round(time.monotonic() - began, 3), command=settings.command)
+
+    def _check_needs(self, scenario: Scenario) -> None:
+        """Raise :class:`LeftOut` if the scenario can't work here."""
+        settings = self._settings
+        if scenario.members > settings.nodes:
+            raise LeftOut(f"it needs {counted(scenario.members, 'member')}")
+        needs = [*scenario.needs, *(["partition"] if scenario.members > 1 else [])]
+        for reason in obstacles(needs, settings.server, tls=settings.tls).values():
+            raise LeftOut(reason)
+        require_flags([*scenario.flags, *(PATIENT_FLAGS if scenario.patient else ())], settings.flags)
+
+    async def _try(self, scenario: Scenario, settings: Settings, *, is_last: bool) -> Played | None:
+        """Return the result of one run, or None if it is worth trying to start the cluster again."""
+        name, title = scenario.name, scenario.title
+        try:
+            happened = await run(settings, Silent())
+        except NotStartedError as error:
+            for flag in (flag.partition("=")[0] for flag in scenario.flags):
+                if f"{UNKNOWN_FLAG}: {flag[1:]}" in str(error):
+                    raise LeftOut(f"{settings.server.name} has no flag {flag}") from error
+            if not is_last:
+                return None  # another program may have taken a port
+            if not self._has_started:
+                raise
+            return Played(name, title, NOT_REACHED, str(error))
+        self._has_started = True
+        verdict = judge(happened)
+        report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
+            self._settings.folder
+        )
+        if verdict.violations:
+            first = verdict.to_show[0]
+            return Played(name, title, VIOLATED, first.text, first.rule, report=str(report))
+        (aim,) = happened.of(Aim)
+        return Played(
+            name, title, NOT_REACHED if aim.missed else HELD, aim.missed or aim.reached, report=str(report)
+        )

@@ -1,0 +1,66 @@
+"""Clients that keep asking one member each.
+
+The clients of the workloads wait long for an answer, and then change to another member.  So during a fault,
+they hardly ask the members that it has hit, which are those that may give a wrong answer.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from ..clients.session import Session
+from ..faults import Stage
+from ..model import Put, Range, prefix_end
+
+NAME = "probe"
+TIMEOUT_SECONDS = 0.6
+CLIENTS = 2
+"""For each member, so that one of them has a request on its way at any time."""
+
+
+async def ask_every_member(
+    stage: Stage, rate: float = 60.0, *, prefix: str = f"{NAME}/", writes: bool = True
+) -> None:
+    """Read the keys under ``prefix`` from every member, until cancelled.
+
+    All members together get about a quarter of ``rate`` requests a second, and each one more at the moment
+    when a fault ends.  With ``writes``, every fourth request of a client is a put.
+    """
+    pause = 4 * CLIENTS * stage.cluster.size / rate
+
+    async def ask(member: int, delay: float, wait: Callable[[], Awaitable[None]]) -> None:
+        async with stage.client(member) as client:
+            session = Session(next(stage.processes), NAME, client, stage.recorder, lambda: 0.0, stays=True)
+            await trio.sleep(delay)
+            for turn in itertools.count(1):
+                await wait()
+                is_put = writes and turn % 4 == 0
+                request = (
+                    Put(f"{prefix}{member}", session.unique())
+                    if is_put
+                    else Range(prefix, prefix_end(prefix))
+                )
+                await session.do(request, timeout=TIMEOUT_SECONDS)
+
+    async with trio.open_nursery() as nursery:
+        for member in range(stage.cluster.size):
+            for number in range(CLIENTS):
+                nursery.start_soon(
+                    ask, member, pause * number / CLIENTS, _Beat(pause).wait, name=f"{NAME} of n{member}"
+                )
+            nursery.start_soon(ask, member, 0.0, stage.fault_ended.park, name=f"{NAME} of n{member}")
+
+
+class _Beat:
+    """Moments with ``seconds`` between them.  The time that a request has taken counts towards the pause."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self._next = 0.0
+
+    async def wait(self) -> None:
+        await trio.sleep_until(self._next)
+        self._next = trio.current_time() + self._seconds

@@ -1,0 +1,43 @@
+"""Scenarios from the file of a user."""
+
+from __future__ import annotations
+
+import runpy
+import sys
+import traceback
+
+import attrs
+
+from .base import Scenario, ScenarioError
+
+
+def load(path: str) -> dict[str, Scenario]:
+    """Return the scenarios of a file by their names.  Raises :class:`ScenarioError`."""
+    # A checkout runs as `chaos`.  The file must not get a second copy of each class from `rusd.chaos`.
+    for name, module in list(sys.modules.items()):
+        if __name__.startswith("chaos.") and name.partition(".")[0] == "chaos":
+            sys.modules.setdefault(f"rusd.{name}", module)
+    try:
+        found = runpy.run_path(path).values()
+    except (Exception, SystemExit) as error:
+        raise mistake(path, error) from error
+    scenarios = {one.name: attrs.evolve(one, file=path) for one in found if isinstance(one, Scenario)}
+    if not scenarios:
+        raise ScenarioError(f'{path}: there is no scenario; put @scenario("a title") above an async function')
+    return scenarios
+
+
+def mistake(path: str, error: BaseException) -> ScenarioError:
+    """Return ``error`` with the last line of the file ``path`` that has led to it."""
+    frames = traceback.extract_tb(error.__traceback__)
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+        frames += traceback.extract_tb(error.__traceback__)
+    places = [(frame.lineno, frame.line) for frame in frames if frame.filename == path]
+    text = str(error)
+    if isinstance(error, SyntaxError) and error.filename == path:
+        places, text = [(error.lineno, error.text)], error.msg
+    if not places:
+        return ScenarioError(f"{path}: {type(error).__name__}: {text}")
+    number, line = places[-1]
+    return ScenarioError(f"{path}:{number}: {type(error).__name__}: {text}\n{(line or '').strip()}")

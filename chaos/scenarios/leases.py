@@ -1,0 +1,165 @@
+"""Leases: they last as long as they are renewed, whoever leads, and end with their keys."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from ..checkers.lease import overdue_after
+from ..faults.clock import WALL
+from ..model import KeepAlive, Lock, Range, Revoke, Unlock, prefix_end
+from .base import NotReached, scenario
+from .scene import Scene
+
+TTL = 3
+RENEW_SECONDS = 0.4
+MANY = 24
+"""More leases than a leader revokes at once, which is 16."""
+
+
+@scenario("a paused leader wakes up with overdue leases")
+async def paused_leader(scene: Scene) -> None:
+    """An old leader must not end leases that the new one has renewed."""
+    old = scene.members[0]
+    leases = await _renewed_leases(scene, MANY)
+    revoked = await scene.grant(old, 60, "leased/revoked")
+    scene.pause(old)
+    await _outlive(scene, leases)
+    # rusd also promises to renew no lease before it knows that it still leads.  etcd does not.
+    if scene.is_rusd and await scene.do(scene.members[1], Revoke(revoked)):
+        await scene.read(*scene.members[1:])
+        scene.soon(scene.do, old, KeepAlive(revoked))
+        await trio.sleep(RENEW_SECONDS)
+    scene.resume(old)
+    await _still_renewed(scene, leases)
+
+
+@scenario("a leader's disk hangs while leases are renewed", needs=["slow-disk"])
+async def hung_leader(scene: Scene) -> None:
+    """A leader that is stuck in a sync must not end leases that the new one has renewed."""
+    old = scene.members[0]
+    leases = await _renewed_leases(scene, 4)
+    scene.hang_disk(old)
+    scene.soon(scene.do, old, scene.put())
+    await _outlive(scene, leases)
+    scene.free_disk(old)
+    await _still_renewed(scene, leases)
+
+
+async def _renewed_leases(scene: Scene, count: int) -> list[int]:
+    """Return new leases with a key each.  They are renewed through the followers from now on."""
+    leader, *followers = scene.members
+    leases: list[int] = []
+    for follower in followers:
+        scene.soon(_keep_alive, scene, follower, leases)
+    for number in range(count):
+        leases.append(await scene.grant(leader, TTL, f"leased/{number}"))  # noqa: PERF401 - renewed meanwhile
+    return leases
+
+
+async def _keep_alive(scene: Scene, member: int, leases: Sequence[int]) -> None:
+    while True:
+        for lease in leases:
+            if await scene.do(member, KeepAlive(lease), timeout=RENEW_SECONDS) is None:
+                break
+        await trio.sleep(RENEW_SECONDS)
+
+
+async def _outlive(scene: Scene, leases: Sequence[int]) -> None:
+    """Wait until another member leads, and the timers of the first leader have run out."""
+    new = await scene.leader(*scene.members[1:])
+    await trio.sleep(TTL)
+    answer = await scene.insist(new, lambda: KeepAlive(leases[0]))
+    scene.require(answer.ttl > 0, "the leases expired during the election")
+
+
+async def _still_renewed(scene: Scene, leases: Sequence[int]) -> None:
+    await scene.write(scene.members[0])
+    await trio.sleep(1.0)  # twice the interval at which a leader looks for expired leases
+    scene.reached(len(leases), "lease")
+
+
+@scenario("leases are renewed under changing leaders")
+async def changing_leaders(scene: Scene) -> None:
+    """A new leader must give each lease its full time, and then let it expire with exactly its keys."""
+    first, second, third = scene.members
+    lease = await scene.grant(first, TTL, "leased/kept", "leased/freed", "leased/moved")
+    renewing = scene.soon(_keep_alive, scene, third, [lease])
+    await scene.insist(first, lambda: scene.put(key="leased/freed"))
+    await scene.grant(first, 60, "leased/moved")
+    # Each leader comes to power after the time that it could remember has run out.
+    await scene.elect(second)
+    await trio.sleep(TTL + 1)
+    await scene.elect(first)
+    await trio.sleep(1.0)
+    renewing.cancel()
+    renewed = await scene.insist(third, lambda: KeepAlive(lease))
+    await scene.elect(third)
+    scene.require(renewed.ttl, "the lease expired too soon")
+    await _expires(scene, third, "leased/kept", renewed.ttl)
+    await scene.do(second, KeepAlive(lease))
+    scene.reached(3, "leader")
+
+
+@scenario("a member restarts while a lease runs", members=1)
+async def restarted_lease(scene: Scene) -> None:
+    """A lease must survive a restart and then expire with its keys.  A revoked one must stay revoked."""
+    (member,) = scene.members
+    revoked = await scene.grant(member, 60, "leased/revoked")
+    await scene.grant(member, TTL, "leased/kept", "leased/too")
+    await scene.do(member, Revoke(revoked))
+    await scene.kill(member)
+    scene.start(member)
+    await scene.read(member)
+    await scene.do(member, KeepAlive(revoked))
+    await scene.do(member, scene.put(key="leased/late", lease=revoked))
+    await _expires(scene, member, "leased/kept", TTL)
+    scene.reached()
+
+
+@scenario("the date jumps while a lease runs", members=1, needs=["clock"])
+async def wall_clock(scene: Scene) -> None:
+    """Leases must be timed with a monotonic clock."""
+    await scene.grant(scene.members[0], 30, "leased/kept")
+    scene.require(
+        await scene.play("clock", scene.members, 1.5, shape=WALL, amount=3600.0), "the clock was right"
+    )
+    scene.reached()
+
+
+async def _expires(scene: Scene, member: int, key: str, ttl: int) -> None:
+    """Read ``key`` until it is gone, or until the check of leases can say that it should be."""
+    with trio.move_on_after(overdue_after(ttl) + 2):
+        while (answer := await scene.do(member, Range(key))) is None or answer.results[0]:
+            await trio.sleep(RENEW_SECONDS / 2)
+
+
+@scenario("a client loses its lease while it waits for a lock", members=1)
+async def lock_without_lease(scene: Scene) -> None:
+    """Only a client whose key still exists may be told that it has the lock."""
+    (member,) = scene.members
+    holder, *waiters = [await scene.grant(member, 60) for _ in range(3)]
+    locked = await scene.do(member, Lock("lock", holder))
+    if locked is None:
+        raise NotReached("the first client did not get the lock")
+    async with trio.open_nursery() as nursery:
+        for count, waiter in enumerate(waiters, 2):
+            nursery.start_soon(scene.do, member, Lock("lock", waiter))
+            await _queued(scene, member, count)
+        revoked = await scene.do(member, Revoke(waiters[0]))
+        await trio.sleep(RENEW_SECONDS)  # for the last client, which must go on waiting
+        await scene.do(member, Unlock(locked.key))
+    scene.require(revoked, "the lease was not revoked")
+    scene.reached()
+
+
+async def _queued(scene: Scene, member: int, count: int) -> None:
+    """Wait for ``count`` keys of the lock, for at most a second."""
+    with trio.move_on_after(1.0):
+        while (answer := await scene.do(member, Range("lock/", prefix_end("lock/")))) is not None:
+            if isinstance(keys := answer.results[0], tuple) and len(keys) >= count:
+                return
+
+
+SCENARIOS = (paused_leader, hung_leader, changing_leaders, restarted_lease, wall_clock, lock_without_lease)

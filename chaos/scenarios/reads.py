@@ -1,0 +1,118 @@
+"""Reads: a linearizable read sees every write that was acknowledged before it was sent."""
+
+from __future__ import annotations
+
+import attrs
+import trio
+
+from ..model import Compare, Delete, Range, Request, Txn
+from .base import scenario
+from .scene import EVERY_KEY, KEYS, POLL_SECONDS, Scene
+from .votes import MESSAGE_SECONDS, commit_secretly
+from .wires import between
+
+READS: tuple[Request, ...] = (
+    EVERY_KEY,
+    Range(KEYS[0]),
+    Txn(success=(EVERY_KEY,)),
+    Txn((Compare(KEYS[0], "version", ">", 0),), (Range(KEYS[0]),), (Range(KEYS[1]),)),
+)
+"""Each form of a read can have a path of its own in the server."""
+
+
+@scenario("a deposed leader is asked to read", patient=[0])
+async def deposed_leader(scene: Scene) -> None:
+    """A leader must ask a majority before it answers a read."""
+    old, *others = scene.members
+    scene.network.isolate(old)
+    await scene.write(await scene.leader(*others), len(KEYS))
+    # The last two change nothing according to the old leader's keys, so it might answer them alone.
+    idle = (Delete(KEYS[-1]), Txn((Compare(KEYS[-2], "version", ">", 0),), (scene.put(),), (EVERY_KEY,)))
+    sent = await scene.ask(old, [*READS, *idle])
+    await scene.ask(old, [attrs.evolve(EVERY_KEY, serializable=True)])
+    scene.require(await scene.leads(old), f"n{old} stepped down before it was asked")
+    # These are still waiting when it learns of the new leader.
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scene.ask, old, READS, 2.0)
+        await trio.sleep(MESSAGE_SECONDS)
+        scene.network.heal()
+    scene.reached(sent, "read")
+
+
+@scenario("old heartbeat answers reach a deposed leader", patient=[0], readers=False)
+async def late_answers(scene: Scene) -> None:
+    """Only heartbeats that were sent after a read has arrived may confirm it."""
+    old, *others = scene.members
+    answers = [(other, old) for other in others]
+    scene.network.hold(*answers)
+    await trio.sleep(2 * MESSAGE_SECONDS)
+    scene.network.cut(*[(old, other) for other in others])
+    await scene.write(await scene.leader(*others))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scene.ask, old, READS[:1], 1.0)
+        await trio.sleep(MESSAGE_SECONDS)
+        dripped = scene.network.drip(*answers)
+    scene.require(await scene.leads(old), f"n{old} stepped down before it got the answers")
+    scene.require(dripped, "no answer was on its way")
+    scene.reached()
+
+
+@scenario("a new leader is asked to read at once")
+async def new_leader(scene: Scene) -> None:
+    """A new leader must find out what is committed before it answers a read."""
+    old, new, lagging = scene.members
+    network, logged = scene.network, scene.log(new)
+    network.cut((old, lagging))
+    revision = await commit_secretly(scene, old, new)
+    await scene.kill(old)
+    # `lagging` confirms its leadership one round trip before it can accept its entries.
+    network.delay(0.15, *between([new], [lagging]))
+    await scene.until(lambda: logged("became leader"), f"n{new} did not become the leader")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(scene.ask, new, READS, 2.0)
+        await trio.sleep(POLL_SECONDS)
+        status = await scene.status(new)
+    scene.require(status and status.revision < revision, f"n{new} had caught up before it was asked")
+    scene.reached(len(READS), "read")
+
+
+@scenario("a follower that lags is asked to read and watch", patient=[2])
+async def lagging_follower(scene: Scene) -> None:
+    """A follower must ask the leader before it answers a read, and let a watcher wait for its revision."""
+    leader, _, lagging = scene.members
+    for _ in range(2):
+        scene.network.hold((leader, lagging))
+        revision = await scene.write(leader, len(KEYS))
+        scene.watch(lagging, revision - 1, impatient=True, bookmarks=True)
+        sent = await scene.ask(lagging, READS, 0.3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(scene.ask, lagging, READS, 2.0)
+            await trio.sleep(MESSAGE_SECONDS)
+            scene.network.heal()
+        scene.reached(sent, "read")
+
+
+@scenario("a follower with a hung disk is asked to read", patient=[2], needs=["slow-disk"], readers=False)
+async def unapplied_read(scene: Scene) -> None:
+    """A read must wait until its index is applied, and must not use the index of an earlier read."""
+    leader, _, slow = scene.members
+    for has_earlier_read in (False, True):
+        await scene.read(slow)
+        async with trio.open_nursery() as nursery:
+            if has_earlier_read:
+                scene.network.hold((leader, slow))
+                nursery.start_soon(scene.ask, slow, READS[:1], 2.0)
+                await trio.sleep(MESSAGE_SECONDS / 2)
+            scene.hang_disk(slow)
+            await scene.write(leader, 2)
+            nursery.start_soon(scene.ask, slow, READS, 2.0)
+            await trio.sleep(MESSAGE_SECONDS / 2)
+            scene.network.heal()
+            await trio.sleep(2 * MESSAGE_SECONDS)
+            hit = scene.syncs_hit(slow)
+            scene.free_disk(slow)
+        scene.require(hit, f"n{slow} did not sync")
+        scene.reached()
+
+
+SCENARIOS = (deposed_leader, late_answers, new_leader, lagging_follower, unapplied_read)

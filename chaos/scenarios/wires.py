@@ -1,0 +1,92 @@
+"""The network as a scenario sees it.  A link is a pair of members: the sender, and the receiver."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+
+import attrs
+
+from ..history import Fault, Recorder
+from ..network.links import Rule, Way
+from ..network.proxy import Proxy
+
+
+@attrs.define(eq=False)
+class _Change:
+    """A rule, and the links on which it is still active."""
+
+    name: str
+    detail: str
+    begun: float
+    rule: Rule
+    ways: set[Way]
+    loses: bool
+
+
+def between(members: Iterable[int], others: Iterable[int]) -> list[Way]:
+    """Return the links between each of ``members`` and each of ``others``, in both directions."""
+    return [way for one, other in itertools.product(members, others) for way in ((one, other), (other, one))]
+
+
+class Wires:
+    """Cuts, holds and slows down links, until :meth:`heal`.  Each change is recorded as a fault."""
+
+    def __init__(self, proxy: Proxy, recorder: Recorder, members: Iterable[int]) -> None:
+        self._proxy = proxy
+        self._recorder = recorder
+        self._members = tuple(members)
+        self._changes: list[_Change] = []
+
+    def isolate(self, member: int) -> None:
+        """Cut all links from and to ``member``."""
+        ways = between([member], [other for other in self._members if other != member])
+        self._add("partition", f"n{member} was cut off", ways, Rule(hold=True), loses=True)
+
+    def cut(self, *ways: Way) -> None:
+        """Let no data pass.  It is lost, because healing resets the connections between these members."""
+        self._add("partition", f"cut {_shown(ways)}", ways, Rule(hold=True), loses=True)
+
+    def hold(self, *ways: Way) -> None:
+        """Let no data pass.  It arrives when the link is healed."""
+        self._add("partition", f"held {_shown(ways)}", ways, Rule(hold=True))
+
+    def delay(self, seconds: float, *ways: Way) -> None:
+        """Let data take ``seconds`` longer."""
+        self._add("delay", f"{seconds:g} s of delay, {_shown(ways)}", ways, Rule(delay=seconds))
+
+    def throttle(self, bytes_per_second: float, *ways: Way) -> None:
+        """Limit the speed of links."""
+        self._add(
+            "rate", f"{bytes_per_second:.0f} bytes/s, {_shown(ways)}", ways, Rule(rate=bytes_per_second)
+        )
+
+    def drip(self, *ways: Way) -> int:
+        """Let the oldest piece of the data pass that is held on each connection.  Return how many had one."""
+        return sum(self._proxy.network.link(*way).drip() for way in ways)
+
+    def passed(self, way: Way) -> int:
+        """Return how many bytes have passed a link so far."""
+        return self._proxy.network.link(*way).passed
+
+    def heal(self, *ways: Way) -> None:
+        """End all that was done to these links, or else to all links."""
+        for change in list(self._changes):
+            healed = change.ways & set(ways or change.ways)
+            if change.loses:
+                self._proxy.reset({*healed, *((receiver, sender) for sender, receiver in healed)})
+            if healed:
+                self._proxy.network.remove(healed, change.rule)
+            change.ways -= healed
+            if not change.ways:
+                self._changes.remove(change)
+                self._recorder.add(Fault(change.name, change.begun, self._recorder.now(), change.detail))
+
+    def _add(self, name: str, detail: str, ways: Iterable[Way], rule: Rule, *, loses: bool = False) -> None:
+        change = _Change(name, detail, self._recorder.now(), rule, set(ways), loses)
+        self._changes.append(change)
+        self._proxy.network.add(change.ways, rule)
+
+
+def _shown(ways: Iterable[Way]) -> str:
+    return ", ".join(f"n{sender} → n{receiver}" for sender, receiver in ways)
