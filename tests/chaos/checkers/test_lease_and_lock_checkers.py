@@ -7,7 +7,7 @@ import attrs
 from chaos.checkers import judge as judging
 from chaos.checkers import lease, log
 from chaos.checkers.judge import judge
-from chaos.history import OK, UNKNOWN, Fault, History
+from chaos.history import OK, UNKNOWN, Fault, History, Status
 from chaos.model import Compare, Grant, KeepAlive, Lock, Put, Range, Revoke, Txn, Unlock
 from tests.chaos.histories import Play, changed, rules
 
@@ -161,3 +161,14 @@ def test_certain_ends_only_are_judged() -> None:
     history = play.history()
     assert lease.check(history, log.build(history), {}) == []
     assert judging.judge(history).passed
+
+
+def test_a_lease_that_never_ends_is_caught_unless_something_has_renewed_it() -> None:
+    play = leased()
+    play.now += lease.overdue_after(10)
+    play.do(Range("leased/x"))
+    history = play.history()
+    (violation,) = judge(history).violations
+    assert "still existed" in violation.text
+    for excuse in (Fault("kill", 20, 21), Status(0, 20, leader=1, term=3, index=1, revision=1)):
+        assert judge(History([*history.records, excuse])).passed

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import shlex
+from pathlib import Path
+
 import attrs
 import pytest
+import trio
 
 from chaos.checkers.judge import judge
 from chaos.checkers.repeats import find_doubts
@@ -24,6 +28,13 @@ async def test_lines_of_both_outputs_are_passed_on() -> None:
 
 async def test_a_command_is_stopped_at_the_end_of_the_time() -> None:
     assert await play_application("sleep 600", {}, 0, lambda *_: None) == TERMINATED
+
+
+async def test_a_program_gets_time_to_end_although_its_shell_ends_at_once(tmp_path: Path) -> None:
+    program = f"trap 'sleep 0.2; echo >{tmp_path}/ended; exit' TERM; echo up; sleep 600 & wait"
+    with trio.fail_after(60), trio.CancelScope() as scope:
+        await play_application(f"sh -c {shlex.quote(program)}; true", {}, 600, lambda *_: scope.cancel())
+    assert (tmp_path / "ended").exists()
 
 
 def test_the_first_and_last_lines_are_recorded_without_colours() -> None:

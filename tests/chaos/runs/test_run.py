@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -82,6 +83,7 @@ def test_a_member_that_is_killed_under_load_comes_back_and_passes(
     assert status == PASSED, capsys.readouterr().out
     assert {fault.name for fault in happened.faults} == {"kill"}
     assert len(happened.of(Operation)) > 50
+    assert any(one.workload == "probe" and one.outcome != OK for one in happened.operations)
     assert len(happened.of(Hash)) == 1
     assert (tmp_path / "report.html").read_text().startswith("<!doctype html>")
     assert (tmp_path / "members" / "n0" / "server.log").exists()
@@ -204,6 +206,27 @@ def test_a_run_that_is_terminated_leaves_nothing_behind(tmp_path: Path) -> None:
     assert process.returncode == NOTHING
     assert all(gone(pid) for pid in pids)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_the_command_ends_when_the_terminal_is_closed(tmp_path: Path) -> None:
+    terminal, device = os.openpty()
+    arguments = [
+        "--members=1",
+        "--faults=none",
+        f"--report={tmp_path}",
+        "--command=echo pid=$$.; exec sleep 600",
+    ]
+    obey = partial(signal.signal, signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    command = [sys.executable, "-m", "chaos", *arguments]
+    with started(command, stdout=device, stderr=device, preexec_fn=obey) as process:
+        os.close(device)
+        said = b""
+        while not (found := re.search(rb"pid=(\d+)\.", said)):
+            said += os.read(terminal, 1000)
+        os.close(terminal)
+        process.send_signal(signal.SIGHUP)
+        assert process.wait(PATIENCE) == NOTHING
+    assert gone(int(found[1]))
 
 
 async def test_a_cluster_leaves_no_process_behind(tmp_path: Path) -> None:
