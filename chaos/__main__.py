@@ -386,6 +386,7 @@ def _new_folder(chosen: Path | None) -> Path:
     while True:
         with suppress(FileExistsError):
             (chosen / f"run-{number}").mkdir()
+            (chosen / f"run-{number}" / HISTORY).touch()
             return chosen / f"run-{number}"
         number += 1
 

@@ -188,7 +188,16 @@ def test_files_in_the_report_folder_stay_and_the_seed_comes_first(
     (tmp_path / "members").mkdir()
     for path in earlier:
         path.write_text("earlier")
-    assert main([f"--server={shutil.which('false')}", "--members=1", f"--report={tmp_path}"]) == NOTHING
+    assert (
+        main(
+            [
+                f"--server={shutil.which('false')}",
+                "--scenarios=lone-member,past-watchers",
+                f"--report={tmp_path}",
+            ]
+        )
+        == NOTHING
+    )
     seed, folder, *_ = capsys.readouterr().out.splitlines()
     assert seed.startswith("seed=")
     assert folder.endswith(str(tmp_path / "run-3"))
