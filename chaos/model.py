@@ -76,6 +76,15 @@ class Range:
 
 
 @attrs.frozen
+class OldRange:
+    """Read ``key``, or all keys from ``key`` to ``end`` (exclusive), as they were at ``revision``."""
+
+    key: str
+    end: str
+    revision: int
+
+
+@attrs.frozen
 class Compare:
     """A condition: compares a property of ``key`` with ``operand``.
 
@@ -162,7 +171,7 @@ class Deny:
 
 
 KeyRequest = Put | Delete | Range | Txn
-Request = KeyRequest | Grant | Revoke | KeepAlive | Lock | Unlock | Compact | Allow | Deny
+Request = KeyRequest | OldRange | Grant | Revoke | KeepAlive | Lock | Unlock | Compact | Allow | Deny
 
 Result = None | int | tuple[KeyValue, ...]
 """The result of one action: None for a Put, the number of deleted keys, or the keys that were read."""

@@ -12,6 +12,8 @@ Start reading with ``judge``, which runs all of them:
     Whether watchers have received all their events, in order and only once.
 ``lease``, ``lock``
     Leases that end too early or too late, and writes without the lock.
+``past``
+    Reads of old revisions.
 ``totals``
     Counters, lists and accounts.
 ``hashes``, ``election``

@@ -9,7 +9,7 @@ import attrs
 
 from ..history import HELD, IMPOSSIBLE, MARKS, VIOLATED, Aim, End, Fault, History, Load, Played, Run, Trouble
 from ..words import alike, counted
-from . import access, durability, election, hashes, lease, linearize, lock, log, replay, totals, watch
+from . import access, durability, election, hashes, lease, linearize, lock, log, past, replay, totals, watch
 from .usage import Usage, describe_outcomes, why_untested
 from .verdict import Violation
 
@@ -115,6 +115,7 @@ def _check_requests(history: History, whole: log.Log) -> list[Violation]:
         *linearize.check(history),
         *lease.check(history, whole, replayed.lease_ends),
         *lock.check(history, whole, replayed.explained),
+        *past.check(history, whole),
         *access.check(history),
         *totals.check(history),
     ]

@@ -23,6 +23,7 @@ from ..model import (
     KeepAlive,
     KeyValue,
     Lock,
+    OldRange,
     Put,
     Range,
     Request,
@@ -57,6 +58,9 @@ def to_message(request: Request) -> tuple[str, Message, type[Message]]:
             return "/etcdserverpb.KV/DeleteRange", delete(request), rpc_pb2.DeleteRangeResponse
         case Range():
             return "/etcdserverpb.KV/Range", range_(request), rpc_pb2.RangeResponse
+        case OldRange(key, end, revision):
+            old = rpc_pb2.RangeRequest(key=key.encode(), range_end=end.encode(), revision=revision)
+            return "/etcdserverpb.KV/Range", old, rpc_pb2.RangeResponse
         case Txn():
             return "/etcdserverpb.KV/Txn", txn(request), rpc_pb2.TxnResponse
         case Grant() | Revoke() | KeepAlive():

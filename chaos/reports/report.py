@@ -129,6 +129,7 @@ _MEANINGS = {
     "durability": "An acknowledged write was lost",
     "agreement": "Members reported different changes for the same revision",
     "completeness": "A revision is missing",
+    "past": "A read of an old revision was wrong",
     "watch": "A watcher missed events, or got wrong ones",
     "lease": "A lease or its keys did not end when they should have",
     "lock": "A lock did not keep other clients out",

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import attrs
 import trio
 
 from ..model import Compare, Delete, Range, Request, Txn
 from .base import scenario
-from .scene import EVERY_KEY, KEYS, POLL_SECONDS, Scene
+from .logs import LARGE_BYTES
+from .scene import ASK_SECONDS, EVERY_KEY, KEYS, POLL_SECONDS, Scene
 from .votes import MESSAGE_SECONDS, commit_secretly
 from .wires import between
 
@@ -92,6 +95,27 @@ async def lagging_follower(scene: Scene) -> None:
         scene.reached(sent, "read")
 
 
+@scenario("a follower is asked to read while it catches up", patient=[2], readers=False)
+async def catching_up(scene: Scene) -> None:
+    """A follower that hears its leader again must wait for the entries that it has missed."""
+    leader, _, lagging = scene.members
+    scene.network.isolate(lagging)
+    # The missed entries need several messages, so the answer to a read can arrive between them.
+    for number in range(2):
+        await scene.insist(leader, partial(scene.put, LARGE_BYTES, key=f"large/{number}"))
+    revision = await scene.write(leader, 2)
+    scene.network.heal()
+    scene.network.throttle(3 * LARGE_BYTES, (leader, lagging))
+    asked = 0
+    with scene.within(f"n{lagging} did not catch up"):
+        async with trio.open_nursery() as nursery:
+            while (status := await scene.status(lagging)) is None or status.revision < revision:
+                nursery.start_soon(scene.do, lagging, EVERY_KEY)
+                asked += 1
+                await trio.sleep(ASK_SECONDS)
+    scene.reached(asked, "read")
+
+
 @scenario("a follower with a hung disk is asked to read", patient=[2], needs=["slow-disk"], readers=False)
 async def unapplied_read(scene: Scene) -> None:
     """A read must wait until its index is applied, and must not use the index of an earlier read."""
@@ -115,4 +139,4 @@ async def unapplied_read(scene: Scene) -> None:
         scene.reached()
 
 
-SCENARIOS = (deposed_leader, late_answers, new_leader, lagging_follower, unapplied_read)
+SCENARIOS = (deposed_leader, late_answers, new_leader, lagging_follower, catching_up, unapplied_read)

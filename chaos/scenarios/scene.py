@@ -28,7 +28,7 @@ from ..faults.storage import described
 from ..faults.upkeep import defragment
 from ..history import IMPOSSIBLE, Fault, Status
 from ..members.server import is_rusd
-from ..model import Answer, Compact, Grant, Put, Range, Request, prefix_end
+from ..model import Answer, Compact, Grant, OldRange, Put, Range, Request, prefix_end
 from ..words import counted
 from .base import PATIENT_FLAGS, LeftOut, NotReached, require_flags
 from .wires import Wires
@@ -192,6 +192,12 @@ class Scene:
         """Read from each member until it answers.  Then it has applied all acknowledged writes."""
         for member in members:
             await self.insist(member, lambda: EVERY_KEY)
+
+    async def look_back(self, member: int, *revisions: int) -> None:
+        """Read the keys as they were at each of ``revisions``.  A compaction may refuse that."""
+        await self.ask(
+            member, [OldRange(EVERY_KEY.key, EVERY_KEY.end, one) for one in revisions], CALL_SECONDS
+        )
 
     async def grant(self, member: int, ttl: int, *keys: str) -> int:
         """Create a lease with ``keys``, and return its id."""

@@ -34,9 +34,11 @@ async def unsynced_snapshot(scene: Scene) -> None:
     """A member must sync a snapshot, and its name, before it drops its log."""
     leader, _, lagging = scene.members
     scene.network.isolate(lagging)
-    await scene.write(leader, 3)
-    await scene.compact(leader, (await scene.insist(leader, lambda: Delete(KEYS[1]))).revision)
+    await scene.write(leader, 10)
+    revision = (await scene.insist(leader, lambda: Delete(KEYS[1]))).revision
+    await scene.compact(leader, revision)
     await _send_snapshot(scene, leader, lagging)
+    await scene.look_back(lagging, 2, revision - 1, revision, revision + 10)
     scene.lose_power(lagging)
     scene.start(lagging)
     await scene.write(lagging)
@@ -45,7 +47,7 @@ async def unsynced_snapshot(scene: Scene) -> None:
 
 @scenario("the power fails after a compaction and a defrag", members=1, needs=["power-loss"])
 async def compacted_restart(scene: Scene) -> None:
-    """A member must keep its revision and its leases, also if no key has the latest revision."""
+    """A member must keep its revision, its compaction and its leases, also if the last change is a delete."""
     (member,) = scene.members
     lease = await _grant_and_move_a_key(scene, member)
     await scene.write(member, scene.rng.randint(8, 20))
@@ -55,7 +57,8 @@ async def compacted_restart(scene: Scene) -> None:
     scene.lose_power(member)
     scene.start(member)
     await scene.read(member)
-    for start in (revision - 3, revision):
+    await scene.look_back(member, 2, revision - 1, revision)
+    for start in (2, revision):
         scene.watch(member, start)
     await scene.write(member)
     await scene.do(member, Revoke(lease))

@@ -45,7 +45,9 @@ async def compacted_watchers(scene: Scene) -> None:
         await scene.write(member, 2)
         await scene.compact(member, revision)
         await trio.sleep(0.2)  # the old revisions are removed in the background
-        watchers = [scene.watch(member, revision + offset) for offset in (-3, -1, 0, 1)]
+        around = [revision + offset for offset in (-3, -1, 0, 1)]
+        await scene.look_back(member, *around)
+        watchers = [scene.watch(member, start) for start in around]
         await _catch_up(scene, member, *watchers)
         scene.reached(len(watchers), "watcher")
 

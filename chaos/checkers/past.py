@@ -1,0 +1,44 @@
+"""Check reads of old revisions: they return the state of that time, unless a compaction refuses them."""
+
+from __future__ import annotations
+
+from ..history import History, Operation
+from ..model import Compact, OldRange, Store
+from ..words import describe_results
+from .log import Log
+from .verdict import Violation
+
+RULE = "past"
+_COMPACTED = "required revision has been compacted"
+
+
+def check(history: History, log: Log) -> list[Violation]:
+    """Compare each such read with the changes up to its revision."""
+    operations = history.operations
+    reads = [(one.request, one) for one in operations if isinstance(one.request, OldRange)]
+    compactions = [
+        (one.invoked, one.request.revision) for one in operations if isinstance(one.request, Compact)
+    ]
+    store, revision, violations = Store(), 1, []
+
+    def add(one: Operation, text: str) -> None:
+        at = max(one.returned or one.invoked, log.known(revision))
+        violations.append(
+            Violation(RULE, f"operation {one.id} read revision {revision}, and {text}", at, (one.id,))
+        )
+
+    for request, one in sorted(reads, key=lambda read: read[0].revision):
+        while revision < request.revision and revision + 1 in log.changes:
+            revision += 1
+            store.apply(log.changes[revision])
+        if revision != request.revision or one.returned is None:
+            continue  # another check reports a missing revision
+        right = (tuple(store.select(request.key, request.end)),)
+        if one.answer is not None and one.answer.results != right:
+            got = describe_results(one.answer.results)
+            add(one, f"got {got}, but the right answer is {describe_results(right)}")
+        elif _COMPACTED in one.error and not any(
+            at <= one.returned and up_to > revision for at, up_to in compactions
+        ):
+            add(one, "was refused because of a compaction that no client has asked for")
+    return violations
