@@ -220,7 +220,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         left_out = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
         possible = [fault for fault in settings.faults if fault.name not in impossible]
         settings = attrs.evolve(settings, faults=possible)
-        plans = settings.plans
+        plans = settings.plans if possible or not left_out else {}
     except (ValueError, NoServerError) as error:
         parser.error(str(error))
     except ScenarioError as error:

@@ -114,5 +114,5 @@ def test_without_proc_a_partition_with_tls_is_left_out(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("chaos.network.sender.knows_owners", lambda: False)
-    assert main(["--tls", "--faults=partition"]) == NOTHING
+    assert main(["--tls", "--faults=partition", "--only=3"]) == NOTHING
     assert "partition is left out" in capsys.readouterr().err
