@@ -121,7 +121,7 @@ class Snapshotter:
         state_bytes: Callable[[], int],
         work: LongWork,
         snapshot_count: int,
-        count_was_given: bool,
+        count_was_given: bool = False,
         last_index: int,
         log_bytes: int,
         threads: Threads | None = None,
