@@ -142,7 +142,7 @@ def _migrate(options: argparse.Namespace) -> Iterable[str]:
 def _defragment(options: argparse.Namespace) -> Iterable[str]:
     from rusd.rusdutl.defrag import defragment
 
-    defragment(options.data_dir, timeout=options.timeout)
+    defragment(options.data_dir, options.wal_dir, timeout=options.timeout)
     return ()
 
 
@@ -259,6 +259,9 @@ def _parser() -> argparse.ArgumentParser:
     defrag = _command(commands, "defrag", _defragment, "give back the disk space of compacted history")
     defrag.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped member"
+    )
+    defrag.add_argument(
+        "--wal-dir", metavar="FOLDER", default="", help="directory of the log, if the server had a --wal-dir"
     )
     wal = commands.add_parser("wal", help="look into the write-ahead log")
     logs = wal.add_subparsers(title="commands", metavar="COMMAND", required=True)

@@ -27,13 +27,22 @@ from rusd.store.state import snapshot as state_snapshot
 LOCK_POLL_SECONDS = 0.05
 
 
-def defragment(path: str, *, timeout: float) -> None:
+def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
     """Defragment the data directory ``path``.  Waits up to ``timeout`` seconds for its lock; 0 means forever.
+
+    ``wal_directory`` is the member's ``--wal-dir``, if it has one.
 
     Raises :class:`CommandError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
     """
     disk = RealDisk()
-    logs = noted_wal_directory(disk, path) or os.path.join(path, "member", "wal")
+    logs = wal_directory or os.path.join(path, "member", "wal")
+    noted = noted_wal_directory(disk, path)
+    if noted and not wal_directory and not (os.path.isdir(logs) and is_own_log(disk, logs)):
+        # A copy of a data directory has the same note.  With it, this would delete the log of the original.
+        raise CommandError(
+            f"{path} was used with a log in {noted}; pass that folder as --wal-dir, "
+            "or its copy if this data directory is a copy"
+        )
     if conversion_mark(disk, logs):
         raise CommandError(f"rusd was interrupted while it converted {path}; start rusd on it once more")
     if os.path.isdir(logs) and is_own_log(disk, logs):

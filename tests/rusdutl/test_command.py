@@ -8,6 +8,7 @@ import io
 import json
 import os
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -243,9 +244,16 @@ async def test_a_stopped_member_is_defragmented(wal_dir, rusdutl: Rusdutl, tmp_p
         revision = (await etcd.delete(b"gone")).header.revision
         await etcd.call("KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
         before = await etcd.get(b"k")
-        assert "stop it first" in rusdutl.fails("defrag", "--data-dir", data, "--timeout=1ms")
+        folders = ("--data-dir", data, f"--wal-dir={settings['wal_dir']}")
+        assert "stop it first" in rusdutl.fails("defrag", *folders, "--timeout=1ms")
+    if wal_dir:  # the data directory could be a copy, whose original needs that log
+        assert "pass that folder as --wal-dir" in rusdutl.fails("defrag", "--data-dir", data)
+    else:
+        files = {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}
+        assert rusdutl("defrag", "--data-dir", shutil.copytree(data, tmp_path / "copy")) == ""
+        assert files == {path: path.read_bytes() for path in data.rglob("*") if path.is_file()}
     for _ in range(2):
-        assert rusdutl("defrag", "--data-dir", data) == ""
+        assert rusdutl("defrag", *folders) == ""
         (snapshot,) = (data / "member" / "snap").iterdir()
         assert snapshot.stat().st_size < 10_000
     async with running(**settings) as etcd:
