@@ -323,7 +323,9 @@ def test_a_signal_ends_it_in_order_and_the_parent_sees_the_signal(number: int, t
     ],
 )
 def test_a_signal_for_which_etcd_prints_its_stacks_shows_threads_and_tasks(name: str, tmp_path: Path) -> None:
-    with running(tmp_path, program=["sh", "-c", 'trap "" QUIT; exec "$@"', "sh", *MODULE]) as server:
+    inherit = "import os, signal, sys; signal.signal(3, signal.SIG_IGN); signal.alarm(600)"  # 3 is SIGQUIT
+    script = f"{inherit}; os.execv(sys.argv[1], sys.argv[1:])"
+    with running(tmp_path, program=[sys.executable, "-c", script, *MODULE]) as server:
         assert server.end(getattr(signal, name)) == 2
         assert "Thread 0x" in server.log_path.read_text()
         assert re.search(

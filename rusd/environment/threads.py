@@ -64,6 +64,8 @@ class StandbyThread:
 
     def __init__(self, name: str) -> None:
         self._near, self._far = socket.socketpair()
+        for end in (self._near, self._far):
+            end.settimeout(None)  # a program that embeds the server may have set a default
         self._function: Callable[[], None] | None = None  # set until the caller has seen the call return
         self._error: BaseException | None = None
         self._returns = select.poll()

@@ -32,6 +32,7 @@ _OTHERS = tuple(each for each in signal.Signals if each.name in ("SIGQUIT", "SIG
 
 def dump_stacks_at_signals(root: trio.lowlevel.Task) -> None:
     """Handle the signals from now on.  Call this before other threads are started."""
+    signal.alarm(0)  # an alarm survives exec, and would look like one of the signals.  etcd ignores it too
     # A real fault ends the process at once if its signal is blocked.  PYTHONFAULTHANDLER asks for its stack.
     numbers = {*_OTHERS} if faulthandler.is_enabled() else {*_OTHERS, *_FAULTS}
     signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
