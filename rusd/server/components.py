@@ -300,6 +300,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         member_of=machine.members.get,
         on_connected=replica.leadership.peer_connected,
         takes_answers=not config.peer_crl_file,  # only the certificates of callers are looked up in that list
+        has_plain_port=not all(url.is_tls for url in config.listen_peer_urls),
     )
 
     def cut(at: SnapshotMarker) -> state_snapshot.Cut:

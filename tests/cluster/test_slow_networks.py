@@ -26,10 +26,11 @@ class Links(MemoryTransport):
         super().__init__(buffer_bytes=buffer_bytes, bandwidth=lambda: self.rate, latency=lambda: self.delay)
         self.rate, self.delay = math.inf, 0.0
         self.barred = set()  # (calling machine, peer port)
+        self.drops = False  # whether barred attempts get no answer, instead of a refusal
 
     async def connect(self, host, port, *, machine=""):
         if (machine, port) in self.barred:
-            await trio.lowlevel.checkpoint()
+            await trio.sleep(math.inf if self.drops else 0)
             raise ConnectionRefusedError
         return await super().connect(host, port, machine=machine)
 
@@ -48,8 +49,12 @@ async def put(machine, key, data):
     await machine.replica.propose_and_wait(RequestKind.PUT, request)
 
 
+def peer(member, other):
+    return member.components.replication.network.channels[other.id]
+
+
 def sent_bytes(sender, receiver):
-    return sender.components.replication.network.channels[receiver.id].sent_bytes
+    return peer(sender, receiver).sent_bytes
 
 
 def complaints(cluster):
@@ -113,6 +118,19 @@ async def test_a_snapshot_that_moves_is_never_begun_again(autojump_clock, buffer
         assert len(complaints(cluster)) == known
 
 
+async def test_entries_are_not_sent_again_because_the_heartbeats_have_lost_their_connection(autojump_clock):
+    links = Links(LARGE_BUFFERS)
+    async with running_cluster("a", "b", network=links) as cluster, trio.open_nursery() as nursery:
+        leader, (follower,) = await cluster.leader(), await cluster.followers()
+        links.rate = 2 * MBIT
+        nursery.start_soon(put, leader, b"k", value(800_000))
+        await trio.sleep(1)
+        peer(leader, follower).heartbeats.send(b"malformed")
+        await trio.sleep(6)
+        assert peer(leader, follower).disconnections == 1
+        assert sent_bytes(leader, follower) < 900_000
+
+
 async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, tmp_path):
     authority = Authority(tmp_path)
     issued = authority.issue("member")
@@ -146,6 +164,36 @@ async def test_two_members_work_together_if_one_can_call_the_other(autojump_cloc
         await cluster.agree()
 
 
+async def test_a_firewall_causes_no_election_when_the_peer_opens_a_stream_again(autojump_clock):
+    links = Links()
+    links.barred, links.drops = {("a", peer_port("b"))}, True
+    async with running_cluster("a", "b", network=links) as cluster:
+        leader = await cluster.leader()
+        await trio.sleep(3)
+        term = leader.replica.term
+        links.reset_connections("a", "b")
+        await trio.sleep(6)
+        assert (leader.replica.is_leader, leader.replica.term) == (True, term)
+
+
+@pytest.mark.parametrize("can_be_called", [True, False])
+async def test_a_late_member_gets_a_snapshot_if_it_can_be_called(autojump_clock, can_be_called):
+    links = Links()
+    links.barred = {("c", peer_port(name)) if can_be_called else (name, peer_port("c")) for name in "ab"}
+    founders = ",".join(f"{name}=http://127.0.0.1:{peer_port(name)}" for name in "abc")
+    settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "initial_cluster": founders}
+    async with running_cluster("a", "b", network=links, **settings) as cluster:
+        leader = await cluster.leader()
+        await trio.sleep(3)
+        for _ in range(20):
+            await put(leader, b"k", b"v")
+        late = cluster.add_machine("c")
+        await cluster.launch("c")
+        await trio.sleep(10)
+        assert (late.client is not None) is can_be_called
+        assert 1 <= len(leader.sink.events("sending merged snapshot")) < 10
+
+
 async def test_large_values_pass_each_other_on_one_connection(autojump_clock):
     links = Links()
     links.barred = {("a", peer_port("b"))}
@@ -171,3 +219,4 @@ async def test_a_member_that_has_lost_its_data_can_not_take_part_through_its_ans
         await trio.sleep(20)
         assert blank.sink.events("peer became active")
         assert not other.replica.leader_id
+        assert "lost its data" in other.sink.events("rejected a peer")[0]["error"]

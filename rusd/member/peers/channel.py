@@ -43,6 +43,10 @@ def uses_tls(urls: Sequence[str]) -> bool:
     return all(url.startswith(_SECURE) for url in urls)
 
 
+def _ignore(_way: Way, _reason: str) -> None:
+    """Replace the callback of a channel that is closed."""
+
+
 class PeerChannel(Way):
     """The connection to ``peer`` that is ``for_entries``, or the one for heartbeats.
 
@@ -70,7 +74,9 @@ class PeerChannel(Way):
         A member that lacks the entry which has moved the leader can get it only if it reaches the leader.
         """
         self.has_failed = False
-        """Whether an attempt has failed, and the peer has neither accepted a stream nor opened one since."""
+        """Whether the last attempt has failed, and there is no reason to expect more of the next one."""
+        self.is_bypassed = False
+        """Whether the peer's own stream has been used instead, since the peer last accepted this one."""
         self.is_refused = False
         """Whether the peer has refused the last attempt because of this member's identity."""
         self._job = "replicate to" if for_entries else "heartbeats to"
@@ -162,7 +168,7 @@ class PeerChannel(Way):
 
     def hurry(self) -> None:
         """Connect at once, instead of waiting for a pause or a slow attempt, because the peer is alive."""
-        self.has_failed = False
+        self.has_failed = self.has_failed and self.is_bypassed
         if self._pausing:
             self._backoff.reset()
             self._pause.cancel()
@@ -173,6 +179,7 @@ class PeerChannel(Way):
     def close(self) -> None:
         """Send nothing more, and let :meth:`run` return."""
         self._call, self.is_accepted = None, False
+        self._changed = _ignore  # cuts the cycle with the owner
         self._life.cancel()
 
     async def run(self) -> None:
@@ -262,7 +269,7 @@ class PeerChannel(Way):
 
     def _opened(self) -> None:
         self.is_accepted = True
-        self.has_failed = self.is_refused = False
+        self.has_failed = self.is_refused = self.is_bypassed = False
         self._backoff.reset()
         self._changed(self, "")
         # Bitnami's image waits for this line, and takes it as proof that this member is still in the cluster.

@@ -62,6 +62,8 @@ class PeerContext:
     """Called when messages can be sent to a peer again."""
     takes_answers: bool = True
     """Whether a peer that can't call this member may send its messages as answers to this member's calls."""
+    has_plain_port: bool = True
+    """Whether peers can call this member without TLS."""
 
     def metadata(self, to: int) -> tuple[tuple[str, bytes], ...]:
         """Return the metadata for a call to the member ``to``."""

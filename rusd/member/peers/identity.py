@@ -23,6 +23,7 @@ _URLS = "x-peerurls"
 _USES = "x-rusd-peer-format"
 _READS = "x-rusd-reads-format"  # rusd 0.1.0 does not send it
 _BLANK = "x-rusd-blank"
+_NEWCOMER = "x-rusd-newcomer"
 _WAY_BACK = "x-rusd-way-back"  # rusd 0.2.0 does not send it, and so gets no messages as answers
 
 REMOVED_TEXT = "the member has been permanently removed from the cluster"
@@ -34,6 +35,9 @@ _REFUSALS = frozenset((REMOVED_TEXT, MISMATCH_TEXT, OTHER_MEMBER_TEXT, INCOMPATI
 
 BLANK_METADATA = ((_BLANK, b"1"),)
 """Sent in addition by a member that is *blank*; see :class:`DataLoss`."""
+
+NEWCOMER_METADATA = ((_NEWCOMER, b"1"),)
+"""Sent in addition with a snapshot for a member that has never been started, and so has lost no data."""
 
 
 @frozen
@@ -160,6 +164,11 @@ def offered_way_back(call: Call) -> bool | None:
     """Return whether the answers to ``call`` are for entries, or None if the caller reads no answers."""
     offer = call.metadata.get(_WAY_BACK)
     return None if offer is None else offer == b"entries"
+
+
+def is_for_newcomer(call: Call) -> bool:
+    """Return whether ``call`` has :data:`NEWCOMER_METADATA`."""
+    return _NEWCOMER in call.metadata
 
 
 def is_refusal(error: StatusError) -> bool:

@@ -58,6 +58,7 @@ class Peer:
         """How long the peer took to answer the probes of the transport."""
         self._acknowledged_term = self._acknowledged_index = 0
         self._acknowledged_at = 0.0
+        self._is_connected = False  # whether there is any accepted stream
         self._context = context
         self._service = service
         self._unreachable = unreachable
@@ -86,9 +87,11 @@ class Peer:
             return channel
         if not channel.has_failed or self.heartbeats.is_refused:
             return None
-        if uses_tls(channel.urls) and not uses_tls(self._context.identity.peer_urls):
+        if self._context.has_plain_port and uses_tls(channel.urls):
             return None  # the caller may have come without TLS
-        return self._service.way_back(self.id, for_entries=channel.for_entries)
+        way = self._service.way_back(self.id, for_entries=channel.for_entries)
+        channel.is_bypassed = channel.is_bypassed or way is not None
+        return way
 
     def send(self, way: Way, payload: bytes, *, has_entries: bool) -> bool:
         """Send one message on ``way`` now.  Return False if it was dropped."""
@@ -121,8 +124,9 @@ class Peer:
     def way_changed(self, way: Way, reason: str) -> None:
         """Called when a stream to or from the peer was accepted, or has ended because of ``reason``."""
         self._acknowledged_term = 0  # it may be lost
-        has_lost = way.has_entries and not way.is_accepted
         is_active = self._accepted_way(self.heartbeats) is not None
+        was_connected = self._is_connected
+        self._is_connected = is_active or self._accepted_way(self.entries) is not None
         if is_active and self.active_since is None:
             self.active_since = self._context.now()
             self._log.info("peer became active")
@@ -130,10 +134,10 @@ class Peer:
         elif not is_active and self.active_since is not None:
             self.active_since = None
             self.disconnections += 1
-            has_lost = True
             if reason:
                 self._log.warn("peer became inactive (message send to peer failed)", error=reason)
         elif way is self.entries and way.is_accepted and is_active:
             self._context.on_connected()
-        if has_lost:
+        # Not if only the heartbeats have lost their stream, because Raft would send all entries again.
+        if (way.has_entries and not way.is_accepted) or (was_connected and not self._is_connected):
             self._unreachable(self.id)

@@ -15,12 +15,15 @@ from rusd.member.peers import snapshots
 from rusd.member.peers.codec import MalformedError, decode, decode_answer, encode_answer
 from rusd.member.peers.context import CALL_PREFIX, MESSAGES_PATH, PROBE_PATH, SNAPSHOT_PATH, PeerContext
 from rusd.member.peers.identity import (
+    INCOMPATIBLE_TEXT,
+    LOST_DATA_TEXT,
     MISMATCH_TEXT,
     OTHER_MEMBER_TEXT,
     REMOVED_TEXT,
     Caller,
     RefusedError,
     identify,
+    is_for_newcomer,
     offered_way_back,
 )
 from rusd.member.peers.pacing import LogThrottle
@@ -135,12 +138,22 @@ class Service:
         The message is dropped if a call of its sender would be refused.
         """
         context = self._context
+        if not context.takes_answers:
+            raise StatusError(
+                Code.PERMISSION_DENIED, "the peer answers with messages, which it was not offered"
+            )
         try:
             payload, is_blank, uses, reads = decode_answer(answer)
         except MalformedError as error:
             raise self.malformed(sender, error) from error
-        has_lost_data = is_blank and context.data_loss.has_started(sender)
-        if has_lost_data or uses > context.formats.newest or self._is_removed(sender):
+        problem = ""
+        if uses > context.formats.newest:
+            problem = INCOMPATIBLE_TEXT
+        elif is_blank and context.data_loss.has_started(sender):
+            problem = LOST_DATA_TEXT
+        if problem and self._reports.permits((sender, problem), context.now()):
+            self._log.warn("rejected a peer", error=problem, remote_peer_id=f"{sender:x}")
+        if problem or self._is_removed(sender):
             return
         self._answering.add(sender)
         context.formats.use(uses)
@@ -211,7 +224,7 @@ class Service:
     async def _receive_snapshot(self, call: Call, requests: Requests, responses: Responses) -> None:
         sender = self._identify(call).member_id
         inbox = self._ready()
-        if self._context.data_loss.is_blank() and not self._is_welcome_at(sender):
+        if self._context.data_loss.is_blank() and not (self._is_welcome_at(sender) or is_for_newcomer(call)):
             # The sender may be about to say that this member has lost its data.  With the snapshot, this
             # member would not be blank, and would ignore that.
             raise StatusError(Code.UNAVAILABLE, "the member is not ready")
@@ -220,7 +233,7 @@ class Service:
         self._receiving += 1
         try:
             assert isinstance(call, StreamCall)
-            await snapshots.receive(call, requests, sender, inbox, self._context)
+            await snapshots.receive(requests, sender, inbox, self._context, call)
         except MalformedError as error:
             raise self.malformed(sender, error) from error
         except PeerError as failure:

@@ -31,6 +31,7 @@ from rusd.base.tasks.signal import Signal
 from rusd.member.formats import format_of_snapshot
 from rusd.member.peers.codec import Encoder, MalformedError, decode_head
 from rusd.member.peers.context import SNAPSHOT_PATH, PeerContext
+from rusd.member.peers.identity import NEWCOMER_METADATA
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.raft import Message
 from rusd.rpc.grpc import EndOfRequests, Requests, StatusError
@@ -74,7 +75,8 @@ async def send(
     """
     context.formats.use(format_of_snapshot(header))  # it can be newer than all entries in the log
     async with channel.connect() as client:
-        call = client.engine.start(SNAPSHOT_PATH, channel.metadata)
+        more = () if context.data_loss.has_started(channel.peer) else NEWCOMER_METADATA
+        call = client.engine.start(SNAPSHOT_PATH, (*channel.metadata, *more))
         with closing(_Sender(call, context)) as sender:
             head = Encoder().head(message, header)
             pieces = Pieces(head)
@@ -171,9 +173,9 @@ def _extended(checksum: int, last: int, piece: bytes) -> int:
 
 
 async def receive(
-    call: StreamCall, requests: Requests, sender: int, inbox: Inbox, context: PeerContext
+    requests: Requests, sender: int, inbox: Inbox, context: PeerContext, call: StreamCall | None = None
 ) -> None:
-    """Receive a snapshot and pass it on to ``inbox``.
+    """Receive a snapshot and pass it on to ``inbox``.  With the ``call`` of ``requests``, report progress.
 
     Raises :class:`PeerError` and :class:`MalformedError`.
     """
@@ -187,7 +189,7 @@ async def receive(
 class _Incoming:
     """The messages of the call."""
 
-    def __init__(self, call: StreamCall, requests: Requests, context: PeerContext) -> None:
+    def __init__(self, call: StreamCall | None, requests: Requests, context: PeerContext) -> None:
         self._call = call
         self._requests = requests
         self._context = context
@@ -205,7 +207,7 @@ class _Incoming:
                 with context.within(context.timing.ping_interval):
                     payload: bytes = await self._requests.receive()
             except TimeoutError as error:
-                if call.reader.size or call.connection.http2.unfinished:
+                if call is not None and (call.reader.size or call.connection.http2.unfinished):
                     self._report_progress()
                 elif context.now() >= deadline:
                     raise PeerError("the sender has stopped sending in the middle of the snapshot") from error
@@ -217,7 +219,7 @@ class _Incoming:
 
     def _report_progress(self) -> None:
         now = self._context.now()
-        if now - self._reported_at >= self._context.timing.ping_interval:
+        if self._call is not None and now - self._reported_at >= self._context.timing.ping_interval:
             self._reported_at = now
             self._call.send(b"")
 

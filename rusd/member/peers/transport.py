@@ -62,7 +62,7 @@ class PeerTransport:
     connects to peers with https URLs.
 
     ``formats`` is shared with the replica's core.  ``member_of(id)`` looks a member up in the state.
-    ``on_connected`` and ``takes_answers`` are explained at :class:`~rusd.member.peers.context.PeerContext`.
+    The last three arguments are explained at :class:`~rusd.member.peers.context.PeerContext`.
     """
 
     def __init__(
@@ -82,6 +82,7 @@ class PeerTransport:
         member_of: Callable[[int], Member | None] = lambda _member: None,
         on_connected: Callable[[], None] = lambda: None,
         takes_answers: bool = True,
+        has_plain_port: bool = True,
     ) -> None:
         self.limits = limits or peer_limits(1572864, timing)
         """The limits of all connections between members, also for the listeners of the peer port."""
@@ -101,6 +102,7 @@ class PeerTransport:
             listed_urls=partial(_urls_of, member_of, identity.member_id),
             on_connected=on_connected,
             takes_answers=takes_answers,
+            has_plain_port=has_plain_port,
         )
         self._id = identity.member_id
         self._log = log.of_module(__name__).bind(local_member_id=f"{identity.member_id:x}")

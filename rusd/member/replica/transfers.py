@@ -64,6 +64,9 @@ BATCH_BYTES = 4 * 1024 * 1024
 PATIENCE_SECONDS = 30.0
 """How long the leader keeps entries for a follower that has got a snapshot, but makes no progress."""
 
+LONGEST_PAUSE_SECONDS = 5.0
+"""The longest pause between two attempts to send a snapshot to a follower."""
+
 NEAR_ENTRIES = 500
 """A follower counts as up to date if it lacks at most this many entries."""
 
@@ -102,6 +105,7 @@ class SnapshotTransfers:
         self._tick_interval = tick_interval
         self._requests: dict[int, Message] = {}  # by the id of the follower
         self._sending: set[int] = set()  # ids of the followers that are receiving a snapshot
+        self._pauses: dict[int, float] = {}  # after the next failure, by the id of the follower
         self._due = Signal()
         self._loaded: dict[Snapshot, _LoadedSnapshot] = {}  # snapshots that are not installed yet
         self._installations = trio.lowlevel.ParkingLot()
@@ -148,9 +152,11 @@ class SnapshotTransfers:
         peer = message.to
         try:
             sent = await self._send(message)
+            self._pauses.pop(peer, None)
         except (PeerError, OSError) as error:
             sent = False
             self._log.warn("failed to send a snapshot", remote_peer_id=f"{peer:x}", error=error)
+            await self._pause_after_failure(peer)
             await self._wait_for_compactions(message.term)
         finally:
             self._sending.discard(peer)
@@ -194,6 +200,13 @@ class SnapshotTransfers:
         took = self._clock.monotonic() - start
         self._log.info("sent merged snapshot", to=f"{peer:x}", took=f"{took:.3f}s")
         return True
+
+    async def _pause_after_failure(self, peer: int) -> None:
+        """Wait longer after each failure, because a follower that can't be called may still answer."""
+        pause = self._pauses.get(peer, 0.0)
+        self._pauses[peer] = min(2 * pause or self._tick_interval, LONGEST_PAUSE_SECONDS)
+        if pause:
+            await self._clock.sleep_until(self._clock.monotonic() + pause)
 
     async def _wait_for_compactions(self, term: int) -> None:
         """Let the compactions that a failed transfer has held back run, for a limited time.

@@ -74,8 +74,8 @@ class ConnectionLimits:
     two_way: bool = False
     """Whether both ends send much without being asked, as members do.
 
-    Then reading never waits for writing, because both ends would wait for each other.  An end that only
-    receives pings too, and that counts as taking bytes, because buffers hide a slow reader's progress.
+    Then reading never waits for writing, because both ends would wait for each other.  Each end also sends
+    pings while it receives.  These count as taking bytes, because buffers hide a slow reader's progress.
     """
     http_idle_timeout: float = 300.0
     """From the end of one HTTP/1.1 response to the end of the next request."""

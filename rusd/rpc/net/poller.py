@@ -108,7 +108,7 @@ _POLLING_SECONDS: Final = 0.001
 """The longest time to poll for one batch.  After so long with polled batches, other tasks run, too."""
 
 _WAITING_SECONDS: Final = 0.002
-"""The same two times while the task sleeps in its own epoll, which it does only if other tasks are idle."""
+"""The longest sleep in the task's own epoll.  After so long with such sleeps, other tasks run, too."""
 
 _MOST_POLLED_BATCHES: Final = 8
 """Other tasks also run after so many polled batches, because much of their work needs several passes."""

@@ -49,8 +49,8 @@ class Watchdog:
     ``wrote`` is called when there is something to send.  ``end(code, reason)`` sends GOAWAY and closes.
     ``give_up(reason)`` closes at once, because the peer seems to be gone.
 
-    ``relieved`` returns how many times a full socket took more.  With it, a peer that takes nothing fails its
-    ping.  Without it, such a peer is left to the link's ``stall_timeout``.
+    ``relieved`` returns how many times a full socket has accepted more bytes.  With it, a peer that reads
+    nothing fails its ping.  Without it, such a peer is left to the link's ``stall_timeout``.
     """
 
     def __init__(

@@ -116,11 +116,31 @@ async def test_the_first_bytes_of_every_connection_name_the_sender_to_a_proxy(
         listener.close()
 
 
+async def until_disconnected(node, other):
+    while not node.transport.channels[other.id].disconnections:
+        await trio.sleep(0.001)
+
+
+async def test_messages_in_answers_are_refused_unless_they_were_asked_for(kit, autojump_clock, monkeypatch):
+    """With a revocation list, a member takes messages only from callers, whose certificates it looks up."""
+    monkeypatch.setattr("rusd.member.peers.service.offered_way_back", lambda _call: False)
+    async with kit.running() as cluster:
+        a, b = (
+            await cluster.start(1, takes_answers=False, urls=["http://127.0.0.1:1"]),
+            await cluster.start(2),
+        )
+        a.transport.set_members({2: [b.url]})
+        await trio.sleep(1)
+        b.transport.send([kit.heartbeat(2, 1)])
+        await until_disconnected(a, b)
+        assert not a.inbox.messages
+
+
 async def test_what_can_not_be_read_ends_the_stream_and_reaches_nobody(kit: Any, autojump_clock: Any) -> None:
     async with kit.running() as cluster:
         a, b = await cluster.join(1, 2)
         a.transport.channels[2].heartbeats.send(b"\x01garbage")
-        await a.inbox.until(lambda: 2 in a.inbox.lost)
+        await until_disconnected(a, b)
         assert not b.inbox.messages
         assert b.logged("a peer sent a malformed message") == 1
         await a.until_active(b)
@@ -138,7 +158,7 @@ async def test_a_defect_behind_the_inbox_ends_the_stream_and_no_other(kit: Any, 
 
         b.inbox.on_messages = fail
         a.transport.send([kit.heartbeat(1, 2)])
-        await a.inbox.until(lambda: 2 in a.inbox.lost)
+        await until_disconnected(a, b)
         assert b.logged("handler failed") == 1
         assert c.transport.active_since(2) is not None
         await a.until_active(b)
