@@ -6,6 +6,7 @@ Faults add rules and remove them again.  Several rules can be active at the same
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 
 import attrs
@@ -36,8 +37,8 @@ class Link:
     def __init__(self) -> None:
         self._rules: list[Rule] = []
         self._changed = trio.Event()
-        self._drips = 0
-        self._waiting = 0
+        self._held: dict[trio.CancelScope, float] = {}
+        """The pieces of data that are being held, each with the time since when."""
         self.passed = 0
         """How many bytes have passed."""
 
@@ -54,17 +55,18 @@ class Link:
         """Remove ``rule``.  Data that it has delayed or held continues."""
         if rule in self._rules:
             self._rules.remove(rule)
-        self._wake()
-
-    def drip(self) -> int:
-        """Let the pieces of data pass that are being held, but none behind them.  Return their number."""
-        self._drips += 1
-        self._wake()
-        return self._waiting
-
-    def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
+
+    def drip(self, before: float = math.inf) -> int:
+        """Let the pieces of data pass that are being held, but none behind them.  Return their number.
+
+        Pieces that have arrived at Trio's time ``before`` or later stay.
+        """
+        pieces = [piece for piece, since in self._held.items() if since < before]
+        for piece in pieces:
+            piece.cancel()
+        return len(pieces)
 
     async def passage(self, size: int) -> None:
         """Wait until ``size`` bytes may pass."""
@@ -74,13 +76,14 @@ class Link:
             # If the rule is removed during the pause, the pause ends, too.
             with trio.move_on_after(pause):
                 await self._changed.wait()
-        drips = self._drips
-        self._waiting += 1
-        try:
-            while self.held and drips == self._drips:
-                await self._changed.wait()
-        finally:
-            self._waiting -= 1
+        if self.held:
+            with trio.CancelScope() as piece:
+                self._held[piece] = trio.current_time()
+                try:
+                    while self.held:
+                        await self._changed.wait()
+                finally:
+                    del self._held[piece]
         self.passed += size
 
 

@@ -273,7 +273,7 @@ class _Page:
         if any(one.outcome == VIOLATED for one in self._verdict.scenarios):
             yield "Each scenario has a report of its own."
         elif run is not None and run.scenario:
-            yield 'Its steps are in the table <a href="#faults">Faults</a>.'
+            yield 'The steps of the scenario are in the table <a href="#faults">Faults</a>.'
         elif run is not None and run.stale_reads:
             yield "With --stale-reads, a proxy in front of n0 returns outdated values on purpose."
         elif not any(first is None or fault.begun <= first for fault in self._faults):

@@ -77,7 +77,8 @@ class Aiming:
             return None
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(progress.follow, lambda: f"{len(self._results)} of {len(scenarios)} done")
+            if progress.is_terminal:  # in a file, the lines of the results show the progress
+                nursery.start_soon(progress.follow, lambda: f"{len(self._results)} of {len(scenarios)} done")
             async with trio.open_nursery() as workers:
                 for _ in range(at_once()):
                     workers.start_soon(work, name="play scenarios")

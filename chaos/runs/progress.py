@@ -35,7 +35,7 @@ class Progress:
         self.label = ""
         self._line_seconds = line_seconds
         self._clock = clock
-        self._is_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
+        self.is_terminal = sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
         self._phase = ""
         self._seconds = 0.0
         self._began = self._last_line = clock()
@@ -45,7 +45,7 @@ class Progress:
     def begin(self, phase: str, seconds: float = 0.0) -> None:
         """Enter the next phase.  ``seconds`` is its length, if that is known."""
         self._phase, self._seconds, self._began = phase, seconds, self._clock()
-        if self._is_terminal:
+        if self.is_terminal:
             self.draw()
 
     @contextlib.contextmanager
@@ -70,7 +70,7 @@ class Progress:
         times = f"{elapsed:.0f} of {self._seconds:g} s" if self._seconds else f"{elapsed:.0f} s"
         faults = f"fault: {' and '.join(self._faults)}" if self._faults else ""
         text = self.label + ", ".join(filter(None, (f"{self._phase} {times}", faults, detail)))
-        if self._is_terminal:
+        if self.is_terminal:
             width = shutil.get_terminal_size().columns - 1  # a line that wraps could not be erased
             if self._seconds and width >= 79:
                 done = round(BAR_CHARACTERS * min(1.0, elapsed / self._seconds))

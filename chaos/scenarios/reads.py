@@ -50,11 +50,12 @@ async def late_answers(scene: Scene) -> None:
     scene.network.hold(*answers)
     await trio.sleep(2 * MESSAGE_SECONDS)
     scene.network.cut(*[(old, other) for other in others])
+    cut_at = trio.current_time()
     await scene.write(await scene.leader(*others))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(scene.ask, old, READS[:1], 1.0)
         await trio.sleep(MESSAGE_SECONDS)
-        dripped = scene.network.drip(*answers)
+        dripped = scene.network.drip(*answers, before=cut_at)  # later data would tell of the new leader
     scene.require(await scene.leads(old), f"n{old} stepped down before it got the answers")
     scene.require(dripped, "no answer was on its way")
     scene.reached()

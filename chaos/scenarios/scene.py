@@ -230,7 +230,7 @@ class Scene:
 
     def watch(self, member: int, start: int, key: str = PREFIX, **options: Any) -> Watcher:
         """Watch the prefix ``key`` from the revision ``start`` on.  ``options`` are a :class:`Watcher`'s."""
-        name, client = f"scenario {len(self.watchers) + 1}", self._client(member)
+        name, client = f"#{len(self.watchers) + 1}", self._client(member)
         watcher = Watcher(name, self._stage.recorder, client, key, prefix_end(key), next=start, **options)
         self.watchers.append(watcher)
         self._lasting.start_soon(watcher.run, name=name)

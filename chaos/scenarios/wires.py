@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Iterable
 
 import attrs
@@ -61,9 +62,12 @@ class Wires:
             "rate", f"{bytes_per_second:.0f} bytes/s, {_shown(ways)}", ways, Rule(rate=bytes_per_second)
         )
 
-    def drip(self, *ways: Way) -> int:
-        """Let the oldest piece of the data pass that is held on each connection.  Return how many had one."""
-        return sum(self._proxy.network.link(*way).drip() for way in ways)
+    def drip(self, *ways: Way, before: float = math.inf) -> int:
+        """Let the oldest piece of the data pass that is held on each connection.  Return how many had one.
+
+        A piece stays if it has arrived at Trio's time ``before`` or later.
+        """
+        return sum(self._proxy.network.link(*way).drip(before) for way in ways)
 
     def passed(self, way: Way) -> int:
         """Return how many bytes have passed a link so far."""

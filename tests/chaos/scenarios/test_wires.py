@@ -20,9 +20,11 @@ async def test_held_data_drips_piece_by_piece_and_flows_when_healed() -> None:
             await proxy.network.link(0, 1).passage(size)
 
     wires.hold((0, 1))
+    began = trio.current_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(send)
         await trio.testing.wait_all_tasks_blocked()
+        assert wires.drip((0, 1), before=began) == 0
         assert wires.drip((0, 1), (1, 0)) == 1
         await trio.testing.wait_all_tasks_blocked()
         assert wires.passed((0, 1)) == 1
