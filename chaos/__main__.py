@@ -433,7 +433,7 @@ class _Test:
             )
             return [_Shrinking(self._settings, self._given, failure, self._progress).search(runs)]
         if runs:
-            self._progress.say("  The run has not failed, so there is nothing to shrink.")
+            self._progress.say("  The random faults have shown no failure, so there is nothing to shrink.")
         return []
 
     def _command_of(self, scenario: Scenario) -> str:

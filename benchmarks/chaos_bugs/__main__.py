@@ -36,7 +36,7 @@ class Result:
     def __str__(self) -> str:
         word = "error" if self.error else "found" if self.finding else "MISSED"
         text = (
-            f"{word:7}{self.bug.name:30}{self.bug.area:8}{self.seconds:4.0f} s  {self.error or self.finding}"
+            f"{word:7}{self.bug.name:37}{self.bug.area:8}{self.seconds:4.0f} s  {self.error or self.finding}"
         )
         return text[:180].rstrip()
 

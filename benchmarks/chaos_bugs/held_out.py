@@ -12,7 +12,7 @@ from typing import Any
 from .planting import bug
 
 
-@bug("Raft", "diverged-log")
+@bug("Raft", "forgotten-vote")
 def keeps_conflicting_entries() -> None:
     """If an append reaches beyond its log, a follower adds the new end without checking the overlap."""
     from rusd.raft.log import Log

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import runpy
 import sys
 import traceback
+from pathlib import Path
 
 import attrs
 
 from .base import Scenario, ScenarioError
+from .scene import Scene
 
 
 def load(path: str) -> dict[str, Scenario]:
@@ -24,7 +28,23 @@ def load(path: str) -> dict[str, Scenario]:
     scenarios = {one.name: attrs.evolve(one, file=path) for one in found if isinstance(one, Scenario)}
     if not scenarios:
         raise ScenarioError(f'{path}: there is no scenario; put @scenario("a title") above an async function')
+    _check_awaits(path)
     return scenarios
+
+
+def _check_awaits(path: str) -> None:
+    """Refuse a call of the scene that lacks its ``await``.  The scenario would pass without that step."""
+    source = Path(path).read_bytes()
+    for function in ast.walk(ast.parse(source)):
+        if not isinstance(function, ast.AsyncFunctionDef) or not function.args.args:
+            continue
+        scene = function.args.args[0].arg
+        methods = inspect.getmembers(Scene, inspect.iscoroutinefunction)
+        waiting = {"trio.sleep", *(f"{scene}.{name}" for name, _ in methods)}
+        for node in ast.walk(function):
+            call = node.value if isinstance(node, ast.Expr | ast.Assign) else None
+            if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in waiting:
+                raise ScenarioError(f"{path}:{call.lineno}: {name}() needs an await\n{ast.unparse(node)}")
 
 
 def mistake(path: str, error: BaseException) -> ScenarioError:
