@@ -265,6 +265,8 @@ def _cut_file(inode: _Inode, path: Path, rng: random.Random, survival: float) ->
         for page, content in sorted(inode.synced_pages.items()):
             newest = os.pread(file.fileno(), PAGE_BYTES, page)
             synced = content.ljust(PAGE_BYTES, b"\0")[: len(newest)]
+            if synced == newest:
+                continue  # as in most of the 64 MB that etcd reserves; other scenarios wait meanwhile
             for at in range(0, len(newest), SECTOR_BYTES):
                 sector = synced[at : at + SECTOR_BYTES]
                 if sector != newest[at : at + SECTOR_BYTES] and rng.random() >= survival:

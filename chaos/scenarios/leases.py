@@ -61,7 +61,7 @@ async def _renewed_leases(scene: Scene, count: int) -> list[int]:
 async def _keep_alive(scene: Scene, member: int, leases: Sequence[int]) -> None:
     while True:
         for lease in leases:
-            if await scene.do(member, KeepAlive(lease), timeout=RENEW_SECONDS) is None:
+            if await scene.do(member, KeepAlive(lease), timeout=1.0) is None:
                 break
         await trio.sleep(RENEW_SECONDS)
 

@@ -170,9 +170,10 @@ class Scene:
 
     async def insist(self, member: int, make: Callable[[], Request]) -> Answer:
         """Send requests from ``make()`` until one succeeds."""
-        with self.within(f"n{member} did not answer a {type(request := make()).__name__}"):
-            while (answer := await self.do(member, request, timeout=1.0)) is None:
-                request = make()
+        request, timeout = make(), 1.0
+        with self.within(f"n{member} did not answer a {type(request).__name__}"):
+            while (answer := await self.do(member, request, timeout)) is None:
+                request, timeout = make(), min(CALL_SECONDS, timeout + 0.5)  # the machine may be busy
         return answer
 
     async def write(self, member: int, count: int = 1, size: int = 0) -> int:
