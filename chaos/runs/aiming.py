@@ -29,10 +29,13 @@ Keep = Callable[[History, Verdict, Settings], str]
 """Writes the pages of a scenario's run, and returns the name of its report."""
 
 
-def at_once() -> int:
-    """Return how many scenarios run at the same time.  They mostly wait."""
+def at_once(*, tls: bool) -> int:
+    """Return how many scenarios run at the same time.
+
+    They mostly wait.  But with ``tls``, each new connection costs this one process much time.
+    """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return min(8, 2 * cores + 1)
+    return min(3, cores) if tls else min(8, 2 * cores + 1)
 
 
 class Aiming:
@@ -80,7 +83,7 @@ class Aiming:
             if progress.is_terminal:  # in a file, the lines of the results show the progress
                 nursery.start_soon(progress.follow, lambda: f"{len(self._results)} of {len(scenarios)} done")
             async with trio.open_nursery() as workers:
-                for _ in range(at_once()):
+                for _ in range(at_once(tls=self._settings.tls)):
                     workers.start_soon(work, name="play scenarios")
             nursery.cancel_scope.cancel()
         if self._error is not None:

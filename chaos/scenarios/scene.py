@@ -273,16 +273,18 @@ class Scene:
         return None
 
     async def leads(self, member: int) -> bool:
-        """Return whether ``member`` takes itself for the leader."""
-        status = await self.status(member)
-        return status is not None and status.leader == member
+        """Return whether ``member`` takes itself for the leader.  Wait until it answers."""
+        with self.within(f"n{member} did not tell its status"):
+            while (status := await self.status(member)) is None:
+                await trio.sleep(ASK_SECONDS)
+        return status.leader == member
 
     async def leader(self, *among: int) -> int:
         """Wait until one of these members, or else of all, takes itself for the leader.  Return it."""
         among = among or self.members
         with self.within(f"none of {named(among)} became the leader"):
             for member in itertools.cycle(among):
-                if await self.leads(member):
+                if (status := await self.status(member)) is not None and status.leader == member:
                     break
                 await trio.sleep(ASK_SECONDS)
         return member
