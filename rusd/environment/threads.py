@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import select
-import socket
 import threading
 from collections.abc import Callable
+from queue import SimpleQueue
 from typing import Protocol, TypeVar
 
 import trio
@@ -56,20 +55,17 @@ class StandbyThread:
     """A thread for calls that usually return at once, but may hang.  It makes one call at a time.
 
     The event loop blocks for the usual time of a call, because that is cheaper than being woken through Trio.
-    End the thread with :meth:`aclose`.
-
-    The two threads wake each other through a pair of sockets, because sending releases the interpreter first.
-    With a lock or a queue, the thread that is woken would fall asleep again to wait for the interpreter.
+    Make this object in the event loop, and end it with :meth:`aclose`.
     """
 
     def __init__(self, name: str) -> None:
-        self._near, self._far = socket.socketpair()
-        for end in (self._near, self._far):
-            end.settimeout(None)  # a program that embeds the server may have set a default
-        self._function: Callable[[], None] | None = None  # set until the caller has seen the call return
+        self._token = trio.lowlevel.current_trio_token()
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._returned = threading.Lock()  # released once for each call
+        self._returned.acquire()
         self._error: BaseException | None = None
-        self._returns = select.poll()
-        self._returns.register(self._near, select.POLLIN)
+        self._is_calling = False
+        self._wake: trio.Event | None = None  # what a task waits for, if one does
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
@@ -78,11 +74,11 @@ class StandbyThread:
 
         Returns False if it is still running.  Then await :meth:`finish` before the next call.
         """
-        self._function = function
-        self._near.send(b"?")
-        if not self._returns.poll(seconds * 1000):
+        self._is_calling = True
+        self._calls.put(function)
+        if not self._returned.acquire(True, seconds):
             return False
-        self._take_return()
+        self._is_calling = False
         self._raise_error()
         return True
 
@@ -94,22 +90,19 @@ class StandbyThread:
     async def aclose(self) -> None:
         """Wait for a call that is still running, even if cancelled, and end the thread."""
         await self._wait()
-        self._near.shutdown(socket.SHUT_WR)
+        self._calls.put(None)
         self._thread.join()
-        self._near.close()
-        self._far.close()
 
     async def _wait(self) -> None:
-        if self._function is None:
-            return
-        if not self._returns.poll(0):
-            with trio.CancelScope(shield=True):
-                await trio.lowlevel.wait_readable(self._near)
-        self._take_return()
-
-    def _take_return(self) -> None:
-        self._near.recv(1)
-        self._function = None
+        # The event is made before the lock is tried, so that no wake-up is lost.  A wake-up can belong to the
+        # previous call, so the lock is tried again after each.
+        while self._is_calling:
+            self._wake = trio.Event()
+            if self._returned.acquire(False):
+                self._is_calling, self._wake = False, None
+            else:
+                with trio.CancelScope(shield=True):
+                    await self._wake.wait()
 
     def _raise_error(self) -> None:
         if self._error is not None:
@@ -117,13 +110,14 @@ class StandbyThread:
             raise error
 
     def _serve(self) -> None:
-        while self._far.recv(1):
+        while (function := self._calls.get()) is not None:
             try:
-                assert self._function is not None
-                self._function()
+                function()
             except BaseException as error:
                 self._error = error
-            self._far.send(b"!")
+            self._returned.release()
+            if (wake := self._wake) is not None:
+                self._token.run_sync_soon(wake.set)
 
 
 def processor_wait() -> float | None:
