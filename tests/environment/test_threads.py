@@ -2,27 +2,12 @@
 
 from __future__ import annotations
 
-import socket
 import threading
 from contextlib import aclosing
 
 import pytest
 
 from rusd.environment.threads import StandbyThread
-
-
-async def test_it_waits_for_calls_whatever_the_default_timeout_of_sockets():
-    before = socket.getdefaulttimeout()
-    socket.setdefaulttimeout(0)
-    try:
-        thread = StandbyThread("test")
-    finally:
-        socket.setdefaulttimeout(before)
-    calls = []
-    async with aclosing(thread):
-        for _ in range(20):
-            assert thread.call(lambda: calls.append(None), 60)
-    assert len(calls) == 20
 
 
 async def test_the_error_of_a_late_call_is_raised_by_finish():

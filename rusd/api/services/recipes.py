@@ -12,7 +12,8 @@ one name share what they have read (:class:`_Queue`).
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -21,6 +22,7 @@ from weakref import WeakValueDictionary
 import trio
 
 from etcdpb import kv_pb2, rpc_pb2
+from rusd.api.services import errors
 from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, Turn
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
@@ -87,6 +89,7 @@ class Recipes:
         self._kv = kv
         self._leases = leases
         self._entering = trio.Semaphore(most_entering)
+        self._entered_at = 0.0  # when a call last used its turn with success
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
 
     # -- requests ------------------------------------------------------------------------
@@ -115,7 +118,7 @@ class Recipes:
         if lease:
             return lease
         request = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
-        async with self._entering:
+        async with self._turn_to_enter():
             answer = await wait_for_answer(self._leases.grant(call, request))
         return rpc_pb2.LeaseGrantResponse.FromString(answer).ID
 
@@ -127,8 +130,19 @@ class Recipes:
 
     async def enter(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         """Call KV/Txn with a ``request`` that puts a key into a queue."""
-        async with self._entering:
+        async with self._turn_to_enter():
             return await self.txn(call, request)
+
+    @asynccontextmanager
+    async def _turn_to_enter(self) -> AsyncIterator[None]:
+        """Wait for as long as other calls get on.  Without a quorum, all calls time out, not one by one."""
+        clock = self._context.clock
+        began = clock.monotonic()
+        async with self._entering:
+            if clock.monotonic() - max(began, self._entered_at) > self._context.request_timeout:
+                raise errors.TIMEOUT()
+            yield
+            self._entered_at = clock.monotonic()
 
     async def wait_until_first(self, call: Call, prefix: bytes, create_revision: int) -> None:
         """Wait until no key under ``prefix`` is older than ``create_revision``."""
@@ -138,7 +152,12 @@ class Recipes:
             await self.range(call, count_request(prefix))  # fails without the permission or a leader
             async with queue.in_use:
                 store, turn = context.machine.store, Turn(0, context.work.sizes)
-                older = await context.work.run(queue.find_steps(store, create_revision, turn), turn)
+                # Without a pin, a store that a snapshot replaces is emptied, and the lock would look free.
+                pin = store.pin(store.current_revision)
+                try:
+                    older = await context.work.run(queue.find_steps(store, create_revision, turn), turn)
+                finally:
+                    pin.release()
             if older is None:
                 return
             present = context.machine.store.get(older)
