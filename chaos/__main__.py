@@ -265,15 +265,18 @@ def _start(
         with _terminate_as_interrupt():
             status = test.play(scenarios, options.shrink)
             if options.junit is not None:
-                write_junit(options.junit, test.results, folder)
+                write_junit(options.junit, test.results, folder, test.untested)
             return status
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs of this tool.  They must not lead to exit status 1, which means that the
         # cluster has broken a promise.
-        return _give_up(_reason(error, progress), options.junit, progress, test.results, folder)
+        _give_up(_reason(error, progress), options.junit, progress, test.results, folder)
+        if test.has_failed and isinstance(error, Exception):  # not if it was interrupted
+            progress.say("FAIL: before that, a violation was found")
+            return BROKEN
+        return NOTHING
     finally:
-        has_failed = any(one.outcome == history.VIOLATED for one in test.results)
-        if options.report is None and not has_failed and not (folder / REPORT).exists():
+        if options.report is None and not test.has_failed and not (folder / REPORT).exists():
             shutil.rmtree(folder, ignore_errors=True)
 
 
@@ -396,9 +399,16 @@ class _Test:
 
     def __init__(self, settings: Settings, given: Sequence[str], progress: Progress) -> None:
         self.results: list[history.Played] = []
+        self.untested = ""
+        """Why there is no verdict, if so."""
         self._settings = settings
         self._given = given
         self._progress = progress
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a part that has ended has found a violation."""
+        return any(one.outcome == history.VIOLATED for one in self.results)
 
     def play(self, scenarios: Sequence[Scenario], shrink_runs: int | None) -> int:
         """Play the scenarios, and then the random faults if they have a duration.  Return the exit status."""
@@ -424,6 +434,7 @@ class _Test:
             verdict = judge(happened)
             write_pages(happened, verdict, settings.folder)
         tell_result(happened, verdict, settings.folder, progress)
+        self.untested = verdict.untested if _status(verdict) == NOTHING else ""
         return _status(verdict)
 
     def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:

@@ -14,11 +14,12 @@ from rusd.testing.process import UNKNOWN_FLAG
 
 from ..checkers.judge import Verdict, judge
 from ..faults import FAULTS, obstacles
-from ..history import HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
+from ..history import EXIT, HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
+from ..members.server import is_rusd
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
 from ..words import counted
 from .progress import Progress, Silent
-from .run import NotStartedError, Settings, run
+from .run import EXITED, NotStartedError, Settings, run
 
 SCENARIOS = "scenarios"
 """The subfolder with the folders of the scenarios."""
@@ -56,7 +57,7 @@ class Aiming:
         self._keep = keep
         self._tell = tell
         self._began = time.monotonic()
-        self._has_started = False
+        self._started_sizes: set[int] = set()  # of the clusters that have started
         self._results: dict[int, Played] = {}
         self._error: Exception | None = None
 
@@ -136,13 +137,18 @@ class Aiming:
         except NotStartedError as error:
             for flag in (flag.partition("=")[0] for flag in scenario.flags):
                 if f"{UNKNOWN_FLAG}: {flag[1:]}" in str(error):
+                    if scenario.file and is_rusd(settings.server):  # which has all flags of etcd
+                        raise ScenarioError(f"{scenario.file}: {name} has the unknown flag {flag}") from error
                     raise LeftOut(f"{settings.server.name} has no flag {flag}") from error
             if not is_last:
                 return None  # another program may have taken a port
-            if not self._has_started:
+            if not self._started_sizes:
                 raise
+            is_usual = not (scenario.flags or scenario.patient or scenario.needs)
+            if is_usual and scenario.members in self._started_sizes and str(error).startswith(EXITED):
+                return Played(name, title, VIOLATED, str(error), EXIT)  # the same start has worked before
             return Played(name, title, NOT_REACHED, str(error))
-        self._has_started = True
+        self._started_sizes.add(scenario.members)
         verdict = judge(happened)
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
             self._settings.folder

@@ -73,6 +73,10 @@ OUTPUT = "output.log"
 APPLICATION_USER = "application"
 
 
+EXITED = "the cluster did not start, because"
+"""The beginning of a :class:`NotStartedError` about a member that has exited."""
+
+
 class NotStartedError(Exception):
     """The cluster did not start, so there is nothing to check."""
 
@@ -278,7 +282,7 @@ class _Running:
         """Wait until the cluster can be used.  Return why it can't, or an empty text."""
         if not await self._serving(READY_SECONDS, patient=False):
             if died := self._cluster.died():
-                return f"the cluster did not start, because {_exit_of(died[0])}"
+                return f"{EXITED} {_exit_of(died[0])}"
             silent = self._cluster.members[min(self._silent, default=0)]
             return f"n{silent.index} did not answer within {READY_SECONDS:g} s: {silent.last_words()}"
         if self._settings.auth and not await self._enable_access_control():
@@ -430,7 +434,7 @@ class _Running:
     async def _play_scenario(self, scenario: Scenario, observers: trio.Nursery) -> Exception | None:
         """Play the scenario, and let the cluster recover.  Return the error if there is nothing to check."""
         settings, begun = self._settings, self._recorder.now()
-        missed, error = "a member exited", None
+        missed, rest, error = "a member exited", "", None
         rng = random.Random(f"scenario {settings.seed} {scenario.name}")
         try:
             async with trio.open_nursery() as nursery:
@@ -457,14 +461,16 @@ class _Running:
         except ExceptionGroup as group:
             error = _first(group)
             if isinstance(error, NotReached):
-                missed, error = str(error), None
+                missed, rest, error = str(error), f"; then it ended, because {error}", None
             elif not isinstance(error, LeftOut):
                 if not scenario.file:
                     raise
                 error = mistake(scenario.file, group)
         if error is not None:
             return error
-        self._recorder.add(Aim(scene.describe_hits(), "" if scene.hits else missed))
+        self._recorder.add(
+            Aim(scene.describe_hits() + rest if scene.hits else "", "" if scene.hits else missed)
+        )
         self._recorder.add(Load(begun, self._recorder.now()))
         scene.end_faults()
 

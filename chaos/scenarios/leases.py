@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import trio
 
@@ -25,14 +26,14 @@ async def paused_leader(scene: Scene) -> None:
     leases = await _renewed_leases(scene, MANY)
     revoked = await scene.grant(old, 60, "leased/revoked")
     scene.pause(old)
-    await _outlive(scene, leases)
+    renewed = await _outlive(scene, leases)
     # rusd also promises to renew no lease before it knows that it still leads.  etcd does not.
     if scene.is_rusd and await scene.do(scene.members[1], Revoke(revoked)):
         await scene.read(*scene.members[1:])
         scene.soon(scene.do, old, KeepAlive(revoked))
         await trio.sleep(RENEW_SECONDS)
     scene.resume(old)
-    await _still_renewed(scene, leases)
+    await _still_renewed(scene, renewed)
 
 
 @scenario("a leader's disk hangs while leases are renewed", needs=["slow-disk"])
@@ -42,9 +43,9 @@ async def hung_leader(scene: Scene) -> None:
     leases = await _renewed_leases(scene, 4)
     scene.hang_disk(old)
     scene.soon(scene.do, old, scene.put())
-    await _outlive(scene, leases)
+    renewed = await _outlive(scene, leases)
     scene.free_disk(old)
-    await _still_renewed(scene, leases)
+    await _still_renewed(scene, renewed)
 
 
 async def _renewed_leases(scene: Scene, count: int) -> list[int]:
@@ -66,18 +67,22 @@ async def _keep_alive(scene: Scene, member: int, leases: Sequence[int]) -> None:
         await trio.sleep(RENEW_SECONDS)
 
 
-async def _outlive(scene: Scene, leases: Sequence[int]) -> None:
-    """Wait until another member leads, and the timers of the first leader have run out."""
+async def _outlive(scene: Scene, leases: Sequence[int]) -> int:
+    """Wait until another member leads, and the timers of the first leader have run out.
+
+    Returns how many of the leases are left.
+    """
     new = await scene.leader(*scene.members[1:])
     await trio.sleep(TTL)
-    answer = await scene.insist(new, lambda: KeepAlive(leases[0]))
-    scene.require(answer.ttl > 0, "the leases expired during the election")
+    left = sum([(await scene.insist(new, partial(KeepAlive, lease))).ttl > 0 for lease in leases])
+    scene.require(left, "the leases expired during the election")
+    return left
 
 
-async def _still_renewed(scene: Scene, leases: Sequence[int]) -> None:
+async def _still_renewed(scene: Scene, count: int) -> None:
     await scene.write(scene.members[0])
     await trio.sleep(1.0)  # twice the interval at which a leader looks for expired leases
-    scene.reached(len(leases), "lease")
+    scene.reached(count, "lease")
 
 
 @scenario("leases are renewed under changing leaders")
@@ -129,8 +134,11 @@ async def wall_clock(scene: Scene) -> None:
 
 
 async def _expires(scene: Scene, member: int, key: str, ttl: int) -> None:
-    """Read ``key`` until it is gone, or until the check of leases can say that it should be."""
-    with trio.move_on_after(overdue_after(ttl) + 2):
+    """Read ``key`` until it is gone, or until the check of leases can say that it should be.
+
+    That check can't judge a lease after a renewal with an unknown result.  So a key that stays never passes.
+    """
+    with scene.within("the lease did not expire", overdue_after(ttl) + 2):
         while (answer := await scene.do(member, Range(key))) is None or answer.results[0]:
             await trio.sleep(RENEW_SECONDS / 2)
 
@@ -155,9 +163,10 @@ async def lock_without_lease(scene: Scene) -> None:
 
 
 async def _queued(scene: Scene, member: int, count: int) -> None:
-    """Wait for ``count`` keys of the lock, for at most a second."""
-    with trio.move_on_after(1.0):
-        while (answer := await scene.do(member, Range("lock/", prefix_end("lock/")))) is not None:
+    """Wait for ``count`` keys of the lock."""
+    with scene.within("a client did not enter the queue of the lock", 5.0):
+        while True:
+            answer = await scene.insist(member, lambda: Range("lock/", prefix_end("lock/")))
             if isinstance(keys := answer.results[0], tuple) and len(keys) >= count:
                 return
 

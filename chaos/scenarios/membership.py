@@ -24,7 +24,8 @@ async def learner_majority(scene: Scene) -> None:
     scene.network.isolate(old)
     await scene.ask(old, [scene.put(), scene.put()])
     await scene.write(await scene.leader(*others), 2)
-    await scene.ask(old, READS)
+    asked = await scene.ask(old, READS)
+    scene.require(asked and await scene.leads(old), f"n{old} stepped down before it was asked")
     scene.reached()
 
 

@@ -72,12 +72,18 @@ async def new_leader(scene: Scene) -> None:
     # `lagging` confirms its leadership one round trip before it can accept its entries.
     network.delay(0.15, *between([new], [lagging]))
     await scene.until(lambda: logged("became leader"), f"n{new} did not become the leader")
+    asked: list[int] = []
+
+    async def ask() -> None:
+        asked.append(await scene.ask(new, READS, 2.0))
+
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.ask, new, READS, 2.0)
+        nursery.start_soon(ask)
         await trio.sleep(POLL_SECONDS)
         status = await scene.status(new)
     scene.require(status and status.revision < revision, f"n{new} had caught up before it was asked")
-    scene.reached(len(READS), "read")
+    scene.require(asked[0], f"no read could be sent to n{new}")
+    scene.reached(asked[0], "read")
 
 
 @scenario("a follower that lags is asked to read and watch", patient=[2])

@@ -231,6 +231,8 @@ class Scene:
 
     def watch(self, member: int, start: int, key: str = PREFIX, **options: Any) -> Watcher:
         """Watch the prefix ``key`` from the revision ``start`` on.  ``options`` are a :class:`Watcher`'s."""
+        if not isinstance(start, int):
+            raise TypeError(f"start must be a revision, not {start!r}")
         name, client = f"#{len(self.watchers) + 1}", self._client(member)
         watcher = Watcher(name, self._stage.recorder, client, key, prefix_end(key), next=start, **options)
         self.watchers.append(watcher)
@@ -248,6 +250,8 @@ class Scene:
 
     def _client(self, member: int) -> Client:
         cluster = self._cluster
+        if member not in range(len(cluster.members)):
+            raise ValueError(f"there is no member {member!r}; the members are {list(self.members)}")
         credentials = cluster.security.credentials()
         return Client(cluster.addresses, member, self._stage.environment, self._lasting, credentials)
 

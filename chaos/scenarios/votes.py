@@ -10,6 +10,9 @@ from .wires import between
 
 MESSAGE_SECONDS = 0.2
 """Time enough for a member to sync and send a message.  Its log says nothing about that."""
+ELECTION_SECONDS = 2.0
+"""The longest time until a candidate asks again, with the default election timeout."""
+CONNECTED = "peer became active"
 CANDIDATE = r"became candidate at term (\d+)"
 
 
@@ -64,6 +67,9 @@ async def _runs_first(scene: Scene, candidate: int, voter: int) -> None:
     await scene.listening(voter)
     scene.start(candidate)
     await scene.until(lambda: logged("is starting a new election"), f"n{candidate} did not run for leader")
+    await scene.until(lambda: logged(CONNECTED), f"n{candidate} did not connect to n{voter}")
+    if not logged(f"(?s){CONNECTED}.*is starting a new election"):
+        await trio.sleep(ELECTION_SECONDS)  # its first request was lost
     await trio.sleep(MESSAGE_SECONDS)
     await scene.ask(candidate, [scene.put()])
     await trio.sleep(MESSAGE_SECONDS)

@@ -37,13 +37,28 @@ def test_the_example_of_the_page_passes(tmp_path: Path, capsys: pytest.CaptureFi
 def test_a_situation_that_is_not_reached_does_not_pass(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert play(tmp_path, "scene.require(False, 'it rained')", "scene.reached()") == NOTHING
+    junit = tmp_path / "junit.xml"
+    assert (
+        play(
+            tmp_path, "scene.require(False, 'it rained')", "scene.reached()", arguments=(f"--junit={junit}",)
+        )
+        == NOTHING
+    )
     assert re.search(r"\? mine +not reached, because it rained", capsys.readouterr().out)
+    assert 'errors="1"' in junit.read_text()
 
 
-def test_a_mistake_during_the_play_gets_its_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert play(tmp_path, "scene.reached()", "await scene.kill(7)") == NOTHING
-    assert "mine.py:5: IndexError" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("await scene.kill(7)", "IndexError"),
+        ("await scene.write(7)", "ValueError: there is no member 7"),
+        ("scene.watch(0, '2')", "TypeError: start must be a revision"),
+    ],
+)
+def test_a_mistake_during_the_play_gets_its_line(tmp_path, capsys, line, error):
+    assert play(tmp_path, "scene.reached()", line) == NOTHING
+    assert f"mine.py:5: {error}" in capsys.readouterr().err
 
 
 def test_a_member_that_exits_fails_with_a_report_a_film_and_a_command(
