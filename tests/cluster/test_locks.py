@@ -13,7 +13,7 @@ from tests.support.cluster import running_cluster
 
 async def test_without_a_quorum_simultaneous_calls_time_out_together(autojump_clock):
     async def lock():
-        with pytest.raises(StatusError, match="timed out|no leader"):
+        with pytest.raises(StatusError, match=r"timed out|no leader"):
             await machine.call("Lock/Lock", LockRequest(name=b"name"))
 
     async with running_cluster("a", "b") as cluster:
