@@ -14,7 +14,7 @@ AT_ONCE = ["--strict-reconfig-check=false"]
 
 @scenario("a leader reaches only a learner", patient=[0], flags=AT_ONCE)
 async def learner_majority(scene: Scene) -> None:
-    """A learner must count neither for a commit nor for a read."""
+    """A learner must not count for a majority."""
     old, *others = scene.members
     learner = await scene.add_learner(old)
     revision = await scene.write(old)
@@ -22,10 +22,10 @@ async def learner_majority(scene: Scene) -> None:
         while (status := await scene.status(learner)) is None or status.revision < revision:
             await trio.sleep(0.1)
     scene.network.isolate(old)
-    await scene.ask(old, [scene.put(), scene.put()])
+    asked = await scene.ask(old, [scene.put(), scene.put()])
+    scene.require(asked and await scene.leads(old), f"n{old} stepped down before it took the writes")
     await scene.write(await scene.leader(*others), 2)
-    asked = await scene.ask(old, READS)
-    scene.require(asked and await scene.leads(old), f"n{old} stepped down before it was asked")
+    await scene.ask(old, READS)  # unless the learner has told it of the new term by now
     scene.reached()
 
 
