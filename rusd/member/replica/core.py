@@ -368,6 +368,11 @@ class Core:
         return self._reads
 
     @property
+    def has_proposals(self) -> bool:
+        """Whether a proposal of this member waits for its entry to be applied."""
+        return bool(self._pending)
+
+    @property
     def pending_calls(self) -> int:
         """The number of proposals and reads that wait for a result."""
         return len(self._pending) + len(self._reads) + (self._applier.caller_in_steps is not None)
