@@ -40,9 +40,10 @@ def test_new_garbage_is_freed_and_survivors_are_never_checked_again(collector: C
 
 def test_nothing_is_collected_if_there_are_few_new_objects(collector: Collector) -> None:
     collector.collect()
-    frozen = gc.get_freeze_count()
+    new = []
     collector.before_io_wait(0.0)
-    assert gc.get_freeze_count() == frozen
+    # Not the count of frozen objects, which falls when another thread frees one.
+    assert any(young is new for young in gc.get_objects(generation=0))
 
 
 def test_few_new_objects_pile_up_while_as_many_old_ones_are_freed(collector: Collector) -> None:

@@ -297,7 +297,7 @@ MUTANTS = (
     Mutant(ServesAtOnce, properties.SERIALIZABLE, seed=15),
     Mutant(ProgressAheadOfEvents, properties.WATCH),
     Mutant(DropsEventsOfSlowStreams, properties.WATCH, seed=14),
-    Mutant(GoesBackInTime, properties.WATCH, seed=155),
+    Mutant(GoesBackInTime, properties.WATCH, seed=3),
     Mutant(SkipsEventsBeforeSnapshots, properties.WATCH, seed=3),
     Mutant(SendsEarlierEvents, properties.WATCH, seed=1),
     Mutant(SendsProgressTooEarly, properties.WATCH),
