@@ -110,7 +110,7 @@ async def forgotten_vote(scene: Scene) -> None:
     second, first, voter = scene.members
     network = scene.network
     # `first` wins with the vote of `voter`, but nothing else of its term reaches any member.
-    network.cut((first, second))
+    network.cut((first, second), (voter, second))
     network.hold((voter, first))
     voter_logged = scene.log(voter)
     term = await _stands(scene, second, first)
@@ -122,6 +122,7 @@ async def forgotten_vote(scene: Scene) -> None:
     network.isolate(first)
     scene.soon(scene.do, first, scene.put())
     await scene.kill(voter)
+    network.heal((voter, second))
     scene.start(voter, patient=True)
     await scene.listening(voter)
     # A pre-vote would tell `second` that the term is taken.
