@@ -34,12 +34,16 @@ async def deposed_leader(scene: Scene) -> None:
     sent = await scene.ask(old, [*READS, *idle])
     await scene.ask(old, [attrs.evolve(EVERY_KEY, serializable=True)])
     scene.require(await scene.leads(old), f"n{old} stepped down before it was asked")
-    # These are still waiting when it learns of the new leader.
+    await _heal_during_reads(scene, old)
+    scene.reached(sent, "read")
+
+
+async def _heal_during_reads(scene: Scene, member: int) -> None:
+    """Heal the network while reads wait at ``member``, so that it hears of the others meanwhile."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(scene.ask, old, READS, 2.0)
+        nursery.start_soon(scene.ask, member, READS, 2.0)
         await trio.sleep(MESSAGE_SECONDS)
         scene.network.heal()
-    scene.reached(sent, "read")
 
 
 @scenario("old heartbeat answers reach a deposed leader", patient=[0], readers=False)
@@ -95,10 +99,7 @@ async def lagging_follower(scene: Scene) -> None:
         revision = await scene.write(leader, len(KEYS))
         scene.watch(lagging, revision - 1, impatient=True, bookmarks=True)
         sent = await scene.ask(lagging, READS, 0.3)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(scene.ask, lagging, READS, 2.0)
-            await trio.sleep(MESSAGE_SECONDS)
-            scene.network.heal()
+        await _heal_during_reads(scene, lagging)
         scene.reached(sent, "read")
 
 
