@@ -5,7 +5,7 @@ Run it as the command ``rusd``, or inside a Trio program::
     async with rusd.serve(rusd.Config(data_dir=":memory:")) as server:
         ...  # any etcd client can talk to server.client_urls
 
-CONTRIBUTING.md lists the packages, and docs/reference.md says which names are public.
+CONTRIBUTING.md lists the packages, and docs/reference/python.md says which names are public.
 """
 
 import _signal  # type: ignore[import-not-found]  # built in, while `signal` takes milliseconds to import

@@ -18,7 +18,7 @@ from rusd.config.flags import Flag
 from rusd.config.gates import GATES
 from rusd.config.old_flags import WITHOUT_SUCCESSOR
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+DOCS = Path(__file__).resolve().parent.parent / "docs" / "reference"
 
 _TABLE = re.compile(r"(?P<comment><!-- flags: (?P<name>.+) -->)(?:\n\n\|.*(?:\n\|.*)*)?")
 _CODE = re.compile(r"--[a-z][\w-]+|:memory:|127[\d.]+:\d+|\w+=\w+(?:,\w+=\w+)+")

@@ -1,4 +1,4 @@
-"""Write docs/reference.md, the list of rusd's public names, from their docstrings.
+"""Write docs/reference/python.md, the list of rusd's public names, from their docstrings.
 
 usage: python -m scripts.reference
 """
@@ -13,7 +13,7 @@ from typing import Any
 import griffe
 
 CHECKOUT = Path(__file__).resolve().parent.parent
-PAGE = CHECKOUT / "docs" / "reference.md"
+PAGE = CHECKOUT / "docs" / "reference" / "python.md"
 
 PUBLIC: dict[str, tuple[str, ...] | None] = {
     "rusd": None,
@@ -46,11 +46,11 @@ links to its source, where the docstring has the details and the errors.
 
 PREFACES = {
     "rusd.testing": """\
-Under pytest, you get the servers from [fixtures](testing.md). `etcd` is an `Etcd` for one test,
+Under pytest, you get the servers from [fixtures](../testing.md). `etcd` is an `Etcd` for one test,
 `etcd_session` is an `Etcd` that all tests share, and `etcd_cluster` is a `Cluster` of three members.
 
-`Etcd` and `Cluster` take the same [options](testing.md#settings). With `frozen_time=True`, leases get older
-only when the test calls `advance`. `tls=True` makes the server use TLS, and `auth=True` enables access
+`Etcd` and `Cluster` take the same [options](../testing.md#settings). With `frozen_time=True`, leases get
+older only when the test calls `advance`. `tls=True` makes the server use TLS, and `auth=True` enables access
 control. `settings` are fields of `rusd.Config`, for example `max_request_bytes=1000`.
 """,
     "rusd.raft": """\
@@ -60,7 +60,7 @@ message, with which a leader sends log entries to a peer. Data is *durable* once
 
 "§5.1" and "figure 2" refer to the [Raft paper](https://raft.github.io/raft.pdf). "Thesis 6.4" refers to a
 section of [Ongaro's dissertation](https://github.com/ongardie/dissertation). For an introduction, read
-[Learning Raft from this code](raft.md).
+[Learning Raft from this code](../raft.md).
 """,
 }
 """Text that follows the summary of a module."""
@@ -168,7 +168,7 @@ def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> It
 
 def item(name: str, member: Any) -> str:
     """Return the line of a public name, with a link to its source."""
-    source = f"../{member.filepath.relative_to(CHECKOUT)}"
+    source = f"../../{member.filepath.relative_to(CHECKOUT)}"
     parameters = f"`{text}`" if (text := signature(member)) else ""
     return f"- [`{name}`]({source}) {parameters}".rstrip() + (
         f": {text}" if (text := summary(member)) else ""
@@ -203,7 +203,7 @@ def summary(member: Any) -> str:
     text = " ".join(member.docstring.value.partition("\n\n")[0].split()) if member.docstring else ""
     text = re.sub(r":\w+:`(?:~[\w.]*\.)?([^`<]+?)(?: <[^>]+>)?`", r"`\1`", text).replace("``", "`")
     text = re.sub("::$", ".", text)
-    text = re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](\1\2)", text)
+    text = re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
     return f"*(async)* {text}" if "async" in member.labels else text
 
 

@@ -41,6 +41,7 @@ CHECKOUT = Path(__file__).resolve().parent.parent
 SETTINGS = "docs/site"
 PAGES = {
     "README.md": "index.md",
+    "docs/README.md": "contents.md",
     "CONTRIBUTING.md": "contributing.md",
     "SECURITY.md": "security.md",
     "CHANGELOG.md": "changelog.md",

@@ -1,4 +1,4 @@
-"""``/debug/tasks``, and the picture of it in docs/architecture.md."""
+"""``/debug/tasks``, and the picture of it in docs/internals/architecture.md."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.client import Client, eventually
 from tests.support.http import ask
 from tests.test_cli import running
 
-PAGE = Path(__file__).parents[2] / "docs" / "architecture.md"
+PAGE = Path(__file__).parents[2] / "docs" / "internals" / "architecture.md"
 ONLY_FOR_TESTS = re.compile(r"crash points|Lane\.run|accept at")
 """The tasks of crash points and of named addresses, which a plain server doesn't have."""
 

@@ -11,7 +11,7 @@ from etcdpb import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from rusd.config import FLAGS
 from scripts.flag_tables import with_tables
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+DOCS = Path(__file__).resolve().parents[2] / "docs" / "reference"
 
 
 @pytest.mark.parametrize("name", ["command-line.md", "compatibility.md"])

@@ -68,7 +68,8 @@ def test_pages_load_nothing_from_other_hosts(website: Path) -> None:
 def test_the_menu_has_every_page() -> None:
     settings = tomllib.loads((ROOT / "docs" / "site" / "zensical.toml").read_text())
     in_menu = {path for path, _ in titles(settings["project"]["nav"])}
-    assert {path.name for path in ROOT.glob("docs/*.md")} <= in_menu
+    pages = {path.relative_to(ROOT / "docs").as_posix() for path in ROOT.glob("docs/**/*.md")}
+    assert pages - {"README.md"} <= in_menu
 
 
 @pytest.mark.full

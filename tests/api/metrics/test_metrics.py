@@ -17,7 +17,7 @@ from tests.support.inprocess import Etcd, running
 
 NAMES = Path(__file__).parent / "metrics.txt"
 USED = Path(__file__).parent / "dashboard.txt"
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "metrics.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "reference" / "metrics.md"
 
 _TYPE = re.compile(r"^# TYPE (\S+) (\S+)$", re.MULTILINE)
 _SAMPLE = re.compile(r"^([a-z_]+)(?:\{(.*)\})? (\S+)$")
