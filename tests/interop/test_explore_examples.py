@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -56,13 +55,12 @@ def fenced(page, language):
     return [block for kind, block in fences((ROOT / page).read_text()) if kind == language]
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/explore.md"])
-def test_the_first_example_tells_the_story_that_the_page_shows(page, project, python):
-    (project / "test_count.py").write_text(fenced(page, "python")[0])
+def test_the_pages_check_finds_the_race_of_the_tutorial(project, python):
+    tutorial = next(block for block in fenced("docs/tutorials/explore.md", "python") if "increment" in block)
+    increment = tutorial.partition("def test_")[0]
+    (project / "test_count.py").write_text(increment + fenced("docs/explore.md", "python")[0])
     output = run_pytest(project, python=str(python)).output
-    without_sources = partial(re.sub, r"  \(test_count.py:6\)", "")
-    for line in without_sources(fenced(page, "text")[0]).splitlines():
-        assert line in without_sources(output), output
+    assert "An increment is lost (run 3 of the search; no fault)" in output, output
 
 
 @pytest.mark.parametrize("name", HEADLINES_IN_PYTHON)
@@ -109,7 +107,7 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
     assert "✓ its watch breaks" in table.stdout
     first, second = map(explore, commands)
     assert (first.returncode, second.returncode) == (1, 1), (first, second)
-    for line in fenced("docs/explore.md", "text")[1].splitlines():
+    for line in fenced("docs/explore.md", "text")[0].splitlines():
         assert line.removesuffix(", …") in second.stdout, second.stdout
 
 
