@@ -30,7 +30,7 @@ PUBLIC: dict[str, tuple[str, ...] | None] = {
 INTRODUCTION = """\
 <!-- Generated from the docstrings by `python -m scripts.reference`. -->
 
-# Reference
+# Python reference
 
 ```python
 import rusd.testing
@@ -73,14 +73,17 @@ MADE_BY_RUSD = "Address Client ClientStream Held Logger Member Outage Server Tim
 
 USED_BY_RUSD = {
     "Checkpoint": "without",
-    "Client": "end dispose",
+    "Client": "end dispose engine link monotonic watchdog wrote",
     "Cluster": "data",
     "Member": "control copy_disk crashes data faults follows hand_over known_voters launch lease_clock "
-    "plan_crash restart_with start start_soon stop wait_serving",
+    "plan_crash restart_with standstill start start_soon stop wait_serving",
     "MemoryTransport": "forget",
     "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
 }
 """By class, the methods and attributes that are only named, because a user does not need them."""
+
+ONLY_NAMED = "Further members:"
+"""The words before the members that have no docstring."""
 
 ETCDPB = """\
 ## `etcdpb`
@@ -121,7 +124,10 @@ def page() -> str:
             if member.path in shown:
                 lines.append(f"- `{name}`: the same as `{shown[member.path]}`.")
             elif member.is_class and (members := list(member_lines(member, listed, described))):
-                classes += ["", f"### `{path}.{name}`\n", f"{item(name, member)[2:]}\n", *members]
+                if len(members) == 1 and members[0].startswith(f"\n{ONLY_NAMED}"):  # too little for a heading
+                    lines.append(f"{item(name, member)} {members[0].strip()}")
+                else:
+                    classes += ["", f"### `{path}.{name}`\n", f"{item(name, member)[2:]}\n", *members]
             else:
                 lines.append(item(name, member))
             shown.setdefault(member.path, f"{path}.{name}")
@@ -133,10 +139,11 @@ def page() -> str:
 
 
 def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> Iterator[str]:
-    """Yield a line for each documented method, property and attribute of a class.
+    """Yield a line for each public method, property and attribute of a class.
 
     Inherited ones are left out if their class is ``listed`` on the page.  If two classes inherit one from
     a class that is not listed, only the first describes it.  ``described`` maps its path to that first class.
+    Members without a docstring are only named, unless the constructor's parameters already show them.
     """
     if owner.name == "Config":
         yield "It has a field for each [flag](command-line.md): `--data-dir` is `data_dir`."
@@ -146,24 +153,38 @@ def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> It
         yield f"A subclass of `{base.name}`.\n"
     inherited = base.all_members.keys() - owner.members.keys() if base else set()
     shared: dict[str, list[str]] = {}
-    unneeded = []
+    unneeded, undescribed = [], []
     for name, found in owner.all_members.items():
         member = found.final_target if found.is_alias else found
-        if name.startswith("_") or not member.docstring or name in inherited:
+        if name.startswith("_") or name in inherited:
             continue
         if name in USED_BY_RUSD.get(owner.name, "").split():
             unneeded.append(f"`{name}`")
+            continue
+        member = documented(owner, member, listed)
+        if not member.docstring:
+            if name not in re.findall(r"(?:\(|, )(\w+)", signature(owner)):
+                undescribed.append(f"`{name}{signature(member)}`")
             continue
         first = described.setdefault(member.path, owner.name)
         if first == owner.name:
             yield f"- `{name}{signature(member)}`: {summary(member)}"
         else:
             shared.setdefault(first, []).append(f"`{name}`")
+    if undescribed:
+        yield f"\n{ONLY_NAMED} {', '.join(undescribed)}."
     for first, names in shared.items():
         yield f"\nIt also has these methods and attributes, which are described under `{first}`:"
         yield f"{', '.join(names)}."
     if unneeded:
         yield f"\nUsed by rusd itself, and not needed in your code: {', '.join(unneeded)}."
+
+
+def documented(owner: Any, member: Any, listed: list[str]) -> Any:
+    """Return ``member``, or if it has no docstring, the one that it overrides in a class not ``listed``."""
+    bases = [base for base in owner.mro() if base.name not in listed]
+    overridden = [base.members[member.name] for base in bases if member.name in base.members]
+    return next((each for each in (member, *overridden) if each.docstring), member)
 
 
 def item(name: str, member: Any) -> str:

@@ -52,13 +52,7 @@ __all__ = ["RemovedError", "Server", "StartError", "serve"]
 
 
 class Server:
-    """A running server.  :func:`serve` makes it.
-
-    The server listens on ``client_urls``, ``client_http_urls``, ``metrics_urls`` and ``peer_urls``.  They
-    have the real ports, also if the configuration says 0.  ``advertised_client_urls`` and
-    ``advertised_peer_urls`` are the ones that clients and other members are told.  ``request_timeout`` is
-    how long the server works on one request, in seconds.
-    """
+    """A running server.  :func:`serve` makes it."""
 
     def __init__(self, components: Components, lifecycle: Lifecycle) -> None:
         config, member = components.inputs.config, components.inputs.member
@@ -66,12 +60,20 @@ class Server:
         self.member_id = member.member_id
         self.cluster_id = member.cluster_id
         self.client_urls = [str(url) for url in config.listen_client_urls]
+        """The URLs on which the server listens for clients.  All URLs that it listens on have the real
+        ports, also if the configuration says 0."""
         self.client_http_urls = [str(url) for url in config.listen_client_http_urls]
+        """The URLs on which it listens only for clients' HTTP requests."""
         self.metrics_urls = [str(url) for url in config.listen_metrics_urls]
+        """The URLs on which it serves metrics and health checks."""
         self.peer_urls = [str(url) for url in config.listen_peer_urls]
+        """The URLs on which it listens for other members."""
         self.advertised_client_urls = [str(url) for url in config.advertise_client_urls]
+        """The URLs that clients are told."""
         self.advertised_peer_urls = [str(url) for url in config.initial_advertise_peer_urls]
+        """The URLs that other members are told."""
         self.request_timeout = components.inputs.request_timeout
+        """How long the server works on one request, in seconds."""
         self.components = components
         """The parts of the server, for tests.  They are not part of the stable interface."""
         self._lifecycle = lifecycle
