@@ -28,6 +28,7 @@ import trio
 
 from rusd.base.arguments import Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
+from rusd.testing.variables import add_address_flags
 
 from . import history
 from .checkers.judge import Verdict, judge
@@ -100,7 +101,8 @@ def make_parser() -> Parser:
     _add_cluster_flags(parser)
     _add_fault_flags(parser)
 
-    add = parser.add_argument_group("the requests").add_argument
+    requests = parser.add_argument_group("the requests")
+    add = requests.add_argument
     workloads = add(
         "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
     )
@@ -116,6 +118,7 @@ def make_parser() -> Parser:
         action="store_true",
         help="run no workloads, and print the addresses of the cluster so that you can connect your program",
     )
+    add_address_flags(requests)
 
     add = parser.add_argument_group("the result").add_argument
     add(
@@ -149,6 +152,7 @@ def _add_cluster_flags(parser: Parser) -> None:
     add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
     program = group.add_mutually_exclusive_group().add_argument
     program("--etcd-binary", metavar="PATH", help="test this etcd program in place of rusd")
+    program("--e", dest="etcd_binary", help=argparse.SUPPRESS)  # this abbreviation is older than --env
     server = program(
         "--server",
         metavar="NAME",
@@ -329,6 +333,8 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     serve_clients = options.serve_clients or bool(options.command)
     if serve_clients and options.workloads not in (None, "none"):
         raise ValueError("--workloads works only without --serve-clients and --command")
+    if (options.port or options.env) and not serve_clients:
+        raise ValueError("--port and --env are for your own program, so give --command or --serve-clients")
     if not all(0 < number < math.inf for number in (options.members, duration, options.rate)):
         raise ValueError("--members, --duration and --rate must be positive")
     if options.stale_reads and (options.tls or options.auth):
@@ -363,6 +369,8 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         auth=options.auth,
         serve_clients=serve_clients,
         application=options.command or "",
+        port=options.port,
+        own_variables=options.env,
         command=command,
         only=None if options.only is None else parse_selection(options.only),
     )
@@ -448,7 +456,7 @@ class _Test:
         return []
 
     def _command_of(self, scenario: Scenario) -> str:
-        others = ("--faults", "--command", "--serve-clients", "--workloads", "--report")
+        others = ("--faults", "--command", "--serve-clients", "--port", "--env", "--workloads", "--report")
         kept = _without(self._given, *_NOT_REPEATED, *others)
         return replay_command([*kept, f"--scenarios={scenario.selector}"], self._settings.seed)
 

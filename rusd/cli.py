@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from rusd.config import UsageError
 
 MODULES = {
+    "run": "rusd.testing.run.command",
     "explore": "rusd.explore.frontends.command",
     "chaos": "rusd.chaos.__main__",
     "cluster": "rusd.testing.cluster_command",

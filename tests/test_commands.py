@@ -46,7 +46,7 @@ def errors_of(line, capsys) -> str:
 # -- names and durations ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("command", ["chaos", "cluster", "lab"])
+@pytest.mark.parametrize("command", ["chaos", "cluster", "lab", "run"])
 @pytest.mark.parametrize("flag", ["--members 7", "--nodes 7", "--size=7"])
 def test_the_number_of_members_has_the_same_names_everywhere(command, flag) -> None:
     assert parsed(f"{command} {flag}")["members"] == 7
@@ -56,6 +56,7 @@ def test_the_number_of_members_has_the_same_names_everywhere(command, flag) -> N
     ("short", "whole"),
     [
         ("chaos --n 1 --t --dur=5 --c x", "chaos --members 1 --tls --duration=5 --command x"),
+        ("chaos --e x", "chaos --etcd-binary x"),
         ("chaos --tls --node=1", "chaos --tls --members=1"),
         ("course check --sta 1 --d", "course check --stage 1 --debug"),
         ("learn --with --s", "learn --without --step"),
@@ -116,6 +117,8 @@ def test_a_wrong_duration_is_told_the_right_ones(text) -> None:
         ("lab port", "--port"),
         ("learn figur8", "figure-8"),
         ("learn figure-8 --without may_comit", "may_commit"),
+        ("run --prot 1 -- true", "--port"),
+        ("run --env A={urll} -- true", "url"),
         ("rusdutl snapshot rstore file", "restore"),
         ("rusdutl migrate --datadir x", "--data-dir"),
         ("rusdutl completion bsh", "bash"),

@@ -405,6 +405,7 @@ async def running(
     gated: bool = False,
     proxied: bool = True,
     application: bool = False,
+    first_listener: trio.SocketListener | None = None,
     security: Security | None = None,
     on_change: OnChange = lambda _member, _state: None,
     equipment: Equipment | None = None,
@@ -415,8 +416,9 @@ async def running(
     If ``gated``, the tool controls the disks of the members (see :mod:`chaos.disks.syscalls`).
     If not ``proxied``, the members communicate directly, which is faster, but faults of the
     network are impossible.  For an ``application``, each member gets a second port for
-    clients, behind a proxy.  ``more`` are additional flags for every member, and ``own_flags`` for
-    some, by index.  ``security`` is for a cluster with TLS or access control.
+    clients, behind a proxy.  For the first member, it can be that of ``first_listener``.  ``more`` are
+    additional flags for every member, and ``own_flags`` for some, by index.  ``security`` is for a cluster
+    with TLS or access control.
     """
     security = security or Security()
     listeners = await open_listeners(size) if proxied else []
@@ -443,7 +445,9 @@ async def running(
         for member, (listener, _) in zip(members, listeners, strict=False):  # not proxied: no listeners
             await nursery.start(proxy.serve, member.index, listener, member.peer_port)
         if application:
-            for member, (listener, port) in zip(members, await open_listeners(size), strict=True):
+            fronts = [(first_listener, first_listener.socket.getsockname()[1])] if first_listener else []
+            fronts += await open_listeners(size - len(fronts))
+            for member, (listener, port) in zip(members, fronts, strict=True):
                 member.application_port = port
                 await nursery.start(
                     partial(proxy.serve, member.index, listener, member.client_port, sender=APPLICATION)

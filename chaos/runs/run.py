@@ -25,6 +25,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.environment import Environment, real_environment
+from rusd.testing.variables import describe_port_error, with_addresses
 
 from ..checkers.judge import has_failed
 from ..clients.client import Address, CallError, opened
@@ -94,6 +95,7 @@ class Settings:
     faults of the seed happen.  The output of the application is printed if ``echo`` is true.  The
     workloads stop before the end of ``duration`` if ``until`` returns true for the history so far.  A
     ``scenario`` takes the place of the workloads and the random faults: see :mod:`chaos.runs.aiming`.
+    ``port`` and ``own_variables`` are the values of ``--port`` and ``--env``, for the application.
     """
 
     server: Server
@@ -116,6 +118,8 @@ class Settings:
     echo: bool = True
     until: Callable[[History], bool] = lambda _history: False
     scenario: Scenario | None = None
+    port: int = 0
+    own_variables: Sequence[tuple[str, str]] = ()
 
     @property
     def roles(self) -> list[int]:
@@ -174,6 +178,7 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
                 gated=gates_needed({fault.name for fault in settings.faults}),
                 equipment=equipment_for({fault.name for fault in settings.faults}, settings.server),
                 application=settings.serve_clients,
+                first_listener=await _listen(settings.port) if settings.serve_clients else None,
                 own_flags=dict.fromkeys(patient, PATIENT_FLAGS),
                 security=Security(certificates, has_users=settings.auth),
                 on_change=lambda member, state: recorder.add(Life(member, recorder.now(), state)),
@@ -192,6 +197,14 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
     if problem is not None:
         raise problem
     return recorder.history
+
+
+async def _listen(port: int) -> trio.SocketListener:
+    """Return the listener at which the application reaches the first member."""
+    try:
+        return (await trio.open_tcp_listeners(port, host="127.0.0.1"))[0]
+    except OSError as error:
+        raise NotStartedError(describe_port_error(port, error)) from error
 
 
 def head(settings: Settings) -> Run:
@@ -338,10 +351,11 @@ class _Running:
 
     async def _serve_application(self) -> None:
         """Run the command of the user, or print how to use the cluster and wait."""
-        variables = {
+        etcdctl = {
             "ETCDCTL_ENDPOINTS": ",".join(self._cluster.application_urls),
             **self._cluster.security.variables(APPLICATION_USER),
         }
+        variables = with_addresses(etcdctl, self._settings.own_variables)
         taps = Taps(self._recorder)
         self._cluster.proxy.observe(taps.open)
         try:

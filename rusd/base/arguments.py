@@ -40,7 +40,7 @@ class Parser(argparse.ArgumentParser):
         words = self.with_usual_names(args)
         if not {"-h", "--help"} & set(words):
             for position in self._own_flags(words):
-                if not self._knows(words[position].partition("=")[0]):
+                if not self.knows(words[position].partition("=")[0]):
                     self._refuse_flag(words[position], words[position - 1] if position else "")
         return super().parse_known_args(words, namespace or argparse.Namespace())
 
@@ -98,7 +98,8 @@ class Parser(argparse.ArgumentParser):
         usual = [OTHER_NAMES[other] for other in self._matches(name, OTHER_NAMES)]
         return next((flag for flag in usual if flag in self._option_string_actions), name)
 
-    def _knows(self, name: str) -> bool:
+    def knows(self, name: str) -> bool:
+        """Return whether there is a flag ``name``, for example ``--members``."""
         is_short = name[:2] in self._option_string_actions  # with its value, as in -wjson
         is_other = f"-{name}" in self._other_flags  # with one dash, as Go allows
         return is_other or bool(self._matches(name, self._flags())) or is_short

@@ -23,6 +23,7 @@ A flag can also be given as an environment variable: --data-dir as ETCD_DATA_DIR
 """
 
 COMMANDS = {
+    "run": "Run a command, such as your tests, with a server in memory",
     "explore": "Find races and retry bugs in a program that uses etcd",
     "chaos": "Break a cluster on purpose, and check its answers",
     "cluster": "Start a cluster for tests, whose members a test can kill",
@@ -55,7 +56,7 @@ _MEANINGS = {
     "rusdutl": "rusdutl --help",
     **{word: f"rusdutl {word}" for word in _RUSDUTL_COMMANDS},
     **{word: f"etcdctl {word}" for word in _ETCDCTL_COMMANDS.split()},
-    **dict.fromkeys(("serve", "server", "start", "run"), "rusd"),
+    **dict.fromkeys(("serve", "server", "start"), "rusd"),
 }
 """A word that people type after ``rusd`` → the command that they mean."""
 

@@ -7,6 +7,7 @@ For tests of programs that use etcd (docs/testing.md):
 * :mod:`~rusd.testing.cluster`: a cluster, whose members and links can fail
 * :mod:`~rusd.testing.pytest_plugin`: the same as pytest fixtures
 * :mod:`~rusd.testing.cluster_command`: the command ``rusd cluster``, for other languages
+* :mod:`~rusd.testing.run`: the command ``rusd run``, which gives such a cluster to any other command
 
 For tests that run :func:`rusd.serve` in their own event loop:
 

@@ -23,10 +23,12 @@ from rusd.config.parsing import KINDS, read_arguments
 from rusd.control.api import ControlPort
 from rusd.control.crash_points import crash_points
 from rusd.control.routes import Command, Routes
-from rusd.environment import real_environment
+from rusd.environment import SocketTransport, real_environment
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
+from rusd.server.server import RemovedError
 from rusd.testing.cluster import Cluster
 from rusd.testing.member import Member
+from rusd.testing.variables import MOST_MEMBERS, describe_port_error
 
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
@@ -51,20 +53,42 @@ A test steers the cluster with POST requests to control_url. Members are numbere
 The commands of `rusd --control`, such as /fail, /hold and /restore, act on the whole cluster. \
 For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md."""
 
-MOST_MEMBERS = 25
-
 _OWN_FLAGS = ("name", "data-dir", "wal-dir", "initial-cluster", "initial-advertise-peer-urls")
 """Together with the flags for addresses, these differ between the members, so the command sets them."""
 
 
-class _ServedCluster(Cluster):
-    """A cluster in whose event loop ``port`` serves the control API."""
+class ServedCluster(Cluster):
+    """A cluster in whose event loop ``port`` serves the control API.
 
-    def __init__(self, port: ControlPort, size: int, settings: Mapping[str, Any]) -> None:
+    With a ``client_port``, the first member listens there.
+    """
+
+    def __init__(
+        self, port: ControlPort, size: int, settings: Mapping[str, Any], client_port: int = 0
+    ) -> None:
         super().__init__(size, **settings)
         self._port = port
+        self._client_port = client_port
+        if client_port:
+            url = f"{'https' if self.ca_file else 'http'}://127.0.0.1:{client_port}"
+            # With SO_REUSEPORT, it would share the port and the clients with another rusd.
+            self[0].configure(listen_client_urls=url, advertise_client_urls=url, socket_reuse_port=False)
+
+    @property
+    def control_env(self) -> dict[str, str]:
+        """Environment variables with the address and the token of the control API."""
+        return {"RUSD_CONTROL_URL": self._port.url, "RUSD_CONTROL_TOKEN": self._port.token}
+
+    def find_death(self) -> str:
+        """Return why a member has ended without a request of the test, or an empty text."""
+        try:
+            return self._loop.call(lambda: next(filter(None, map(_describe_death, self)), ""))
+        except RuntimeError:
+            return "its event loop has ended"
 
     async def _open(self) -> None:
+        if self._client_port:
+            await _check_port(self._client_port)
         await super()._open()
         env = self._credentials.env
         members = [Routes(member.faults, member.data, _commands(member), env=env) for member in self]
@@ -95,6 +119,25 @@ class _ServedCluster(Cluster):
             "password": self.password,
         }
         return {name: value for name, value in content.items() if value is not None}
+
+
+async def _check_port(port: int) -> None:
+    """Fail before any member starts, because the others would wait for the one that can't listen."""
+    try:
+        (await SocketTransport().listen("127.0.0.1", port)).close()
+    except OSError as error:
+        raise rusd.StartError(describe_port_error(port, error)) from error
+
+
+def _describe_death(member: Member) -> str:
+    if member.failure is None or member.crashes.died_at:
+        return ""
+    # A test may remove a member, or restart it with an empty disk so that the others refuse it.
+    _, error = ExceptionGroup("", [member.failure]).split((RemovedError, rusd.StartError))
+    cause: BaseException | None = error
+    while isinstance(cause, ExceptionGroup):
+        cause = cause.exceptions[0]
+    return "" if cause is None else f"{member.name} has ended with {cause!r}"
 
 
 def _commands(target: Cluster | Member) -> dict[str, Command]:
@@ -168,20 +211,15 @@ def main(arguments: Sequence[str]) -> NoReturn:
     """Run the command until a signal ends the process."""
     parser = make_parser()
     options, others = parser.parse_known_args(arguments)
-    environment = real_environment()
     try:
         if not 1 <= options.members <= MOST_MEMBERS:
             raise ValueError(f"--members must be 1 to {MOST_MEMBERS}, not {options.members}")
-        settings = _read_settings(others)
-        settings |= {"frozen_time": options.frozen_time, "tls": options.tls, "auth": options.auth}
-        hosts = settings.get("host_whitelist", ())
-        log = make_logger(environment.log_sink, environment.clock, level=settings.get("log_level", "info"))
-        port = ControlPort(options.control, options.control_token, hosts, environment, log)
+        cluster = make_cluster(options, others, control=options.control, token=options.control_token)
     except ValueError as error:
         parser.error(str(error))
     remove_stale_ready_file(options.ready_file)
     try:
-        received = trio.run(_serve, _ServedCluster(port, options.members, settings), options)
+        received = trio.run(_serve, cluster, options)
     except rusd.StartError as error:
         sys.exit(f"rusd cluster can't start: {error}")
     signal.signal(received, signal.SIG_DFL)
@@ -189,7 +227,30 @@ def main(arguments: Sequence[str]) -> NoReturn:
     sys.exit(0)  # process 1 ignores the signal
 
 
-async def _serve(cluster: _ServedCluster, options: argparse.Namespace) -> int:
+def make_cluster(
+    options: argparse.Namespace,
+    flags: Sequence[str],
+    *,
+    control: str = "127.0.0.1:0",
+    token: str = "",
+    client_port: int = 0,
+    is_quiet: bool = False,
+) -> ServedCluster:
+    """Return the cluster for ``--members``, ``--frozen-time``, ``--tls`` and ``--auth`` in ``options``.
+
+    ``flags`` are for the members.  ``control`` and ``token`` are for the API, which logs only errors if it
+    ``is_quiet``.  Raises :class:`ValueError`.
+    """
+    environment = real_environment()
+    settings = _read_settings(flags)
+    settings |= {"frozen_time": options.frozen_time, "tls": options.tls, "auth": options.auth}
+    level = "error" if is_quiet else settings.get("log_level", "info")
+    log = make_logger(environment.log_sink, environment.clock, level=level)
+    port = ControlPort(control, token, settings.get("host_whitelist", ()), environment, log)
+    return ServedCluster(port, options.members, settings, client_port)
+
+
+async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
     """Serve until a signal comes, and return its number."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with cluster:

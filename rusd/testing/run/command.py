@@ -1,0 +1,183 @@
+"""The command line of ``rusd run``, and the order of its steps."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NoReturn
+
+from rusd.base.arguments import Parser
+from rusd.base.printable import printable
+from rusd.testing.run.job import FAILED, Job, RunError
+from rusd.testing.run.programs import write_programs
+from rusd.testing.run.signals import Signals, describe_status, exit_as
+from rusd.testing.variables import MOST_MEMBERS, add_address_flags, with_addresses
+
+DESCRIPTION = """\
+Start a server in memory, run a command, clean up, and end with the status of the command. For the command, \
+`etcd` and `etcdutl` on the path are rusd's."""
+
+EPILOG = """\
+Examples:
+  rusd run -- go test ./...
+  rusd run --port 2379 -- make test               for tests with a fixed address
+  rusd run --env ETCD_ADDR -- npm test            for tests that read a variable of their own
+  rusd run --members 3 --tls --auth -- npm test
+  rusd run --members 0 -- behave                  for tests that start `etcd` themselves
+
+The command gets these variables:
+  ETCDCTL_ENDPOINTS                               the URLs of the members, with commas between them
+  RUSD_ENDPOINT                                   the same as host:port
+  ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY       with --tls
+  ETCDCTL_USER                                    with --auth, as user:password
+  RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for causing faults, as `rusd cluster --help` describes
+
+If rusd itself fails, the exit status is 125. It is 126 if the command can't be run, and 127 if it is not \
+found."""
+
+SHOWN_LINES = 30
+"""How many calls, or lines of ``--setup``, are shown after a failure."""
+
+_WITH_VALUE = ("--members", "--port", "--env", "--setup", "--flag")
+_FOR_SERVER = ("port", "env", "tls", "auth", "frozen_time", "flag", "verbose")
+
+
+def main(arguments: Sequence[str]) -> NoReturn:
+    """Run the command line, and end the process."""
+    parser = make_parser()
+    options = _parse(parser, arguments)
+    try:
+        with contextlib.ExitStack() as stack:
+            signals = stack.enter_context(contextlib.closing(Signals()))
+            folder = Path(tempfile.mkdtemp(prefix="rusd-run-")).absolute()
+            stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            programs = write_programs(folder)
+            job = stack.enter_context(contextlib.closing(Job(options, folder, signals)))
+            status = _run(job, options, programs)
+    except ValueError as error:
+        parser.error(str(error))
+    except (RunError, OSError) as error:
+        if message := str(error):
+            _say(message)
+        status = error.status if isinstance(error, RunError) else FAILED
+    exit_as(status)
+
+
+def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
+    if not os.access(programs / "etcd", os.X_OK):
+        problem = f"programs in {programs.parent.parent} can't be run; set TMPDIR to another folder"
+        if not options.members:
+            raise RunError(problem)
+        _say(f"`etcd` on the path is not rusd's, because {problem}")
+    variables = job.wait_until_ready()
+    if options.members:
+        variables = with_addresses(variables, options.env)
+    variables["PATH"] = f"{programs}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+    if options.setup:
+        _set_up(job, options.setup, variables)
+        if options.verbose:
+            job.keeper.take_calls(0)
+    status = job.run(options.command, variables)
+    if status and options.verbose:
+        _show_calls(job.keeper.take_calls(SHOWN_LINES), status)
+    return status
+
+
+def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
+    """Run the command of ``--setup``.  Its output is shown only if it fails."""
+    with tempfile.TemporaryFile() as output:
+        status = job.run(
+            ["/bin/sh", "-c", command], variables, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        )
+        if job.interruption:
+            raise RunError("", -job.interruption)
+        if status:
+            output.seek(0)
+            lines = output.read().decode(errors="replace").splitlines()[-SHOWN_LINES:]
+            raise RunError("\n  ".join([f"--setup has failed with {describe_status(status)}", *lines]))
+
+
+def _show_calls(calls: Sequence[str] | None, status: int) -> None:
+    ending = f"the command has ended with {describe_status(status)}"
+    if calls is None:
+        _say(f"{ending}. Its calls are unknown, because the server does not answer.")
+    elif calls:
+        _say("\n".join([f"{ending}. Its last calls to etcd, with the seconds since the start:", *calls]))
+    else:
+        _say(f"{ending}, and has made no call to this etcd. To tell it the address, see --port and --env.")
+
+
+def _say(message: str) -> None:
+    with contextlib.suppress(OSError):  # the terminal may have gone
+        sys.stderr.write("rusd run: " + "".join(f"{printable(line)}\n" for line in message.split("\n")))
+        sys.stderr.flush()
+
+
+def _parse(parser: Parser, arguments: Sequence[str]) -> argparse.Namespace:
+    """Return the options.  The command begins after ``--``, or at the first word that belongs to no flag."""
+    words = parser.with_usual_names(arguments)
+    end = 0
+    while end < len(words) and words[end].startswith("-") and words[end] != "--":
+        if not parser.knows(words[end].partition("=")[0]):
+            _refuse_flag_of_server(parser, words[end])
+        end += 2 if words[end] in _WITH_VALUE else 1
+    options = parser.parse_args(words[:end])
+    options.command = list(arguments[end + (words[end : end + 1] == ["--"]) :])
+    if not options.command or not options.command[0]:
+        parser.error("give a command, as in `rusd run -- make test`; plain `rusd` starts only a server")
+    if not 0 <= options.members <= MOST_MEMBERS:
+        parser.error(f"--members must be 0 to {MOST_MEMBERS}, not {options.members}")
+    for flag in options.flag:
+        if not flag.startswith("-"):
+            parser.error(f"--flag needs a whole flag, as in --flag=--max-txn-ops=1000, not {flag!r}")
+    for name in () if options.members else _FOR_SERVER:
+        if getattr(options, name):
+            parser.error(f"--{name.replace('_', '-')} needs a server, but --members 0 starts none")
+    return options
+
+
+def _refuse_flag_of_server(parser: Parser, word: str) -> None:
+    from rusd.config import FLAGS
+
+    name, _, value = word.partition("=")
+    if flag := FLAGS.get(name.lstrip("-")):
+        whole = word if value or flag.kind.is_boolean else f"{name}=VALUE"
+        parser.error(f"{name} is a flag of the server; write --flag={whole}")
+
+
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
+        prog="rusd run",
+        usage="%(prog)s [options] -- COMMAND [ARGUMENT ...]",
+        description=DESCRIPTION,
+        epilog=EPILOG,
+    )
+    add = parser.add_argument
+    add(
+        "--members",
+        metavar="N",
+        type=int,
+        default=1,
+        help="the number of members; with 0, no server is started (default: 1)",
+    )
+    add_address_flags(parser)
+    add("--tls", action="store_true", help="serve https, with generated certificates")
+    add("--auth", action="store_true", help="enable access control, with a user who may do everything")
+    add("--frozen-time", action="store_true", help="stop the clock of leases; a test moves it with /advance")
+    add("--setup", metavar="COMMAND", help="a shell command that prepares the data before the command starts")
+    add(
+        "--flag",
+        action="append",
+        default=[],
+        help="give every member this flag, as in --flag=--max-txn-ops=1000; can be repeated",
+    )
+    add("--verbose", "-v", action="store_true", help="if the command fails, show its last calls to etcd")
+    return parser

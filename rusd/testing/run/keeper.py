@@ -1,0 +1,130 @@
+"""The keeper: the process that runs the cluster of ``rusd run``, and cleans up if ``rusd run`` is killed.
+
+The two exchange lines of JSON.  The keeper first sends ``{"variables": …}``, or else ``{"usage": …}`` or
+``{"error": …}``.  It sends ``{"error": …}`` also if a member dies later.  It receives ``{"pid": …}`` for each
+command that starts, and answers ``{"calls": N}`` with the last N calls since the previous such question.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import gc
+import json
+import os
+import resource
+import select
+import shutil
+import socket
+import tempfile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from rusd.base.process_name import show_as
+from rusd.testing.commands import Family
+from rusd.testing.run.signals import Signals, end_child
+
+if TYPE_CHECKING:
+    from rusd.testing.cluster_command import ServedCluster
+
+CHECK_SECONDS = 0.25
+"""How often the keeper looks for members that have died."""
+
+ANSWER_SECONDS = 10.0
+
+
+class Line:
+    """One end of the connection between ``rusd run`` and its keeper."""
+
+    def __init__(self, end: socket.socket) -> None:
+        self.socket = end
+        self._reader = end.makefile("rb", buffering=0)  # with a buffer, select() would miss messages
+
+    def send(self, **message: object) -> None:
+        """Send a message, unless the other process has ended."""
+        with contextlib.suppress(OSError):
+            self.socket.sendall(json.dumps(message).encode() + b"\n")
+
+    def receive(self, seconds: float | None = None) -> dict[str, Any] | None:
+        """Return the next message, ``{}`` after ``seconds``, or None if the other process has ended."""
+        if not select.select([self.socket], [], [], seconds)[0]:
+            return {}
+        try:
+            return dict(json.loads(self._reader.readline()))
+        except (OSError, ValueError):
+            return None
+
+
+class Keeper:
+    """Starts the keeper for the cluster in ``options``.  All its files are under ``folder``."""
+
+    def __init__(self, options: argparse.Namespace, folder: Path, family: Family, signals: Signals) -> None:
+        ours, theirs = socket.socketpair()
+
+        def work() -> None:
+            ours.close()
+            os.setsid()
+            signals.restore()
+            _keep(Line(theirs), options, folder, family)
+
+        with theirs:
+            self.pid = signals.fork(work)
+        self.line = Line(ours)
+
+    def take_calls(self, most: int) -> list[str] | None:
+        """Return a line for each of the last calls since this was last called, or None without an answer."""
+        self.line.send(calls=most)
+        return (self.line.receive(ANSWER_SECONDS) or {}).get("calls")
+
+    def close(self) -> None:
+        """End the keeper.  Its data is in memory, so nothing has to be saved."""
+        end_child(self.pid)
+
+
+def _keep(line: Line, options: argparse.Namespace, folder: Path, family: Family) -> None:
+    """Serve until ``rusd run`` has gone.  Unless that was killed, it kills this process first."""
+    show_as(["rusd", "run", "(keeper)"])
+    tempfile.tempdir = str(folder)  # for the certificates
+    if options.members:
+        cluster = _start_cluster(line, options)
+    else:
+        cluster = None
+        line.send(variables={})
+    last_number = 0
+    while (message := line.receive(CHECK_SECONDS if cluster else None)) is not None:
+        if "pid" in message:
+            family.adopt(message["pid"])
+        elif cluster and "calls" in message:
+            lines = cluster.timeline.text(last=message["calls"], since=last_number).splitlines()
+            last_number = cluster.timeline.last_number
+            line.send(calls=lines)
+        elif cluster and (reason := cluster.find_death()):
+            line.send(error=f"the server has died: {reason}")
+            cluster = None
+    family.kill()
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | None:
+    """Start the cluster, and report its variables or why it can't start."""
+    gc.disable()  # imports make many objects and no garbage
+    from rusd import StartError
+    from rusd.testing.cluster_command import make_cluster
+
+    with contextlib.suppress(OSError, ValueError):  # each client takes a descriptor
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    try:
+        cluster = make_cluster(options, options.flag, client_port=options.port, is_quiet=True)
+    except ValueError as error:
+        line.send(usage=str(error))
+        return None
+    try:
+        cluster.__enter__()
+    except StartError as error:
+        reason = str(error) if options.verbose else str(error).partition("\n\n")[0]  # then comes the log
+        line.send(error=f"the server can't start: {reason}")
+        return None
+    line.send(variables=cluster.env | cluster.control_env)
+    gc.freeze()
+    gc.enable()
+    return cluster

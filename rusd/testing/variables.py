@@ -1,0 +1,89 @@
+"""Where a user's command finds its cluster: ``--port``, ``--env``, and the variables that it gets."""
+
+from __future__ import annotations
+
+import argparse
+import errno
+import re
+from collections.abc import Iterable, Mapping
+
+from rusd.base.guessing import did_you_mean
+
+MOST_MEMBERS = 25
+"""How many members ``rusd cluster`` and ``rusd run`` start at most."""
+
+PARTS = (
+    *("endpoints", "endpoint", "urls", "url", "host", "port"),
+    *("ca_file", "cert_file", "key_file", "user", "password"),
+)
+"""What can stand between braces in the value of ``--env``."""
+
+_PART = re.compile(r"\{(\w+)\}")
+
+
+def add_address_flags(group: argparse._ActionsContainer) -> None:
+    """Add ``--port`` and ``--env``."""
+    group.add_argument(
+        "--port",
+        metavar="N",
+        type=_port,
+        default=0,
+        help="serve the first member on this port, for tests with a fixed address (default: a free port)",
+    )
+    group.add_argument(
+        "--env",
+        metavar="NAME[=TEXT]",
+        type=_own_variable,
+        action="append",
+        default=[],
+        help="put the address into this variable, as host:port; for another form, write NAME={url}, or use"
+        f" {', '.join(f'{{{part}}}' for part in PARTS if part != 'url')}; can be repeated",
+    )
+
+
+def with_addresses(etcdctl: Mapping[str, str], own: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Return the variables for ``etcdctl``, with ``RUSD_ENDPOINT`` and the ``own`` ones of ``--env``."""
+    urls = etcdctl["ETCDCTL_ENDPOINTS"].split(",")
+    endpoints = [url.partition("://")[2] for url in urls]
+    host, _, port = endpoints[0].rpartition(":")
+    user, _, password = etcdctl.get("ETCDCTL_USER", "").partition(":")
+    parts = {
+        "endpoints": ",".join(endpoints),
+        "endpoint": endpoints[0],
+        "urls": ",".join(urls),
+        "url": urls[0],
+        "host": host,
+        "port": port,
+        "ca_file": etcdctl.get("ETCDCTL_CACERT", ""),
+        "cert_file": etcdctl.get("ETCDCTL_CERT", ""),
+        "key_file": etcdctl.get("ETCDCTL_KEY", ""),
+        "user": user,
+        "password": password,
+    }
+    filled = {name: _PART.sub(lambda found: parts[found[1]], text) for name, text in own}
+    return {**etcdctl, "RUSD_ENDPOINT": parts["endpoints"], **filled}
+
+
+def describe_port_error(port: int, error: OSError) -> str:
+    """Return why the port of ``--port`` can't be used."""
+    if error.errno == errno.EADDRINUSE:
+        return f"port {port} is in use; end the program that has it, or choose another --port"
+    return f"port {port} can't be used ({error.strerror}); choose another --port"
+
+
+def _port(text: str) -> int:
+    if not (text.isascii() and text.isdigit() and int(text) <= 65535):
+        raise argparse.ArgumentTypeError(f"a port is a number up to 65535, such as 2379, not {text!r}")
+    return int(text)
+
+
+def _own_variable(word: str) -> tuple[str, str]:
+    name, equals, text = word.partition("=")
+    if not re.fullmatch(r"[A-Za-z_][\w.-]*", name):
+        raise argparse.ArgumentTypeError(f"give the name of a variable, such as ETCD_ADDR, not {name!r}")
+    for part in _PART.findall(text):
+        if part not in PARTS:
+            raise argparse.ArgumentTypeError(
+                f"there is no {{{part}}}; choose from {', '.join(PARTS)}{did_you_mean(part, PARTS)}"
+            )
+    return name, text if equals else "{endpoints}"
