@@ -132,7 +132,9 @@ async def test_messages_in_answers_are_refused_unless_they_were_asked_for(kit, a
         a.transport.set_members({2: [b.url]})
         await trio.sleep(1)
         b.transport.send([kit.heartbeat(2, 1)])
-        await until_disconnected(a, b)
+        await trio.sleep(1)
+        # Either stream, because b takes both for ways back, and answers on the one that was opened last.
+        assert a.logged("lost TCP streaming connection with remote peer") == 1
         assert not a.inbox.messages
 
 
