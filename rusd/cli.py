@@ -169,7 +169,7 @@ def _show_name_of_command() -> None:
     if not command and os.path.basename(os.path.realpath(sys.argv[0])) in ("rusd", "etcd"):
         command = sys.argv[0]
     if isinstance(command, str):
-        from rusd.base.process_name import show_as
+        from rusd.environment.system.process_name import show_as
 
         show_as([command, *sys.argv[1:]])
 

@@ -73,7 +73,9 @@ def install(extras: list[str]) -> None:
             require("ensurepip")
             run(PYTHON, "-m", "ensurepip")
         target = f"{CHECKOUT}[{','.join(extras)}]" if extras else str(CHECKOUT)
-        run(PYTHON, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--editable", target)
+        # The newest version of a library may have no wheel, as on Intel Macs, and need Rust to be built.
+        options = ("--quiet", "--disable-pip-version-check", "--prefer-binary")
+        run(PYTHON, "-m", "pip", "install", *options, "--editable", target)
         add_bytecode()
         RECORD.write_text(json.dumps(describe(extras)))
     except BaseException as error:

@@ -6,22 +6,23 @@ the address.  There are two other ways:
 * etcd sends its member id in the ``X-Server-From`` header of its Raft requests, with
   HTTP/1.1 and HTTP/2.
 * Some requests have no such header, for example the first request to a cluster and
-  forwarded lease renewals.  With TLS, the header cannot be read.  In these cases, Linux can
-  tell which process owns the other end of a loopback connection.
+  forwarded lease renewals.  With TLS, the header cannot be read.  In these cases, the system
+  can tell which process owns the other end of a loopback connection.
 """
 
 from __future__ import annotations
 
-import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 import attrs
 import hpack
 
+from rusd.environment import system
+from rusd.environment.system import processes
+
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD_BYTES = 16 * 1024
-_TABLES = ("/proc/net/tcp", "/proc/net/tcp6")
 _HEADERS_FRAME = 1
 _CONTINUATION_FRAME = 9
 _PADDED, _PRIORITY, _END_HEADERS = 0x8, 0x20, 0x4
@@ -96,52 +97,13 @@ def _field(block: bytes) -> str:
 
 def knows_owners() -> bool:
     """Return whether :func:`owner_of_port` works on this system."""
-    try:
-        with open(_TABLES[0]):
-            return True
-    except OSError:
-        return False
+    return system.has_psutil()
 
 
-def owner_of_port(port: int, pids: Mapping[int, int], tables: Iterable[str] | None = None) -> int | None:
-    """Return the member whose process owns the local ``port``, or None.  Works on Linux only.
+def owner_of_port(port: int, pids: Mapping[int, int]) -> int | None:
+    """Return the member whose process owns the local ``port``, or None.
 
     ``pids`` maps each member to its process id.
     """
-    inode = _inode(port, tables or _TABLES)
-    if inode is None:
-        return None
-    wanted = f"socket:[{inode}]"
-    for member, pid in pids.items():
-        if _holds(pid, wanted):
-            return member
-    return None
-
-
-def _inode(port: int, tables: Iterable[str]) -> str | None:
-    suffix = f":{port:04X}"
-    for table in tables:
-        try:
-            with open(table) as lines:
-                for line in lines:
-                    fields = line.split()
-                    if fields[1].endswith(suffix) and fields[9] != "0":
-                        return fields[9]
-        except OSError:
-            continue
-    return None
-
-
-def _holds(pid: int, wanted: str) -> bool:
-    folder = f"/proc/{pid}/fd"
-    try:
-        names = os.listdir(folder)
-    except OSError:
-        return False
-    for name in names:
-        try:
-            if os.readlink(f"{folder}/{name}") == wanted:
-                return True
-        except OSError:
-            continue
-    return False
+    owner = processes.owner_of_port(port, pids.values())
+    return next((member for member, pid in pids.items() if pid == owner), None)

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
-import platform
 import re
 import signal
 import subprocess
@@ -39,8 +37,19 @@ async def play_application(
     Its output goes to ``on_line``, or else to the terminal.  Returns what went wrong, or an empty text if
     the exit status was 0.
     """
+    with contextlib.closing(Family()) as family:
+        family.guard()
+        return await _play(family, command, variables, seconds, on_line)
+
+
+async def _play(
+    family: Family,
+    command: str,
+    variables: Mapping[str, str],
+    seconds: float,
+    on_line: Callable[[str, bool], None] | None,
+) -> str:
     pipe = None if on_line is None else subprocess.PIPE
-    family = Family()
     process = await trio.lowlevel.open_process(
         command, shell=True, stdout=pipe, stderr=pipe, **family.options(variables)
     )
@@ -87,21 +96,11 @@ async def _stop(process: trio.Process, family: Family) -> None:
     with trio.move_on_after(STOP_SECONDS):
         await process.wait()
         # A shell ends at once, but the program that it has started may need its time.
-        while await trio.to_thread.run_sync(_lives, family):
+        while await trio.to_thread.run_sync(family.send, 0):
             await trio.sleep(POLL_SECONDS)
     await trio.to_thread.run_sync(family.kill)
     with trio.move_on_after(STOP_SECONDS):
         await process.wait()
-
-
-def _lives(family: Family) -> bool:
-    """Return whether a process of the command is left.  Only Linux lists them, others know the group."""
-    if platform.system() == "Linux":
-        return bool(family.send(0))
-    with contextlib.suppress(OSError):
-        os.killpg(family.leader, 0)
-        return True
-    return False
 
 
 class Transcript:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -10,6 +9,7 @@ from collections.abc import Callable, Sequence
 import attrs
 import trio
 
+from rusd.environment.system.usage import usable_cores
 from rusd.testing.process import UNKNOWN_FLAG
 
 from ..checkers.judge import Verdict, judge
@@ -35,7 +35,7 @@ def at_once(*, tls: bool) -> int:
 
     They mostly wait.  But with ``tls``, each new connection costs this one process much time.
     """
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cores = usable_cores()
     return min(3, cores) if tls else min(8, 2 * cores + 1)
 
 

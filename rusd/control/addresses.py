@@ -18,7 +18,7 @@ import trio
 from rusd.control.arguments import checked_count
 from rusd.control.connections import OWN, Listeners, Origin, origin_of
 from rusd.environment import Listener, Transport, join_address
-from rusd.environment.ports import reserve_port
+from rusd.environment.system.ports import reserve_fixed_port, reserve_port
 
 if TYPE_CHECKING:
     from rusd.config import Url
@@ -135,7 +135,7 @@ class Addresses:
                 listeners.remove(origin)
         if self._is_refused(OWN.client) and self._own_port is None and listeners.address[1]:
             with suppress(OSError):  # for example on a network in memory, whose ports stay free anyway
-                self._own_port = _reserve_fixed(*listeners.address, is_shared=True)
+                self._own_port = reserve_fixed_port(*listeners.address, is_shared=True)
         for connection in listeners.connections:
             connection.set_silent(self._is_silent(connection.client))
             if self._is_refused(connection.client):
@@ -156,7 +156,7 @@ class Addresses:
             raise ValueError(f"a server has at most {self._most} named addresses; use a name again")
         reserved = self._reserved[name] = []
         try:
-            reserved.append(_reserve_fixed(ip, port) if port else reserve_port(ip))
+            reserved.append(reserve_fixed_port(ip, port) if port else reserve_port(ip))
             reserved.extend(reserve_port(ip) for _ in range(1, endpoints))
             await self.listen()
         except OSError as error:
@@ -204,24 +204,3 @@ def _check(name: object, port: object, endpoints: object) -> None:
         raise ValueError(f"port must be at most {_HIGHEST_PORT}: {port}")
     if checked_count("endpoints", endpoints, least=1) > MOST_ENDPOINTS:
         raise ValueError(f"endpoints must be at most {MOST_ENDPOINTS}: {endpoints}")
-
-
-def _reserve_fixed(ip: str, port: int, *, is_shared: bool = False) -> socket.socket:
-    """Do what :func:`reserve_port` does for a given ``port``.  Raises :class:`OSError` if it is in use.
-
-    With ``is_shared``, the port may be reserved already, as that of a cluster's member is.
-    """
-    reserved = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
-    try:
-        # SO_REUSEADDR ignores the connections that an earlier server has left.  SO_REUSEPORT comes only after
-        # the bind, because it would also ignore a running server, and the two would share the clients.
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
-        reserved.bind((ip, port))
-        # Now the same bind by another process fails, also while no server listens here.
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_shared)
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    except OSError:
-        reserved.close()
-        raise
-    return reserved

@@ -33,7 +33,8 @@ from rusd.environment.network import (
     join_address,
 )
 from rusd.environment.service_records import DnsServiceRecords, ServiceRecords
-from rusd.environment.threads import LimitedThreads, Threads, WorkerThreads, processor_wait
+from rusd.environment.system.usage import processor_wait
+from rusd.environment.threads import LimitedThreads, Threads, WorkerThreads
 
 __all__ = [
     "Channel",

@@ -118,15 +118,3 @@ class StandbyThread:
             self._returned.release()
             if (wake := self._wake) is not None:
                 self._token.run_sync_soon(wake.set)
-
-
-def processor_wait() -> float | None:
-    """Return for how many seconds the calling thread has been ready to run, but has had no processor.
-
-    Returns None if the system doesn't tell.  A call takes about 10 microseconds.
-    """
-    try:
-        with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
-            return int(file.read(100).split()[1]) / 1e9
-    except OSError:
-        return None

@@ -6,7 +6,6 @@ import functools
 import secrets
 import shutil
 import subprocess
-import sys
 import tempfile
 import urllib.request
 from pathlib import Path
@@ -59,8 +58,6 @@ class EtcdProcess(ServerProcess):
     def __enter__(self) -> Self:
         self.folder.mkdir(mode=0o700)
         try:
-            if sys.platform != "linux":  # etcd would need --socket-reuse-port, which 3.4 lacks
-                self._release_ports()
             self.launch()
             self.wait_until(self._is_healthy, START_SECONDS)
             self._start_bytes = self.log_path.stat().st_size

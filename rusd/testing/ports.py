@@ -7,11 +7,9 @@ import itertools
 import random
 import socket
 
-from rusd.environment.ports import reserve_port
+from rusd.environment.system.ports import PORTS, reserve_fixed_port, reserve_port
 
-__all__ = ["free_port", "free_ports", "reserve_port"]
-
-PORTS = (11_000, 30_000)
+__all__ = ["PORTS", "free_port", "free_ports", "reserve_port"]
 
 # Shuffled once, because a port that an earlier call has returned looks free until its server has started.
 _candidates = itertools.cycle(random.Random().sample(range(*PORTS), 5000))
@@ -29,6 +27,8 @@ def free_ports(count: int) -> list[int]:
         port = next(_candidates)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind(("127.0.0.1", port))
+            probe.close()
+            reserve_fixed_port("127.0.0.1", port).close()  # outside Linux, a reserved port can be bound
             found.append(port)
     return found
 

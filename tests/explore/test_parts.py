@@ -12,9 +12,9 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.control.calls import SeenCall
+from rusd.environment.system.sharing import is_self_contained
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
-from rusd.explore.programs.sharing import is_self_contained
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.judge import Episode
 from rusd.explore.runs.outcome import Mode, Outcome

@@ -36,7 +36,7 @@ trio.run(main)
 NOT_FOR_A_PLAIN_START = {
     *MODULES_FOR_LATER,
     *("argparse", "asyncio", "bcrypt", "cryptography", "email", "OpenSSL", "purerpc", "wsproto", "yaml"),
-    *("rusd.control", "rusd.etcd_files", "rusd.rpc.x509", "rusd.teaching", "rusd.testing"),
+    *("psutil", "rusd.control", "rusd.etcd_files", "rusd.rpc.x509", "rusd.teaching", "rusd.testing"),
 } - {"rusd.rpc.net.http1"}
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rusd.api.responses import method_not_allowed
-from rusd.environment.process_usage import process_usage
+from rusd.environment.system.usage import process_usage
 from rusd.raft import Flow, Role
 from rusd.rpc.net import HttpRequest, HttpResponse
 

@@ -17,7 +17,7 @@ from rusd.api.metrics.histograms import CallSeconds, histograms, method_kind, me
 from rusd.api.responses import method_not_allowed
 from rusd.base.values import frozen
 from rusd.config.gates import GATES, STAGES
-from rusd.environment.process_usage import process_usage
+from rusd.environment.system.usage import process_usage
 from rusd.rpc.grpc import Code, Method, Registry
 from rusd.rpc.grpc.status import GO_NAMES
 from rusd.rpc.net import HttpRequest, HttpResponse

@@ -17,6 +17,8 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
 from typing import Self, cast
 
+from rusd.environment.system.processes import adopt_orphans, settle_after_fork
+from rusd.environment.system.usage import usable_cores
 from rusd.explore.findings.confirmation import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
@@ -77,9 +79,7 @@ class Jobs:
         """How many runs are made at once."""
         if self._count:
             return self._count
-        cores = os.cpu_count() or 1
-        if sys.platform == "linux":
-            cores = len(os.sched_getaffinity(0))
+        cores = usable_cores()
         share = self._cpu_seconds / self._seconds if self._seconds else 1.0
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
@@ -159,6 +159,9 @@ class Jobs:
     def _work(self, pipe: Connection, mask: Iterable[int]) -> None:
         for inherited in self._pipes:
             inherited.close()  # so that this worker ends with its parent
+        settle_after_fork()
+        if os.getppid() == 1:  # the explorer is process 1, and would not collect what this worker kills
+            adopt_orphans()
         with contextlib.suppress(KeyboardInterrupt):
             interrupt_once()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)

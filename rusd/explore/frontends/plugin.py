@@ -65,6 +65,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
             lines = [
                 f"  no verdict for --etcd-replay={token}: {reason}" for token, reason in coverage.undecided
             ]
+            lines += [f"  {text}" for text in item.stash[_runs].remarks]
             item.user_properties.append((PROPERTY, "\n".join([str(coverage), *lines])))
             outcome.force_result([])
 

@@ -5,6 +5,7 @@ pytest has no public way to do that.  Like pytest-rerunfailures, this module use
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shlex
@@ -21,6 +22,7 @@ from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import last_line
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.options import ExploreError, ExploreWarning
+from rusd.explore.programs import remarks
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Coverage
@@ -31,6 +33,14 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 _reported = pytest.StashKey[bool]()
 
 
+def _cache_folder(config: pytest.Config) -> Path | None:
+    """Return the explorer's folder in pytest's cache, or None if that is off or can't be written."""
+    cache: pytest.Cache | None = getattr(config, "cache", None)
+    with contextlib.suppress(OSError):
+        return cache and cache.mkdir("rusd-explore")
+    return None
+
+
 class PytestRuns:
     """The runs of ``item``.  It is made when the first of them calls ``explore``."""
 
@@ -39,10 +49,9 @@ class PytestRuns:
         self._item: Any = item
         reporter: Any = config.pluginmanager.get_plugin("terminalreporter")
         self._progress = Progress(reporter and reporter._tw._file)
-        cache = getattr(config, "cache", None)
         token = config.getoption("--etcd-replay")
         self._exploration = Exploration(
-            Memory(cache and cache.mkdir("rusd-explore"), item.nodeid),
+            Memory(_cache_folder(config), item.nodeid),
             self._command,
             self._progress,
             replay=Plan.from_token(token) if token else None,
@@ -50,11 +59,15 @@ class PytestRuns:
         )
         self.trial = self._exploration.trial(*self._exploration.beginning)
         """The latest run."""
+        self.remarks: list[str] = []
+        """What the user has to know about the programs, such as the daemons that were killed."""
+        self._listening = contextlib.ExitStack()
+        self._listening.enter_context(remarks.told_to(self.remarks.append))
 
     def finish(self, error: BaseException | None) -> Coverage:
         """Go on after the first run, which has raised ``error``.  Fails the test for a finding."""
         try:
-            with self._progress:
+            with self._listening, self._progress:
                 self.trial.end(error or self._take_noted_error())
                 first = (
                     self._play(*self._exploration.beginning) if self.trial.was_refused else self._outcome()
@@ -69,7 +82,7 @@ class PytestRuns:
             message = "\n\n".join(map(str, result.findings)) + self._report(result)
         finally:
             self._config.stash[ONLY_RUSD] = False
-        pytest.fail(message, pytrace=False)
+        pytest.fail("\n".join([message, *self.remarks]), pytrace=False)
 
     def _warn(self, result: Result) -> None:
         path, line = str(self._item.path), (self._item.location[1] or 0) + 1

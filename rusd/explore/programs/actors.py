@@ -21,9 +21,12 @@ from typing import IO, Any, NoReturn, Protocol
 
 import attrs
 
-from rusd.explore.programs import sharing, sleep
+from rusd.environment import system
+from rusd.environment.system import sharing, sleep
+from rusd.environment.system.processes import settle_after_fork
 from rusd.explore.programs.functions import Ending, Function
 from rusd.explore.programs.leftovers import interrupt
+from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.endings import programming_error
 from rusd.testing.commands import Family
 
@@ -33,6 +36,15 @@ _NOT_FOUND = (126, 127)
 """The exit statuses of a shell that can't execute a command."""
 
 _LAST_LINES = 6
+
+_INEXACT = (
+    "Left out, because this system has no /proc: seeing that a command sleeps, unless it runs the program "
+    "sleep. A longer pause than the patience counts as a hang."
+)
+_FORK_CRASH = (
+    "macOS has ended the child process, which may be no bug: it forbids many of its libraries after a fork. "
+    "Run the actor as a command, or without processes=True"
+)
 
 _forking = threading.Lock()
 """Held while a child's pipe is open in this process, because another child would keep it open."""
@@ -154,6 +166,8 @@ class ThreadActor(Actor):
         return sleep.look_at_children(self._thread.native_id or 0) if self._thread else ()
 
     def timed_sleep(self) -> Hashable | None:
+        if not sleep.HAS_EXACT_EVIDENCE:
+            return self._function.sleep_call() or None
         thread = self._thread.native_id if self._thread else None
         return None if thread is None else sleep.timed_sleep(os.getpid(), thread)
 
@@ -191,7 +205,12 @@ class _ProcessActor(Actor):
 
     def kill(self, *, daemons: bool = True) -> None:
         with self._starting:
-            self._family.kill(daemons=daemons)
+            killed = self._family.kill(daemons=daemons)
+        for name in sorted(set(killed.values())):
+            remark(
+                f'Killed the daemon "{name}", which {self.name} has started. '
+                "To keep it, start it before the explorer."
+            )
 
     def has_daemons(self) -> bool:
         return bool(self._family.send(0))
@@ -199,6 +218,7 @@ class _ProcessActor(Actor):
     def stop(self) -> None:
         self._is_stopped = True
         self.kill()
+        self._family.close()
         self.wait(10)
         self._join_reader()
 
@@ -208,6 +228,7 @@ class _ProcessActor(Actor):
         with self._starting, _forking:
             if self._is_stopped:
                 return False
+            self._family.guard()
             source, sink = os.pipe()
             self._reader = threading.Thread(target=self._read, args=(source,), name="output", daemon=True)
             try:
@@ -272,6 +293,8 @@ class CommandActor(_ProcessActor):
 
     def _live(self, address: Address) -> Ending:
         started = []
+        if not sleep.HAS_EXACT_EVIDENCE:
+            remark(_INEXACT)
 
         def spawn(output: int) -> int:
             process = subprocess.Popen(  # noqa: S603 - the user's own command
@@ -303,10 +326,16 @@ class ForkedActor(_ProcessActor):
         self._ports = ports
         self._questions: socket.socket | None = None
 
+    def timed_sleep(self) -> Hashable | None:
+        return super().timed_sleep() or (None if sleep.HAS_EXACT_EVIDENCE else self._ask(b"s") or None)
+
     def line(self) -> str:
+        return self._ask(b"l")
+
+    def _ask(self, question: bytes) -> str:
         with contextlib.suppress(OSError):
             if (questions := self._questions) is not None:
-                questions.send(b"?")
+                questions.send(question)
                 return questions.recv(4096).decode().strip()
         return ""
 
@@ -329,6 +358,11 @@ class ForkedActor(_ProcessActor):
             status = os.waitstatus_to_exitcode(os.waitpid(children[0], 0)[1])
             self.kill(daemons=False)
             self._join_reader()
+            if system.IS_MACOS and status in (-signal.SIGABRT, -signal.SIGSEGV):
+                remark(f"{self.name}: {_FORK_CRASH}.")
+                return attrs.evolve(
+                    self._ending(status, self.name), summary=_FORK_CRASH, bug="", has_started=False
+                )
             result.seek(0)
             if status or not (data := result.read()):
                 return self._ending(status, self.name)
@@ -344,6 +378,7 @@ class ForkedActor(_ProcessActor):
             os.dup2(output, 2)
             sys.stdout = sys.stderr = open(output, "w", buffering=1, errors="replace")  # noqa: SIM115
             _drop_sockets(self._ports)
+            settle_after_fork()
             os.environ.update(address.env | self._family.variables)
             threading.Thread(target=self._answer, args=(answers,), daemon=True).start()
             result.write(_pickled(self._function.call(address)))
@@ -354,8 +389,9 @@ class ForkedActor(_ProcessActor):
             os._exit(status)
 
     def _answer(self, answers: socket.socket) -> None:
-        while answers.recv(1):
-            answers.send(self._function.line().encode() + b"\n")
+        while question := answers.recv(1):
+            answer = self._function.sleep_call() if question == b"s" else self._function.line()
+            answers.send(answer.encode() + b"\n")
 
 
 def _drop_sockets(ports: Collection[int]) -> None:

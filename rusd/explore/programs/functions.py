@@ -8,7 +8,9 @@ import dis
 import functools
 import gc
 import inspect
+import linecache
 import os
+import re
 import sys
 import sysconfig
 import threading
@@ -20,9 +22,12 @@ from typing import Any
 import attrs
 import trio
 
+from rusd.environment.system.sleep import look_at_threads
 from rusd.explore.rules.endings import PROGRAMMING_ERRORS
 
 ASYNC_LIBRARIES = ("asyncio", "trio")
+
+_SLEEP = re.compile(r"\bsleep\(")
 
 _RUNNERS = ("rusd", "_pytest", "pytest_trio", "unittest", "asyncio", "trio")
 """The packages that call tests."""
@@ -126,6 +131,16 @@ class Function:
             places.append(str(frame.f_lineno) if file == last_file else f"{file}:{frame.f_lineno}")
             last_file = file
         return " > ".join(places)
+
+    def sleep_call(self) -> str:
+        """Return a text that identifies the call of ``time.sleep`` in which the function is, or "".
+
+        This reads the source, for systems that don't tell why a thread waits.
+        """
+        frame = innermost_frame(self._thread)
+        if frame is None or not _SLEEP.search(linecache.getline(frame.f_code.co_filename, frame.f_lineno)):
+            return ""
+        return f"{frame.f_lineno} {look_at_threads()}"  # the turns of a loop differ by their processor time
 
     async def _await_in_trio(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         with trio.CancelScope() as scope:

@@ -7,14 +7,16 @@ client is not closed.  Each run would add one, and the process would never be as
 from __future__ import annotations
 
 import ctypes
+import dis
 import sys
 import threading
 import time
 import traceback
 import warnings
 from collections.abc import Collection
+from types import FrameType
 
-from rusd.explore.programs import sleep
+from rusd.environment.system import sleep
 from rusd.explore.programs.functions import innermost_frame
 
 _SHARED = frozenset(("anyio", "asyncio", "concurrent", "grpc", "rusd", "trio"))
@@ -22,6 +24,7 @@ _SHARED = frozenset(("anyio", "asyncio", "concurrent", "grpc", "rusd", "trio"))
 
 _LOOKS = 4
 _PAUSE_SECONDS = 0.005
+_SAMPLES = 25
 _END_SECONDS = 0.2
 _REACTION_SECONDS = 1.0
 _MOST_INTERRUPTS = 100
@@ -113,21 +116,48 @@ def end_spinning_threads(before: Collection[threading.Thread]) -> None:
     new = [
         each for each in threading.enumerate() if each.daemon and each not in before and not _is_shared(each)
     ]
-    looks = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in new}
-    for _ in range(_LOOKS):
-        if not looks:
-            return
-        time.sleep(_PAUSE_SECONDS)
-        now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in looks if thread.is_alive()}
-        looks = {thread: look for thread, look in now.items() if look is None or look != looks[thread]}
+    spinning = _find_spinning(new) if sleep.HAS_EXACT_EVIDENCE else _find_moving(new)
     report = threading.excepthook  # pytest's reports SystemExit too
-    threading.excepthook = lambda failure: None if failure.thread in looks else report(failure)
+    threading.excepthook = lambda failure: None if failure.thread in spinning else report(failure)
     try:
-        for thread in looks:
+        for thread in spinning:
             interrupt(thread)
             thread.join(_END_SECONDS)
     finally:
         threading.excepthook = report
+
+
+def _find_spinning(threads: Collection[threading.Thread]) -> Collection[threading.Thread]:
+    """Return the threads that have run in each of several pauses."""
+    looks = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in threads}
+    for _ in range(_LOOKS):
+        if not looks:
+            break
+        time.sleep(_PAUSE_SECONDS)
+        now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in looks if thread.is_alive()}
+        looks = {thread: look for thread, look in now.items() if look is None or look != looks[thread]}
+    return looks
+
+
+def _find_moving(threads: Collection[threading.Thread]) -> Collection[threading.Thread]:
+    """Do what :func:`_find_spinning` does by Python's frames, for systems that tell nothing of a thread."""
+    for _ in range(_LOOKS):
+        if not threads:
+            break
+        places: dict[threading.Thread, set[tuple[FrameType, int]]] = {thread: set() for thread in threads}
+        for _ in range(_SAMPLES):
+            time.sleep(_PAUSE_SECONDS / 5)
+            for thread, seen in places.items():
+                if frame := innermost_frame(thread.ident or 0):
+                    seen.add((frame, frame.f_lasti))
+        threads = [thread for thread, seen in places.items() if len(seen) > 1 or any(map(_is_loop, seen))]
+    return threads
+
+
+def _is_loop(place: tuple[FrameType, int]) -> bool:
+    """Return whether an instruction is a jump, at which a thread can't be waiting for anything."""
+    frame, offset = place
+    return "JUMP" in dis.opname[frame.f_code.co_code[offset]]
 
 
 def _is_shared(thread: threading.Thread) -> bool:

@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from rusd.control.timeline import Timeline
-from rusd.explore.programs import sleep
+from rusd.environment.system import sleep
 from rusd.explore.programs.actors import Actor
 
 _SHORTEST_PAUSE_SECONDS = 0.001

@@ -20,7 +20,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rusd.base.process_name import show_as
+from rusd.environment.system.process_name import show_as
 from rusd.testing.commands import Family
 from rusd.testing.run.signals import Signals, end_child
 

@@ -17,7 +17,7 @@ import socket
 from collections.abc import Callable, Iterator, Sequence
 from typing import NoReturn
 
-from rusd.base.process_name import show_as
+from rusd.environment.system.process_name import show_as
 
 ENDING = (
     signal.SIGHUP,

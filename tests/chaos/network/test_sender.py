@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 
 import hpack
 import pytest
@@ -79,10 +78,9 @@ def test_no_bytes_break_it(data: bytes) -> None:
     read_head(PREFACE + data)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 def test_the_process_behind_a_connection_is_found() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert owner_of_port(port, {3: 2**22 + 1, 7: os.getpid()}) == 7
         assert owner_of_port(port, {3: 2**22 + 1}) is None
-    assert owner_of_port(port, {7: os.getpid()}, tables=["/nowhere"]) is None
+    assert owner_of_port(port, {7: os.getpid()}) is None

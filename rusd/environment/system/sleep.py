@@ -10,13 +10,15 @@ looks are equal, no thread has run between them.
 from __future__ import annotations
 
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Hashable
 
+from rusd.environment import system
+from rusd.environment.system.processes import list_under
+
 _ASLEEP = (b"S", b"Z", b"I")
-_HAS_PROC = os.path.exists(f"/proc/self/task/{os.getpid()}/schedstat")
+_HAS_PROC = system.HAS_PROC and os.path.exists(f"/proc/self/task/{os.getpid()}/schedstat")
 _HAS_CHILDREN = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 
 HAS_EXACT_EVIDENCE = _HAS_PROC
@@ -45,7 +47,12 @@ def look_at_thread(thread: int) -> Hashable | None:
 def look_at_processes(leader: int) -> Hashable | None:
     """Return how long the process ``leader`` and its descendants have run, or None if one is awake."""
     if not _HAS_PROC:
-        return _ask_ps(leader)
+        rows = list_under(leader)
+        return (
+            tuple((row.pid, row.time) for row in rows)
+            if all(row.state.encode() in _ASLEEP for row in rows)
+            else None
+        )
     try:
         return _look(_threads_under(leader))
     except OSError:  # a process has just ended
@@ -65,8 +72,12 @@ def look_at_children(thread: int) -> Hashable | None:
 def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
     """Return a value that identifies the call of ``sleep`` in which a thread is, or None if it is in none.
 
-    Without ``thread``, this looks at the main threads of ``process`` and its descendants.
+    Without ``thread``, this looks at the main threads of ``process`` and its descendants.  Without
+    exact evidence, it knows only the program ``sleep``.
     """
+    if not _HAS_PROC:
+        rows = list_under(process) if thread is None else []
+        return tuple(row.pid for row in rows if row.name == "sleep" and row.state != "Z") or None
     try:
         if thread is not None:
             paths = [f"/proc/{process}/task/{thread}"]
@@ -106,14 +117,6 @@ def _session(leader: int) -> list[str]:
         except OSError:
             continue
     return members
-
-
-def _ask_ps(leader: int) -> Hashable | None:
-    listing = subprocess.run(
-        ["/bin/ps", "-A", "-o", "pgid=,state=,time="], capture_output=True, check=False
-    ).stdout
-    rows = [row for row in map(bytes.split, listing.splitlines()) if row and int(row[0]) == leader]
-    return tuple(row[2] for row in rows) if all(row[1][:1] in _ASLEEP for row in rows) else None
 
 
 def _after_name(stat: bytes) -> bytes:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 import resource
+import sys
 
-_TICKS = os.sysconf("SC_CLK_TCK")
+from rusd.environment import system
 
 
 def process_usage() -> dict[str, float]:
     """Return what Prometheus' client libraries report of a process, by their names without ``process_``.
 
-    Some numbers are missing where there is no ``/proc``.
+    Only Linux has the numbers of the network.
     """
     usage = resource.getrusage(resource.RUSAGE_SELF)
     numbers: dict[str, float] = {"cpu_seconds_total": usage.ru_utime + usage.ru_stime}
@@ -21,19 +22,23 @@ def process_usage() -> dict[str, float]:
     numbers["virtual_memory_max_bytes"] = (
         2**64 - 1 if memory_limit == resource.RLIM_INFINITY else memory_limit
     )
+    return numbers | _network_usage() | (_own_usage() if system.has_psutil() else {})
+
+
+def _own_usage() -> dict[str, float]:
+    import psutil
+
     try:
-        numbers["open_fds"] = len(os.listdir("/proc/self/fd"))
-        with open("/proc/self/stat") as file:
-            fields = file.read().rpartition(")")[2].split()  # the name before may contain anything
-        with open("/proc/stat") as file:
-            booted = next(int(line.split()[1]) for line in file if line.startswith("btime"))
-    except (OSError, StopIteration):
-        return numbers
-    numbers |= _network_usage()
-    numbers["start_time_seconds"] = booted + int(fields[19]) / _TICKS
-    numbers["virtual_memory_bytes"] = int(fields[20])
-    numbers["resident_memory_bytes"] = int(fields[21]) * resource.getpagesize()
-    return numbers
+        process = psutil.Process()
+        memory = process.memory_info()
+        return {
+            "open_fds": process.num_fds(),
+            "start_time_seconds": process.create_time(),
+            "virtual_memory_bytes": memory.vms,
+            "resident_memory_bytes": memory.rss,
+        }
+    except (OSError, psutil.Error):  # for example, no descriptor is free
+        return {}
 
 
 def _network_usage() -> dict[str, float]:
@@ -48,3 +53,23 @@ def _network_usage() -> dict[str, float]:
         "network_receive_bytes_total": int(counts.get("InOctets", 0)),
         "network_transmit_bytes_total": int(counts.get("OutOctets", 0)),
     }
+
+
+def processor_wait() -> float | None:
+    """Return for how many seconds the calling thread has been ready to run, but has had no processor.
+
+    Returns None if the system doesn't tell.  A call takes about 10 microseconds.
+    """
+    try:
+        with open("/proc/thread-self/schedstat", "rb", buffering=0) as file:
+            return int(file.read(100).split()[1]) / 1e9
+    except OSError:
+        return None
+
+
+def usable_cores() -> int:
+    """Return on how many cores this process may run."""
+    cores = os.cpu_count() or 1
+    if sys.platform == "linux":
+        cores = len(os.sched_getaffinity(0))
+    return cores

@@ -1,0 +1,153 @@
+"""Finds other processes, by their session, by a mark that they have inherited, or by a port."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from rusd.environment import system
+
+MARK_VARIABLE = "RUSD_COMMAND"
+"""The variable of the environment that has the mark of a process."""
+
+_RLIMIT_LOCKS = 10
+"""A limit that Linux has not enforced since 2.4.  Its value has the mark too, because PostgreSQL and nginx
+overwrite their variables.  It can be set only after the start, so the variable covers the first moment."""
+
+_PR_SET_CHILD_SUBREAPER = 36
+
+
+class Process(NamedTuple):
+    """A process.  If it ``has_ended``, it only waits for its parent to collect it."""
+
+    pid: int
+    name: str
+    has_ended: bool
+
+
+class Listed(NamedTuple):
+    """A row of ``ps``.  ``time`` is the processor time."""
+
+    pid: int
+    parent: int
+    state: str
+    time: str
+    name: str
+
+
+def set_mark(pid: int, mark: int) -> None:
+    """Give a process a ``mark`` that its descendants keep even without their variables.  Only Linux can."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError, ValueError):  # it has ended, or its hard limit is lower
+            resource.prlimit(pid, _RLIMIT_LOCKS, (mark, resource.prlimit(pid, _RLIMIT_LOCKS)[1]))
+
+
+def find(session: int, mark: int, first: int = 0) -> list[Process]:
+    """Return the processes that are in ``session`` or have ``mark``.  Either is 0 if it is not to count.
+
+    ``first`` is the id of the first process with the mark.  It saves time on Linux, where psutil would take
+    several times as long for each run of the explorer.
+    """
+    if system.HAS_PROC:
+        return list(_find_in_proc(session, mark, first))
+    if system.has_psutil():
+        return list(_find_with_psutil(session, mark))
+    return [Process(row.pid, row.name, row.state == "Z") for row in list_under(session)] if session else []
+
+
+def _find_in_proc(session: int, mark: int, first: int) -> Iterator[Process]:
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError):  # it has ended, or belongs to another user
+            if _is_in(pid, session) or (mark and _has_mark(pid, mark, first)):
+                name, _, rest = _read(pid, "stat").partition(b"(")[2].rpartition(b")")
+                state, *fields = rest.split()
+                has_ended = state in (b"Z", b"X") and fields[16] == b"1"  # a zombie's threads may still end
+                yield Process(pid, name.decode(errors="replace"), has_ended)
+
+
+def _has_mark(pid: int, mark: int, first: int) -> bool:
+    # prlimit would refuse a process of another user, also to root in a container.
+    if b" %d " % mark in _read(pid, "limits"):
+        return True
+    return pid > first and f"{MARK_VARIABLE}={mark}".encode() in _read(pid, "environ").split(b"\0")
+
+
+def _read(pid: int, name: str) -> bytes:
+    with open(f"/proc/{pid}/{name}", "rb") as file:
+        return file.read()
+
+
+def _find_with_psutil(session: int, mark: int) -> Iterator[Process]:
+    import psutil
+
+    for pid in filter(None, psutil.pids()):
+        # psutil has raised SystemError for the variables of protected programs on macOS.
+        with contextlib.suppress(psutil.Error, OSError, SystemError):
+            if _is_in(pid, session) or (
+                mark and psutil.Process(pid).environ().get(MARK_VARIABLE) == str(mark)
+            ):
+                process = psutil.Process(pid)
+                yield Process(pid, process.name(), process.status() == psutil.STATUS_ZOMBIE)
+
+
+def _is_in(pid: int, session: int) -> bool:
+    try:
+        return bool(session) and os.getsid(pid) == session
+    except OSError:
+        return False
+
+
+def list_under(leader: int) -> list[Listed]:
+    """Return what ``ps`` says of ``leader``, its session and its descendants.
+
+    psutil doesn't fit, because it calls every process on macOS running, also one that sleeps.
+    """
+    columns = [word for name in ("pid", "ppid", "state", "time", "comm") for word in ("-o", f"{name}=")]
+    listing = subprocess.run(  # noqa: S603 - a constant
+        ["/bin/ps", "-A", *columns], capture_output=True, text=True, errors="replace", check=False
+    ).stdout
+    rows = [
+        Listed(int(words[0]), int(words[1]), words[2][0], words[3], os.path.basename("".join(words[4:])))
+        for words in (line.strip().split(maxsplit=4) for line in listing.splitlines())
+        if len(words) >= 4 and words[0].isdigit()
+    ]
+    found = [row for row in rows if row.pid == leader or _is_in(row.pid, leader)]
+    for parent in found:  # grows meanwhile
+        found += [row for row in rows if row.parent == parent.pid and row not in found]
+    return found
+
+
+def owner_of_port(port: int, pids: Iterable[int]) -> int | None:
+    """Return the process among ``pids`` that has a TCP socket at the local ``port``, or None."""
+    if not system.has_psutil():
+        return None
+    import psutil
+
+    for pid in pids:
+        with contextlib.suppress(psutil.Error, OSError):
+            if any(
+                each.laddr and each.laddr.port == port for each in psutil.Process(pid).net_connections("tcp")
+            ):
+                return pid
+    return None
+
+
+def adopt_orphans() -> None:
+    """Become the parent of each descendant that loses its own, in place of process 1.  Only Linux can."""
+    if sys.platform == "linux":
+        import ctypes
+
+        ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def settle_after_fork() -> None:
+    """Keep urllib and requests in a forked child from asking macOS for its proxies, which would crash it."""
+    if system.IS_MACOS and not any(
+        name.lower().endswith("_proxy") and os.environ[name] for name in os.environ
+    ):
+        os.environ["no_proxy"] = "*"
