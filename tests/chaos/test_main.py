@@ -141,6 +141,8 @@ def test_without_a_run_no_folder_is_left(
         ["--serve-clients", "--workloads=lock"],
         ["--duration=nan"],
         ["--command="],
+        ["--port=2379"],
+        ["--env=ETCD_ADDR"],
         ["--shrink=0"],
         ["--shrink", "--serve-clients"],
         ["--only=0"],

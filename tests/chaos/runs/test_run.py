@@ -7,6 +7,7 @@ import os
 import re
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -29,6 +30,7 @@ from chaos.members.server import find_server
 from chaos.model import Compact, Delete, Put
 from chaos.runs.run import run
 from chaos.workloads import WORKLOADS
+from rusd.testing.ports import free_port
 from tests.support.processes import started
 from tests.support.tools import etcd_binary
 
@@ -150,21 +152,29 @@ def test_the_calls_of_a_command_are_recorded_and_must_meet_a_fault(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     script = """if True:
-        import os, grpc, urllib.request
+        import os, sys, grpc, urllib.request
         url = os.environ["ETCDCTL_ENDPOINTS"]
         urllib.request.urlopen(url + "/v3/kv/put", b'{"key": "YQ=="}').read()
-        with grpc.insecure_channel(url.removeprefix("http://")) as channel:
+        assert os.environ["MINE"] == os.environ["RUSD_ENDPOINT"] == "127.0.0.1:" + sys.argv[1]
+        with grpc.insecure_channel(os.environ["MINE"]) as channel:
             channel.unary_unary("/etcdserverpb.KV/Range")(b"\\n\\1a")
     """
     which = "rusd" if server == "rusd" else str(etcd_binary())
-    command = shlex.join([sys.executable, "-c", script])
-    status, happened = played(
-        tmp_path, f"--server={which}", "--members=1", "--faults=none", f"--command={command}"
-    )
+    port = str(free_port())
+    command = shlex.join([sys.executable, "-c", script, port])
+    flags = [f"--server={which}", "--members=1", "--faults=none", f"--port={port}", "--env=MINE"]
+    status, happened = played(tmp_path, *flags, f"--command={command}")
     assert status == NOTHING
     assert "the command met no fault" in capsys.readouterr().out.splitlines()[-1]
     calls = [(call.method, call.outcome, call.revision) for call in happened.of(Call)]
     assert calls == [("KV/Put", OK, 2), ("KV/Range", OK, 0)]
+
+
+def test_a_port_in_use_ends_the_run_with_one_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        assert main(["--command=true", f"--port={port}", f"--report={tmp_path}"]) == NOTHING
+    assert re.fullmatch(f"NOT RUN: port {port} is in use; .*\n", capsys.readouterr().err)
 
 
 def test_shrinking_finds_that_a_command_fails_without_faults(

@@ -1,0 +1,360 @@
+"""``rusd run``: what its command gets, how signals reach it, and what is left afterwards."""
+
+from __future__ import annotations
+
+import json
+import os
+import pty
+import re
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager, suppress
+
+import pytest
+
+from rusd.testing.ports import free_port
+from rusd.testing.run.command import main
+from tests.support.client import eventually
+from tests.support.processes import started
+from tests.test_cli import DEADLINE, MODULE, environment
+
+RUN = (*MODULE, "run")
+NO_SERVER = "--members=0"
+
+CLIENT = """
+import json, os, ssl, urllib.request
+
+def post(url, body, token=""):
+    headers = {"Authorization": token} if token else {}
+    request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+    context = ssl.create_default_context(cafile=os.environ["ETCDCTL_CACERT"]) if "https" in url else None
+    return json.load(urllib.request.urlopen(request, context=context))
+
+def call(path, token="", **body):
+    return post(os.environ["ETCDCTL_ENDPOINTS"].split(",")[0] + "/v3/" + path, body, token)
+
+def control(path, **body):
+    return post(os.environ["RUSD_CONTROL_URL"] + path, body, "Bearer " + os.environ["RUSD_CONTROL_TOKEN"])
+"""
+
+REPORTER = """
+import os, signal
+numbers = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2]
+signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+print("ready", flush=True)
+while (number := signal.sigwait(numbers)) != signal.SIGUSR2:
+    print(number.name, flush=True)
+"""
+"""Prints the signals that it gets, until SIGUSR2."""
+
+
+def python(code):
+    return [sys.executable, "-Sc", code]
+
+
+def client(code):
+    return python(CLIENT + code)
+
+
+@pytest.fixture
+def variables(tmp_path):
+    """The environment of a run.  Its temporary folder must be empty in the end."""
+    folder = tmp_path / "tem p'orary"
+    folder.mkdir()
+    yield environment(TMPDIR=str(folder))
+    assert not list(folder.iterdir())
+
+
+@pytest.fixture
+def start(variables, tmp_path):
+    @contextmanager
+    def start(*words, **options):
+        streams = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        command = [*options.pop("before", ()), *RUN, *words]
+        with started(command, env=variables, cwd=tmp_path, text=True, **streams, **options) as process:
+            yield process
+
+    return start
+
+
+@pytest.fixture
+def run(start):
+    def run(*words, text="", **options):
+        with start(*words, **options) as process:
+            output, errors = process.communicate(text, DEADLINE)
+        return process.returncode, output, errors
+
+    return run
+
+
+def processes():
+    """Return the id, the parent and the group of each process that has not ended."""
+    table = subprocess.check_output(["ps", "-A", "-o", "pid=,ppid=,pgid=,stat="], text=True)
+    return [tuple(map(int, row[:3])) for row in map(str.split, table.splitlines()) if "Z" not in row[3]]
+
+
+def living(pids):
+    return {pid for pid, _, _ in processes()} & set(pids)
+
+
+def descendants(parent):
+    table, found = processes(), [parent]
+    for each in found:
+        found += [pid for pid, its_parent, _ in table if its_parent == each]
+    return found[1:]
+
+
+# -- what the command gets --------------------------------------------------------------------------
+
+
+def test_the_command_has_the_streams_the_arguments_and_the_last_word(run) -> None:
+    reader, writer = os.pipe()
+    code = f"import os, sys; os.write({writer}, b'more'); print(input(), sys.argv[1:]); sys.exit('bad')"
+    with open(reader, "rb", buffering=0) as inherited, open(writer):
+        result = run(NO_SERVER, *python(code), "--help", "--", "--size", text="in\n", pass_fds=[writer])
+        assert result == (1, "in ['--help', '--', '--size']\n", "bad\n")
+        assert inherited.read(10) == b"more"
+
+
+def test_the_command_finds_a_prepared_server_and_its_last_calls_are_shown(run) -> None:
+    port = free_port()
+    code = """
+print(json.dumps([os.environ[name] for name in ("ETCDCTL_ENDPOINTS", "RUSD_ENDPOINT", "MINE", "OTHER")]))
+assert call("kv/range", key="YQ==")["count"] == "1"
+control("/fail", method="write", error="no leader")
+for operations in ([{"request_range": {"key": "YQ=="}}] * 2, [{"request_put": {"key": "Yg=="}}]):
+    try:
+        call("kv/txn", success=operations)
+    except OSError:
+        pass
+raise SystemExit(7)
+"""
+    setup = shlex.join(client("print(call('kv/put', key='YQ=='))"))
+    flags = [f"--port={port}", "--env", "MINE", "--env=OTHER=x://{host}/{port}", "--flag=--max-txn-ops=1"]
+    status, output, errors = run(*flags, "--setup", setup, "-v", "--", *client(code))
+    address = f"127.0.0.1:{port}"
+    assert status == 7
+    assert json.loads(output) == [f"http://{address}", address, address, f"x://127.0.0.1/{port}"]
+    assert re.fullmatch(
+        r"rusd run: .* 7\. Its last calls.*\n.*Range a.*\n.*\n.*too many operations.*\n.*no leader.*\n",
+        errors,
+    )
+
+
+@pytest.mark.full
+def test_a_member_that_the_test_kills_removes_or_wipes_is_no_death_of_the_server(run) -> None:
+    code = """
+import time
+name, password = os.environ["ETCDCTL_USER"].split(":")
+token = call("auth/authenticate", name=name, password=password)["token"]
+members = {each["name"]: each["ID"] for each in call("cluster/member/list", token)["members"]}
+assert len(os.environ["RUSD_ENDPOINT"].split(",")) == len(members) == 5
+control("/move-leader", to=0)
+control("/kill", member=1)
+control("/restart", member=1)
+call("cluster/member/remove", token, ID=members["member4"])
+try:
+    control("/restart", member=3, wiped=True)
+except OSError:
+    time.sleep(1)  # rusd looks for dead members meanwhile, and nothing shows that it has
+    print(call("kv/put", token, key="YQ==")["header"]["revision"])
+"""
+    flags = ["--members=5", "--tls", "--auth", "--flag=--strict-reconfig-check=false"]
+    assert run(*flags, "--", *client(code)) == (0, "2\n", "")
+
+
+def test_etcd_on_the_path_is_rusd_whatever_python_the_command_prefers(run, tmp_path) -> None:
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other" / "rusd.py").write_text("raise SystemExit('another module')")
+    script = "export PYTHONPATH=other PYTHONHOME=/nowhere; etcd --version && etcdutl version"
+    status, output, errors = run(NO_SERVER, "--", "sh", "-c", script)
+    assert (status, errors) == (0, "")
+    assert re.fullmatch(r"etcd Version: .*\(rusd .*rusdutl version.*", output, re.DOTALL)
+
+
+def test_a_script_without_a_first_line_runs_as_in_a_shell(run, tmp_path) -> None:
+    (tmp_path / "script").write_text('echo "$1"')
+    (tmp_path / "script").chmod(0o755)
+    assert run(NO_SERVER, "--", "./script", "a b") == (0, "a b\n", "")
+
+
+# -- errors -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "message"),
+    [
+        (["no-such-command"], 127, "command not found: no-such-command"),
+        (["make test"], 127, "command not found: make test; for a line of shell, write: .*"),
+        (["./plain"], 126, "./plain can't be run: Permission denied; .* chmod \\+x"),
+        (["./orphan"], 126, "./orphan can't be run: the interpreter that it names is missing"),
+        (["--setup=echo why; exit 3", "echo"], 125, "--setup has failed with exit status 3\n  why"),
+    ],
+)
+def test_a_command_that_does_not_start_gets_one_message(run, tmp_path, words, status, message) -> None:
+    (tmp_path / "plain").touch()
+    (tmp_path / "orphan").write_text("#!/nowhere/python\n")
+    (tmp_path / "orphan").chmod(0o755)
+    result = run(NO_SERVER, *words)
+    assert result[:2] == (status, "")
+    assert re.fullmatch(f"rusd run: {message}\n", result[2])
+
+
+def test_a_port_in_use_is_not_shared(run) -> None:
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as other:
+        port = other.getsockname()[1]
+        status, output, errors = run("--members=3", f"--port={port}", "--", "echo", "started")
+    assert (status, output) == (125, "")
+    assert re.fullmatch(f"rusd run: .* port {port} is in use; .*\n", errors)
+
+
+def test_the_death_of_the_server_ends_the_command(start) -> None:
+    with start("--", "sh", "-c", "echo ready; exec sleep 600") as process:
+        assert process.stdout.readline() == "ready\n"
+        others = descendants(process.pid)
+        (keeper,) = (pid for pid in others if os.getpgid(pid) == pid)
+        os.kill(keeper, signal.SIGKILL)
+        assert re.fullmatch("rusd run: the server has died with signal 9 .*\n", process.stderr.read())
+        assert process.wait(DEADLINE) == 125
+    assert not living(others)
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("", "give a command"),
+        ("--members 26 true", "--members must be 0 to 25"),
+        ("--members 0 --tls true", "--tls needs a server"),
+        ("--max-txn-ops=5 true", "write --flag=--max-txn-ops=5"),
+        ("--flag max-txn-ops true", "needs a whole flag"),
+        ("--port 70000 true", "a port is a number up to 65535"),
+        ("--env 127.0.0.1:2379 true", "give the name of a variable"),
+    ],
+)
+def test_a_wrong_flag_is_told_what_would_be_right(line, advice, capsys) -> None:
+    with pytest.raises(SystemExit) as end:
+        main(line.split())
+    assert end.value.code == 2
+    assert advice in capsys.readouterr().err
+
+
+# -- signals ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("before", ["", "import os; os.setpgid(0, 0)"], ids=["same group", "own group"])
+def test_each_signal_reaches_the_command_once(variables, before) -> None:
+    command = [*RUN, NO_SERVER, "--", *python(before + REPORTER)]
+    with subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, process_group=0) as process:
+        try:
+            assert process.stdout.readline() == b"ready\n"
+            # While rusd stands still, the command takes its own copy, so that a second one would show.
+            os.kill(process.pid, signal.SIGSTOP)
+            os.killpg(process.pid, signal.SIGINT)
+            if not before:
+                assert process.stdout.readline() == b"SIGINT\n"
+            os.kill(process.pid, signal.SIGCONT)
+            if before:
+                assert process.stdout.readline() == b"SIGINT\n"
+            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+                os.kill(process.pid, number)
+                assert process.stdout.readline().decode() == f"{number.name}\n"
+            os.kill(process.pid, signal.SIGUSR2)
+            assert process.communicate(timeout=DEADLINE)[0] == b""
+        finally:
+            process.kill()
+    assert process.returncode == 0
+
+
+def test_a_signal_that_the_caller_ignores_stays_ignored(run) -> None:
+    script = "kill -HUP $$; echo alive; kill -PIPE $$"
+    assert run(NO_SERVER, "--", "sh", "-c", script, before=["nohup"]) == (-signal.SIGPIPE, "alive\n", "")
+
+
+@pytest.mark.parametrize(
+    ("number", "flag"),
+    [
+        (signal.SIGTERM, "--tls"),
+        (signal.SIGKILL, "--tls"),
+        pytest.param(signal.SIGINT, NO_SERVER, marks=pytest.mark.full),
+        pytest.param(signal.SIGHUP, NO_SERVER, marks=pytest.mark.full),
+    ],
+)
+def test_nothing_is_left_after_a_signal(start, number, flag) -> None:
+    code = """if True:
+        import signal, subprocess
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
+        daemon = subprocess.Popen(["sleep", "600"], start_new_session=True)
+        print("ready", flush=True)
+        daemon.wait()
+    """
+    with start(flag, "--", *python(code)) as process:
+        assert process.stdout.readline() == "ready\n"
+        others = descendants(process.pid)
+        assert len(others) == 4
+        process.send_signal(number)
+        assert process.wait(DEADLINE) == -number
+        if number == signal.SIGKILL:
+            eventually(lambda: not living(others), "the keeper has cleaned up")
+        assert not living(others)
+        assert process.stderr.read() == ""
+
+
+def test_a_signal_during_the_setup_keeps_the_command_from_starting(start) -> None:
+    setup = "trap 'exit 0' TERM; kill -TERM $PPID; while :; do sleep 0.01; done"
+    with start(NO_SERVER, "--setup", setup, "--", "echo", "started") as process:
+        assert process.communicate(timeout=DEADLINE) == ("", "")
+    assert process.returncode == -signal.SIGTERM
+
+
+class Terminal:
+    """An interactive bash."""
+
+    def __init__(self, descriptor):
+        self._descriptor = descriptor
+        self._shown = ""
+
+    def type(self, keys, expected):
+        os.write(self._descriptor, keys.encode())
+        while expected not in self._shown:
+            assert select.select([self._descriptor], [], [], 60)[0], self._shown
+            self._shown += os.read(self._descriptor, 4096).decode()
+        self._shown = self._shown.partition(expected)[2]
+
+
+def test_job_control_works_and_the_server_outlives_ctrl_c(variables, tmp_path) -> None:
+    code = """
+import signal
+put = lambda: call("kv/put", key="YQ==")["header"]["revision"]
+signal.signal(signal.SIGINT, lambda *_: os.write(1, f"revision {put()}!".encode()))
+signal.signal(signal.SIGCONT, lambda *_: os.write(1, b"goes on"))
+os.write(1, b"waits")
+while line := os.read(0, 100).strip():
+    os.write(1, line.upper())
+raise SystemExit(5)
+"""
+    (tmp_path / "program.py").write_text(CLIENT + code)
+    ours, theirs = pty.openpty()
+    login = python("import os; os.login_tty(0); os.execvp('bash', ['bash', '--norc', '--noediting', '-i'])")
+    variables |= {"PS1": "prompt>", "HISTFILE": os.devnull, "LC_ALL": "C"}
+    with open(theirs), subprocess.Popen(login, stdin=theirs, env=variables, cwd=tmp_path) as shell:
+        try:
+            terminal = Terminal(ours)
+            terminal.type("", "prompt>")
+            terminal.type(shlex.join([*RUN, "--", sys.executable, "-S", "program.py"]) + "\n", "waits")
+            terminal.type("one\n", "ONE")
+            terminal.type("\x03", "revision 2!")
+            terminal.type("\x1a", "Stopped")
+            terminal.type("fg\n", "goes on")
+            terminal.type("\x03", "revision 3!")
+            terminal.type("two\n", "TWO")
+            terminal.type("\n", "prompt>")
+            terminal.type("echo status=$?\n", "status=5")
+        finally:
+            for pid in [*descendants(shell.pid), shell.pid]:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+            os.close(ours)
