@@ -117,7 +117,8 @@ class End(Record):
     """The end of an actor.
 
     For a failure, ``summary`` is one line, ``details`` are further ones, and ``place`` tells it from other
-    failures.  ``bug`` describes the programming error of which the actor has died, if any.
+    failures.  ``bug`` describes the programming error of which the actor has died, if any.  ``tests`` are
+    those that have failed, if the actor is a test suite.
     """
 
     how: Literal["returned", "failed", "asserted", "killed"]
@@ -126,6 +127,7 @@ class End(Record):
     place: str = ""
     bug: str = ""
     is_restarted: bool = False
+    tests: tuple[str, ...] = ()
 
 
 @attrs.frozen

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import attrs
 
 from rusd.base.guessing import did_you_mean
+from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.rules.failure import RULES
 
@@ -19,6 +20,22 @@ PATIENCE_SECONDS = 12.0
 
 class ExploreError(Exception):
     """Nothing could be explored, for example because no actor has made a call."""
+
+
+class ProgramError(ExploreError):
+    """A program can't start or connect.  Its ``output`` usually says why, so it comes before the advice."""
+
+    def __init__(self, headline: str, output: Sequence[str], advice: str = "") -> None:
+        super().__init__(headline, output, advice)  # all of them, so that it can be pickled
+        self.headline, self.output, self.advice = printable(headline), output, advice
+
+    def __str__(self) -> str:
+        return "\n".join(filter(None, [self.headline, *(f"  {line}" for line in self.output), self.advice]))
+
+
+def output_lines(name: str, lines: Sequence[str], most: int = 20) -> list[str]:
+    """Return the last ``lines`` of a program, as stories show them."""
+    return [f"{name}  | {printable(line.expandtabs(4))}" for line in lines[-most:]]
 
 
 class ExploreWarning(UserWarning):

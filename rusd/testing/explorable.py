@@ -95,5 +95,6 @@ class Explorable(FaultyServer, WithData):
             self.control.compact,
             None if clock is None else clock.freeze,
             self.control,
+            lambda: getattr(self, "log", ""),
         )
         return trial.current_trial().explore(stage, cast, options)

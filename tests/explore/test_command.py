@@ -103,7 +103,10 @@ def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
     [
         (["--actor", "true"], "no actor has made a call"),
         (["--actor", "etcdctl put k 1", "--actor", "./missing"], "b has failed: exit status 127"),
-        (["--actor", "true", "--setup", "echo broken; false"], "--setup has failed:\n  broken"),
+        (
+            ["--actor", "true", "--setup", "echo broken; false"],
+            "setup  | broken\nNothing could be explored: --setup",
+        ),
         (["--actor", "etcdctl put k 1", "--check", "./missing"], "--check could not be started"),
     ],
 )
@@ -239,3 +242,33 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
     assert errors.startswith("The first run took ") and "Traceback" not in errors
     assert process.returncode == 128 + number
     assert not os.path.exists(folder)
+
+
+def test_a_test_that_fails_after_a_fault_is_listed_and_is_no_bug(place):
+    suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo '  AssertionError: want 1'; exit 1; }"
+    done = explore(place, "--actor", suite, "--faults", "lost", "--report=page.html", "--junit=junit.xml")
+    assert done.returncode == 0
+    for text in (done.stdout, *((place["cwd"] / name).read_text() for name in ("page.html", "junit.xml"))):
+        assert "TestPut fails after [lost]" in text and "want 1" in text
+    done = explore(place, "--actor", suite.replace("||", "&&"))
+    assert done.stdout.startswith("a fails without any fault: the test TestPut has failed")
+
+
+def test_a_written_baseline_makes_the_same_search_pass(place):
+    search = [*COUNTER, *IS_TWO, "--faults=none", "--depth=1"]
+    done = explore(place, *search, "--write-baseline", "known")
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (0, "Added 1 bug to known.")
+    done = explore(place, *search, "--baseline", "known")
+    assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Accepted by known:4: n is 1")
+
+
+def test_all_commands_get_the_certificates(place):
+    actor = 'etcdctl put k 2 && test -s "$ETCDCTL_KEY" && echo "$ETCDCTL_ENDPOINTS" | grep https://'
+    commands = ["--setup", "etcdctl put k 1", "--actor", actor, "--check", "etcdctl get k | grep 2"]
+    assert explore(place, *commands, "--tls", "--auth", "--faults=none").returncode == 0
+
+
+def test_the_output_of_a_service_that_cannot_start_comes_first_and_once(place):
+    done = explore(place, "--service", "echo no config; exit 3", "--patience=1")
+    assert (done.returncode, done.stderr.count("no config")) == (2, 1)
+    assert done.stderr.startswith("a  | no config\na has ended with exit status 3 before its first call")

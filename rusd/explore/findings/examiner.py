@@ -105,6 +105,7 @@ class Examiner:
     def report_known(self, case: Case, origin: str, repeats: int) -> None:
         """Report what a careful run has shown whose schedule did not come from the search."""
         plan, outcome = case
+        self._result.failed_tests.note(plan, outcome, self._command)
         for warning in outcome.warnings:
             self._report(case, warning, origin)
         if outcome.fails and outcome.failure is not None:
@@ -128,6 +129,7 @@ class Examiner:
             FORMS[fault].name for faults in {move.faults for move in moves} for fault in faults
         }
         coverage.sleepers = tuple(sorted({*coverage.sleepers, *outcome.sleepers}))
+        result.failed_tests.note(plan, outcome, self._command)
         verdict = _Verdict(outcome, has_failed=True)  # if the search stops here
         try:
             if outcome.failure is not None:
@@ -300,6 +302,6 @@ class Examiner:
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
         self._result.mark(failure, plan, outcome.trace, finding)
         self._listener.found(finding)
-        if options.first and not is_warning:
+        if options.first and finding in self._result.failures:
             raise StopSearchError
         return finding

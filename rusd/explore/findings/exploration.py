@@ -13,6 +13,7 @@ from typing import Protocol
 import attrs
 
 from rusd.explore.findings.backlog import Backlog, Job
+from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case, Running
 from rusd.explore.findings.confirmation import Play as Play  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.examiner import Examiner, Listener, StopSearchError
@@ -59,7 +60,7 @@ class Exploration:
     """Explores one test.  ``command`` returns what repeats it, for the token of a schedule.
 
     With ``replay``, only that schedule is run.  With ``has_etcd``, a finding is tried on a real etcd too.
-    ``seconds`` is a budget that holds for the first run too.
+    ``seconds`` is a budget that holds for the first run too.  The bugs in ``baseline`` are accepted.
     """
 
     def __init__(
@@ -71,8 +72,9 @@ class Exploration:
         replay: Plan | None = None,
         has_etcd: bool = False,
         seconds: float | None = None,
+        baseline: Baseline | None = None,
     ) -> None:
-        self.result = Result()
+        self.result = Result(baseline)
         """What was found so far, also after an interruption."""
         self._memory = memory
         self._command = command
@@ -116,6 +118,7 @@ class Exploration:
                 )
             self.result.seconds = time.monotonic() - self._began
             self.result.coverage.warnings = [*self.result.warnings]
+            self.result.coverage.failed_tests = self.result.failed_tests.names
             if self._replay is None and (failures := self.result.failures):
                 self._memory.keep(Plan.from_token(failures[0].replay))
         return self.result
@@ -134,11 +137,12 @@ class Exploration:
         if not outcome.fails and outcome.doubt:
             raise ExploreError(outcome.doubt)
         self.result.coverage = Replayed(len(plan.departures), runs=1)
+        self.result.replayed = outcome.lines if outcome.options.verbose else ()
         examiner.report_known(Case(plan, outcome), "replayed", REPEATS)
 
     def _search(self, first: Outcome, play: Play, workers: Workers | None, examiner: Examiner) -> None:
         options, confirmation = first.options, examiner.confirmation
-        is_survey = not first.has_check and len(first.services) == len(first.trace.actors)
+        is_survey = first.is_survey
         budget = options.time or (SURVEY_SECONDS if is_survey else None)
         confirmation.mode = attrs.evolve(confirmation.mode, deadline=self._began + (budget or math.inf))
         if self._remembered is not None:

@@ -1,40 +1,43 @@
-"""The file of ``--junit``: the result in the XML format that CI systems read."""
+"""The file of ``--junit``: the result in the XML format that CI systems read.
+
+They follow each test by its name from build to build, so the names depend only on the faults to try.
+"""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
+from rusd.explore.fault_kinds import FORMS
 from rusd.explore.findings.result import Result
-from rusd.explore.findings.summary import last_line
+from rusd.explore.findings.story import Finding
+from rusd.explore.findings.summary import baseline_lines, last_line, undecided_lines
+from rusd.explore.schedules.coverage import count
+from rusd.explore.schedules.schedule import Plan
 
 _NAME = "rusd explore"
+_NO_FAULT = "no fault"
 
 
-def write_junit(path: str | os.PathLike[str], result: Result, error: str = "") -> None:
-    """Write one test for the search, and one for each finding and each run without a verdict.
+def write_junit(
+    path: str | os.PathLike[str], result: Result, error: str = "", faults: Sequence[str] | None = None
+) -> None:
+    """Write one test for the search, one for the runs without a fault, and one for each of ``faults``.
 
-    ``error`` says why nothing could be explored.  Raises :class:`OSError`.
+    ``error`` says why the search has no verdict.  Raises :class:`OSError`.
     """
     suite = Element("testsuite", name=_NAME, time=f"{result.seconds:.3f}")
-
-    def add(name: str, tag: str, text: str, **attributes: str) -> None:
-        case = SubElement(suite, "testcase", classname=_NAME, name=name)
-        SubElement(case, tag, attributes).text = text
-
+    search = SubElement(suite, "testcase", classname=_NAME, name="the search")
     if error:
-        lines = list(map(printable, error.splitlines()))
-        add("the search", "error", "\n".join(lines), message=lines[0])
+        _add(search, "error", error, message=error.partition("\n")[0])
     else:
-        add("the search", "system-out", last_line(result))
-    for finding in result.failures:
-        add(finding.title, "failure", str(finding), message=finding.headline, type=finding.kind)
-    for finding in result.warnings:
-        add(finding.title, "system-out", str(finding))
-    for token, reason in result.coverage.undecided:
-        add(token, "skipped", "", message=reason)
+        lines = [last_line(result), *baseline_lines(result), *undecided_lines(result.coverage)]
+        _add(search, "system-out", "\n".join(lines))
+    for kind in (_NO_FAULT, *(result.allowed_faults if faults is None else faults)):
+        _fill(SubElement(suite, "testcase", classname=_NAME, name=kind), kind, result)
     for attribute, tag in (
         ("tests", "testcase"),
         ("failures", "failure"),
@@ -46,3 +49,39 @@ def write_junit(path: str | os.PathLike[str], result: Result, error: str = "") -
     root.append(suite)
     indent(root)
     Path(path).write_bytes(tostring(root, encoding="utf-8", xml_declaration=True) + b"\n")
+
+
+def _fill(case: Element, kind: str, result: Result) -> None:
+    """Give a test its verdict.  It fails if a bug needs its fault, and passes only if that was tried."""
+    rows = list(result.rows([kind])) if kind != _NO_FAULT and result.coverage.runs else []
+    bugs = [each for each in result.failures if kind in _kinds(each)]
+    others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each)]
+    if bugs:
+        _add(case, "failure", "\n\n".join(map(str, bugs)), message=bugs[0].title, type=bugs[0].kind)
+    elif marks := [row.text for row in rows if row.sign == "✗"]:  # another test has the story
+        _add(case, "failure", "\n".join(marks), message=marks[0], type=marks[0].partition(":")[0])
+    elif not result.coverage.runs:
+        _add(case, "skipped", "", message="not tried, because the search has ended before")
+    elif unjudged := [row.text for row in rows if row.sign in "?-"]:
+        _add(case, "skipped", "", message=unjudged[0])
+    elif rows and result.failures and not result.routines and (failed := result.failed_runs(kind)):
+        # Only for services is a known bug confirmed with each kind of fault.
+        _add(case, "skipped", "", message=f"{count(failed, 'run')} failed with the bug of another test")
+    blocks = [
+        *(f"{row.sign} {row.title}: {row.text}" for row in rows),
+        *(f"{'Accepted: ' * (each in result.accepted)}{each}" for each in others),
+        *(str(listing) for listing in result.failed_tests if listing.kind == kind),
+    ]
+    if blocks:
+        _add(case, "system-out", "\n\n".join(blocks))
+
+
+def _kinds(finding: Finding) -> set[str]:
+    departures = Plan.from_token(finding.replay).departures
+    return {FORMS[each.fault].name for each in departures if each.fault} or {_NO_FAULT}
+
+
+def _add(case: Element, tag: str, text: str, **attributes: str) -> None:
+    """Add an element.  XML can't have control characters or surrogates, not even as entities."""
+    element = SubElement(case, tag, {name: printable(value) for name, value in attributes.items()})
+    element.text = "\n".join(map(printable, text.split("\n")))

@@ -12,7 +12,14 @@ from pathlib import Path
 
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding, Line, shortened, without_logs
-from rusd.explore.findings.summary import last_line, routine_lines, score, undecided_lines
+from rusd.explore.findings.summary import (
+    baseline_lines,
+    failed_test_blocks,
+    last_line,
+    routine_lines,
+    score,
+    undecided_lines,
+)
 from rusd.explore.schedules.coverage import Coverage
 
 _SIGNS = {"✓": "pass", "✗": "bug", "!": "warn", "?": "warn", "-": "about"}
@@ -72,11 +79,13 @@ def write_report(path: str | os.PathLike[str], result: Result | Finding | Covera
         findings = result.findings
         title = findings[0].title if findings else "Nothing was found"
         sections = [_overview(result), *map(_finding, findings)]
-        if len(findings) == 1 and not result.routines:
+        if len(findings) == 1 and not (result.routines or result.baseline):
             sections = [
                 _finding(findings[0]),
                 f'<p class="about">{escape(last_line(result))}</p>{_undecided(result)}',
             ]
+        sections += [_finding(each, is_accepted=True) for each in result.accepted]
+        sections += _failed_tests(result)
     body = "\n".join(f"<section>{section}</section>" for section in sections)
     Path(path).write_text(
         '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
@@ -94,6 +103,7 @@ def _overview(result: Result) -> str:
         badge = "<b>FOUND</b>"
     elif result.has_judged_no_fault or result.coverage.stopped_by in ("an interruption", "an error"):
         badge = '<b class="warn">NO VERDICT</b>'
+    headline = score(result) if result.findings or result.accepted else "Nothing was found"
     rows = "".join(
         f'<tr class="{_SIGNS[row.sign]}"><td>{row.sign}</td><td>{escape(row.title)}</td>'
         f"<td>{escape(row.text)}</td></tr>"
@@ -102,9 +112,10 @@ def _overview(result: Result) -> str:
     titles = "".join(f"<li>{escape(finding.title)}</li>" for finding in result.findings)
     return "\n".join(
         (
-            f"<h1>{badge} {score(result) if result.findings else 'Nothing was found'}</h1>",
+            f"<h1>{badge} {headline}</h1>",
             *(f"<p>{escape(line)}</p>" for line in routine_lines(result)),
             f'<table class="rows">{rows}</table>' if rows else titles and f"<ol>{titles}</ol>",
+            *(f"<p>{escape(line)}</p>" for line in baseline_lines(result)),
             f'<p class="about">Covered: {escape(str(result.coverage))}</p>',
             _undecided(result),
         )
@@ -118,9 +129,17 @@ def _undecided(result: Result) -> str:
     )
 
 
-def _finding(finding: Finding) -> str:
+def _failed_tests(result: Result) -> list[str]:
+    if not (blocks := [escape(block) for block in failed_test_blocks(result)]):
+        return []
+    listings = "".join("<h2>{}</h2><pre>{}</pre>".format(*block.split("\n", 1)) for block in blocks[1:])
+    return [f"<h1>Failed tests</h1><p>{blocks[0]}</p>{listings}"]
+
+
+def _finding(finding: Finding, *, is_accepted: bool = False) -> str:
     details = "\n".join(finding.details)
     badge = '<b class="warn">WARNING</b>' if finding.is_warning else "<b>FOUND</b>"
+    badge = '<b class="warn">ACCEPTED</b>' if is_accepted else badge
     story, whole = shortened(without_logs(finding.lines)), shortened(finding.lines, verbose=True)
     return "\n".join(
         (

@@ -9,7 +9,9 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS, KINDS
-from rusd.explore.findings.story import OWN_WORDS, Finding
+from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
+from rusd.explore.findings.failed_tests import FailedTests
+from rusd.explore.findings.story import OWN_WORDS, Finding, Line
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.recovery import Routine
 from rusd.explore.runs.judge import Episode
@@ -51,12 +53,18 @@ class _Known:
     signatures: frozenset[tuple[str, str]]
     cause: frozenset[str]
     is_proven: bool  # the rule has failed the run, whatever the options make of that
+    subject: str
+    entry: str  # its line in a baseline
 
 
 class Result:
     """The findings and the coverage so far."""
 
-    def __init__(self) -> None:
+    def __init__(self, baseline: Baseline | None = None) -> None:
+        self.baseline = baseline
+        self.failed_tests = FailedTests()
+        self.replayed: Sequence[Line] = ()
+        """The story of a replayed run, if it is to be shown also without a finding."""
         self.coverage = Coverage(0)
         self.routines: Mapping[str, Routine] = {}
         """The routines of the services, if there is to be a table."""
@@ -77,13 +85,27 @@ class Result:
     @property
     def failures(self) -> list[Finding]:
         """The findings that fail the search."""
-        return [known.finding for known in self._known if not known.finding.is_warning]
+        accepted = self.accepted
+        return [
+            each.finding for each in self._known if not (each.finding.is_warning or each.finding in accepted)
+        ]
+
+    @property
+    def accepted(self) -> dict[Finding, str]:
+        """The bugs that the baseline accepts, each with its line.  They are not among the findings."""
+        bugs = [each for each in self._known if not each.finding.is_warning]
+        return {
+            each.finding: each.entry for each in bugs if self.baseline and self.baseline.accepts(each.entry)
+        }
 
     @property
     def warnings(self) -> list[Finding]:
         """The findings that only warn, unless a failure shows the same mistake."""
         shown = {
-            line.rule for finding in self.failures if finding.kind in OWN_WORDS for line in finding.lines
+            line.rule
+            for finding in (*self.failures, *self.accepted)
+            if finding.kind in OWN_WORDS
+            for line in finding.lines
         }
         return [
             each.finding for each in self._known if each.finding.is_warning and each.finding.kind not in shown
@@ -108,6 +130,8 @@ class Result:
         for known in self._known:
             if not (known.is_proven or failure.is_warning):
                 continue
+            if self.baseline and failure.kind in OWN_WORDS and subject_of(failure) != known.subject:
+                continue  # an accepted bug must not hide a new one
             if failure.signature in known.signatures and (
                 failure.kind not in OWN_WORDS or known.cause <= traits
             ):
@@ -119,7 +143,9 @@ class Result:
         signatures = frozenset(failure.signature for failure in failures)
         is_proven = not failures[0].is_warning
         self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
-        self._known.append(_Known(finding, signatures, hints or _families(plan), is_proven))
+        cause = hints or _families(plan)
+        subject, entry = subject_of(failures[0]), entry_of(failures[0], cause)
+        self._known.append(_Known(finding, signatures, cause, is_proven, subject, entry))
 
     # -- the kinds of faults
 
@@ -184,14 +210,20 @@ class Result:
                 text += (
                     f'; the same story as for "{told[0]}"' if told else "; the same story as without a fault"
                 )
+            is_accepted = finding in self.accepted
+            text += " (accepted)" * is_accepted
             marks = self._tallies[kinds[0]].marks
             if marks.get(failure.signature, (True, ""))[0]:
-                marks[failure.signature] = finding.is_warning, text
+                marks[failure.signature] = finding.is_warning or is_accepted, text
 
-    def rows(self) -> Iterator[Row]:
-        """Yield the table for services.  It never shows a fault as passed that had nothing to hit."""
+    def failed_runs(self, kind: str) -> int:
+        """Return how many runs with this kind of fault have failed, whether the fault was needed or not."""
+        return self._tallies[kind].failed
+
+    def rows(self, only: Sequence[str] = ()) -> Iterator[Row]:
+        """Yield the table, or ``only`` that of some faults.  A fault that had nothing to hit never passes."""
         titles: defaultdict[str, list[str]] = defaultdict(list)
-        for kind in self.allowed_faults:
+        for kind in only or self.allowed_faults:
             titles[KINDS[kind].title].append(kind)
         for title, kinds in titles.items():
             tallies = [self._tallies[kind] for kind in kinds]

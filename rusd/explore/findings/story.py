@@ -128,11 +128,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         is_one_less = len(self.lines) - len(shown) == 1
         if self.verbose or (is_one_less and _size(self.lines) - _size(shown) <= _SHORT_LINE):
             shown = self.lines
-        lines = shortened(shown, verbose=self.verbose)
-        requests = [len(line.text) for line in lines if line.outcome]
-        width = max((length for length in requests if length <= _REQUEST_WIDTH), default=_REQUEST_WIDTH // 2)
-        for line in lines:
-            yield from _rows(line, width)
+        yield from story_rows(shown, verbose=self.verbose)
         if self.kind == "no-recovery":
             yield f"  {self.headline.replace(' ', '  ', 1)}"
         yield from (f"  {detail}" for detail in self.details)
@@ -141,6 +137,15 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         yield from self.notes
         yield self.advice
         yield f"Repeat it:  {self.command}"
+
+
+def story_rows(lines: Sequence[Line], *, verbose: bool) -> Iterator[str]:
+    """Yield a story as text."""
+    lines = shortened(lines, verbose=verbose)
+    requests = [len(line.text) for line in lines if line.outcome]
+    width = max((length for length in requests if length <= _REQUEST_WIDTH), default=_REQUEST_WIDTH // 2)
+    for line in lines:
+        yield from _rows(line, width)
 
 
 def _size(lines: Sequence[Line]) -> int:

@@ -7,19 +7,62 @@ from collections.abc import Iterator
 import attrs
 
 from rusd.base.printable import printable
+from rusd.explore.findings.exploration import Replayed
 from rusd.explore.findings.result import Result
+from rusd.explore.findings.story import Finding, story_rows
 from rusd.explore.schedules.coverage import Coverage, count
 
 
 def describe_result(result: Result) -> str:
-    """Return the table for services, the stories, the runs without a verdict, and the coverage."""
-    blocks = [*_table(result), *map(str, result.findings), "\n".join(undecided_lines(result.coverage))]
+    """Return the table for services, the stories, what else there is to know, and the coverage."""
+    stories = [*result.findings, *(each for each in result.accepted if is_told(result, each))]
+    blocks = [
+        *_table(result),
+        *map(str, stories),
+        "" if stories else "\n".join(story_rows(result.replayed, verbose=True)),
+        *failed_test_blocks(result),
+        "\n".join(baseline_lines(result)),
+        "\n".join(undecided_lines(result.coverage)),
+    ]
     return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
 
 
 def routine_lines(result: Result) -> list[str]:
     """Return a sentence about the routine of each service."""
-    return [printable(f"{name} {routine}.") for name, routine in result.routines.items()]
+    senders = [name for name in result.coverage.silent if result.routines and name not in result.routines]
+    return [
+        *(printable(f"{name} {routine}.") for name, routine in result.routines.items()),
+        *(f"{name} makes no call to etcd, so it counts as a source of requests." for name in senders),
+    ]
+
+
+def is_told(result: Result, accepted: Finding) -> bool:
+    """Return whether the story of an accepted bug is shown: if it is new in the baseline, or asked for."""
+    assert result.baseline is not None
+    return accepted.verbose or not accepted.run or result.accepted[accepted] not in result.baseline.entries
+
+
+def baseline_lines(result: Result) -> Iterator[str]:
+    """Yield which lines of the baseline have accepted a bug, and which have not."""
+    if (baseline := result.baseline) is None:
+        return
+    found = {entry: finding for finding, entry in result.accepted.items()}
+    for entry, number in baseline.entries.items():
+        if entry in found:
+            yield printable(f"Accepted by {baseline.path}:{number}: {found[entry].title}")
+    for entry, number in baseline.entries.items():
+        if entry not in found and not isinstance(result.coverage, Replayed):
+            yield printable(f"Not found this time, {baseline.path}:{number}: {entry}")
+
+
+def failed_test_blocks(result: Result) -> Iterator[str]:
+    """Yield the tests of a suite that have failed after a fault, each with its output."""
+    if names := result.failed_tests.names:
+        yield (
+            f"{count(len(names), 'test')} failed after a fault. That is no bug if a test has only met "
+            "etcd's error, so look for wrong results:"
+        )
+        yield from map(str, result.failed_tests)
 
 
 def undecided_lines(coverage: Coverage) -> Iterator[str]:
@@ -35,20 +78,25 @@ def undecided_lines(coverage: Coverage) -> Iterator[str]:
 def score(result: Result) -> str:
     """Return for example "2 bugs, 1 warning"."""
     bugs, warnings = len(result.failures), len(result.warnings)
-    return (count(bugs, "bug") if bugs else "No bug") + (
-        f", {count(warnings, 'warning')}" if warnings else ""
+    noun = "new bug" if result.accepted else "bug"
+    parts = (
+        count(bugs, noun) if bugs else f"No {noun}",
+        result.accepted and f"{len(result.accepted)} accepted",
+        warnings and count(warnings, "warning"),
     )
+    return ", ".join(map(str, filter(None, parts)))
 
 
 def last_line(result: Result, *, has_reasons: bool = True) -> str:
     """Return the verdict with the coverage.  With ``has_reasons``, it says why runs have no verdict."""
     coverage = result.coverage if has_reasons else attrs.evolve(result.coverage, doubt="", deviation="")
-    if result.findings:
+    if result.findings or result.accepted:
         return f"{score(result)}: {coverage}"
     if result.has_judged_no_fault:
         return f"No fault could be judged: {coverage}"
     is_cut = result.coverage.stopped_by in ("an interruption", "an error")
-    return f"Nothing was found{' so far' * is_cut}: {coverage}"
+    noun = "No bug" if result.failed_tests.names else "Nothing"
+    return f"{noun} was found{' so far' * is_cut}: {coverage}"
 
 
 def _table(result: Result) -> Iterator[str]:

@@ -12,12 +12,11 @@ import signal
 import sys
 import tempfile
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from rusd.base.printable import printable
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import FOLDER, Memory
@@ -28,9 +27,11 @@ from rusd.explore.frontends.flags import make_parser, parse_flags
 from rusd.explore.frontends.jobs import interrupt_once
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import conduct, player
-from rusd.explore.options import ExploreError
+from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.actors import CommandActor
+from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
+from rusd.explore.schedules.coverage import count
 
 __all__ = ["main", "make_parser"]
 
@@ -50,6 +51,7 @@ def main(arguments: Sequence[str]) -> int:
         replay=flags.replay,
         has_etcd=bool(flags.etcd_binary),
         seconds=flags.time,
+        baseline=flags.baseline,
     )
     result, problem = exploration.result, ""
     try:
@@ -58,7 +60,7 @@ def main(arguments: Sequence[str]) -> int:
             progress.show("run 1")
             conduct(
                 exploration,
-                player(exploration, partial(_test, flags), {}, flags.etcd_binary),
+                player(exploration, partial(_test, flags, progress), {"tls": flags.tls}, flags.etcd_binary),
                 None,
                 flags.jobs,
             )
@@ -67,7 +69,10 @@ def main(arguments: Sequence[str]) -> int:
         status, problem = 1 if result.failures else 2, str(error)
         result.coverage.stopped_by = "an error"
         start = "The search has ended early" if result.coverage.runs > 1 else "Nothing could be explored"
-        sys.stderr.write(f"{start}: {error}\n")
+        if isinstance(error, ProgramError):
+            progress.explain(error, f"{start}: ")
+        else:
+            sys.stderr.write(f"{start}: {error}\n")
     except Exception:  # Python would end with status 1, which means a finding
         traceback.print_exc()
         status, problem = 2, "the explorer has failed"
@@ -84,7 +89,8 @@ def main(arguments: Sequence[str]) -> int:
             flags,
             result,
             problem,
-            is_shown=not problem or bool(result.findings or result.coverage.runs > (status == 2)),
+            is_shown=not problem
+            or bool(result.findings or result.accepted or result.coverage.runs > (status == 2)),
         )
     except OSError as error:
         sys.stderr.write(f"The result could not be written: {error}\n")
@@ -100,10 +106,14 @@ def _write(flags: argparse.Namespace, result: Result, problem: str, *, is_shown:
         if flags.report:
             write_report(flags.report, result)
     if flags.junit:
-        write_junit(flags.junit, result, problem)
+        write_junit(flags.junit, result, problem, flags.faults)
+    if flags.write_baseline and (result.accepted or not problem):
+        bugs = [(entry, finding.title) for finding, entry in result.accepted.items()]
+        added = flags.baseline.write(flags.write_baseline, bugs)
+        sys.stderr.write(f"Added {count(added, 'bug')} to {flags.write_baseline}.\n")
 
 
-def _test(flags: argparse.Namespace, etcd: Any) -> None:
+def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:
     """Make one run."""
     seconds = max(5 * flags.patience, _LEAST_COMMAND_SECONDS)
     with contextlib.ExitStack() as stack:
@@ -113,8 +123,12 @@ def _test(flags: argparse.Namespace, etcd: Any) -> None:
         variables = variables | {"RUSD_ENDPOINT": etcd.endpoint}
         trial.has_check = bool(flags.check)
         stack.callback(trial.stop_actors)  # before their folder goes
-        if flags.setup and (lines := _run("--setup", flags.setup, etcd, variables, stack, seconds)):
-            raise ExploreError("\n  ".join(["--setup has failed:", *map(printable, lines)]))
+        setup = CommandActor("--setup", flags.setup or "", variables, keeps_children=True)
+        if flags.setup and (lines := _run(setup, etcd, stack, seconds)):
+            *printed, status = lines
+            reason = describe_rejection(etcd.log, "") or f"has failed with {status}"
+            raise ProgramError(f"--setup {reason}", output_lines("setup", printed))
+        trial.surroundings = Surroundings(setup.has_daemons, progress.explain)
         run = etcd.explore(
             *flags.actor,
             services=flags.service,
@@ -134,24 +148,17 @@ def _test(flags: argparse.Namespace, etcd: Any) -> None:
             verbose=flags.verbose,
         )
         variables = variables | trial.login | {"RUSD_GAVE_UP": " ".join(run.gave_up)}
-        check = partial(_run, "--check", flags.check, etcd, variables, stack, seconds)
-        if flags.check and (lines := trial.settle(check)):
+        check = partial(CommandActor, "--check", flags.check, variables, keeps_children=True)
+        if flags.check and (lines := trial.settle(lambda: _run(check(), etcd, stack, seconds))):
             *printed, status = lines
             headline = _headline(printed) or f"The check has failed with {status}"
             details = [f"check  | {line}" for line in printed if len(printed) > 1]
             raise AssertionError("\n".join([headline, *details]))
 
 
-def _run(  # noqa: PLR0917
-    flag: str,
-    command: str,
-    etcd: Any,
-    variables: Mapping[str, str],
-    stack: contextlib.ExitStack,
-    seconds: float,
-) -> list[str]:
+def _run(actor: CommandActor, etcd: Any, stack: contextlib.ExitStack, seconds: float) -> list[str]:
     """Run a command that meets no faults.  If it fails, return its last lines and then its exit status."""
-    actor = CommandActor(flag, command, variables, keeps_children=True)
+    flag = actor.name
     stack.callback(actor.stop)
     actor.start(etcd)
     ending = actor.wait(seconds)
@@ -159,9 +166,7 @@ def _run(  # noqa: PLR0917
         raise ExploreError(f"{flag} has not ended after {seconds:g} s; --patience gives it more time")
     lines = [line for line in actor.output.text.splitlines() if line.strip()][-_SHOWN_LINES:]
     if not ending.has_started:
-        raise ExploreError(
-            "\n  ".join([f"{flag} could not be started: {ending.summary}", *map(printable, lines)])
-        )
+        raise ProgramError(f"{flag} could not be started: {ending.summary}", output_lines(flag[2:], lines))
     return [] if ending.error is None else [*lines, ending.summary]
 
 

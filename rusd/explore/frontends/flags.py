@@ -7,8 +7,11 @@ import os
 import shutil
 from collections.abc import Sequence
 
+import attrs
+
 from rusd.base.arguments import Parser, offer, seconds
 from rusd.explore.fault_kinds import FAULTS, KINDS
+from rusd.explore.findings.baseline import Baseline, read_baseline
 from rusd.explore.findings.memory import FOLDER
 from rusd.explore.options import DEPTH, PATIENCE_SECONDS, RUNS, Options, choose_faults, choose_rules
 from rusd.explore.rules.failure import RULES
@@ -28,6 +31,7 @@ Commands run through sh -c, with these variables:
   ETCDCTL_ENDPOINTS  the URL to connect to; each actor and service has its own
   RUSD_ENDPOINT      the same as host:port
   ETCDCTL_USER       with --auth: the login, as user:password
+  ETCDCTL_CACERT     with --tls: the certificate to trust; ETCDCTL_CERT and ETCDCTL_KEY are the client's
   RUSD_ACTOR         the name of the actor or service: a, b, and so on
   RUSD_GAVE_UP       for the check: the actors that were crashed or failed after a fault, separated by spaces
   RUSD_RUN_DIR       an empty folder for the files of this run
@@ -36,7 +40,7 @@ The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could b
 
 
 def parse_flags(arguments: Sequence[str]) -> argparse.Namespace:
-    """Return the flags, with a :class:`Plan` in ``replay``.  A wrong flag ends the program with status 2."""
+    """Return the flags, with a :class:`Plan` and a :class:`Baseline`.  A wrong flag exits with status 2."""
     parser = make_parser()
     flags = parser.parse_args(arguments)
     try:
@@ -72,11 +76,34 @@ def _complete(flags: argparse.Namespace) -> None:
         raise ValueError("--port needs --jobs 1, because only one run at a time can have the port")
     if flags.etcd_binary and not shutil.which(flags.etcd_binary):
         raise ValueError(f"--etcd-binary must be a program, and {flags.etcd_binary} is none")
-    for name in ("report", "junit"):
+    if flags.etcd_binary and flags.tls:
+        raise ValueError(
+            "--etcd-binary can't be used with --tls, because the proxy in front of etcd has no TLS"
+        )
+    if flags.write_baseline == "":
+        if not flags.baseline:
+            raise ValueError("--write-baseline needs the name of a file")
+        flags.write_baseline = flags.baseline
+    for name in ("report", "junit", "write_baseline"):
         if path := getattr(flags, name):
             folder = os.path.dirname(path) or "."
             if os.path.isdir(path) or not os.path.isdir(folder) or not os.access(folder, os.W_OK):
-                raise ValueError(f"--{name} must name a file in a folder that can be written, unlike {path}")
+                flag = name.replace("_", "-")
+                raise ValueError(f"--{flag} must name a file in a folder that can be written, unlike {path}")
+    flags.baseline = _baseline(flags.baseline, flags.write_baseline)
+
+
+def _baseline(path: str | None, written: str | None) -> Baseline | None:
+    if written is not None and path not in (None, written):
+        raise ValueError("--write-baseline adds to the file that it names, so leave out --baseline")
+    if (path := written or path) is None:
+        return None
+    try:
+        is_new = written is not None and not os.path.exists(path)
+        return attrs.evolve(Baseline(path) if is_new else read_baseline(path), accepts_all=bool(written))
+    except OSError as error:
+        advice = f"; --write-baseline {path} makes it" * isinstance(error, FileNotFoundError)
+        raise ValueError(f"the baseline {path} can't be read ({error.strerror}){advice}") from None
 
 
 def make_parser() -> Parser:
@@ -93,7 +120,7 @@ def make_parser() -> Parser:
         metavar="COMMAND",
         action="append",
         default=[],
-        help="a program that keeps running, such as a server; "
+        help="a program that keeps running, such as a server or a loop that sends requests to it; "
         "it is started again if a fault ends it; can be repeated",
     )
     add(
@@ -101,7 +128,7 @@ def make_parser() -> Parser:
         metavar="COMMAND",
         action="append",
         default=[],
-        help="a program that does its work and then ends; can be repeated",
+        help="a program that does its work and then ends, or a test suite; can be repeated",
     )
     add("--setup", metavar="COMMAND", help="prepares the data at the start of each run, without faults")
     add(
@@ -126,6 +153,9 @@ def make_parser() -> Parser:
         help="give each program N addresses, as if etcd had N members (default: 1)",
     )
     add("--auth", action="store_true", help="enable access control, and give each program a user")
+    add(
+        "--tls", action="store_true", help="serve TLS; the certificates are in etcdctl's variables, see below"
+    )
 
     add = parser.add_argument_group("the search").add_argument
     add(
@@ -192,14 +222,27 @@ def make_parser() -> Parser:
     )
     offer(allow, RULES.keys)
     offer(strict, RULES.keys)
-    add("--verbose", "-v", action="store_true", help="show all steps and all output in the stories")
+    add("--baseline", metavar="FILE", help="accept the known bugs in this file, and fail only for new ones")
+    add(
+        "--write-baseline",
+        metavar="FILE",
+        nargs="?",
+        const="",
+        help="accept all bugs, and add them to this file (default: that of --baseline)",
+    )
+    add(
+        "--verbose",
+        "-v",
+        action="store_true",
+        help="show all steps and all output in the stories, and in a replay that passes",
+    )
     add("--replay", metavar="TOKEN", help="repeat one run; the token is in the last line of a finding")
     add(
         "--report",
         metavar="FILE",
         help="write the findings as an HTML page, with a timeline for each program",
     )
-    add("--junit", metavar="FILE", help="write the result as JUnit XML, for a CI system")
+    add("--junit", metavar="FILE", help="write the result as JUnit XML, with one test for each kind of fault")
     add("--etcd-binary", metavar="PATH", help="repeat a finding on this etcd program, to confirm it")
     add(
         "--no-remember",

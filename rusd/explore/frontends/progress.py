@@ -7,6 +7,7 @@ import time
 from typing import TYPE_CHECKING, Any, Self
 
 from rusd.base.printable import printable
+from rusd.explore.options import ProgramError
 
 if TYPE_CHECKING:
     from rusd.explore.findings.story import Finding
@@ -40,6 +41,7 @@ class Progress:
         self._process = os.getpid()
         self._began = self._written_at = time.monotonic()
         self._note = ""
+        self._shown: set[str] = set()
 
     def __enter__(self) -> Self:
         return self
@@ -87,6 +89,16 @@ class Progress:
         """Name a finding at once, because its story comes only at the end."""
         what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
         self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
+
+    def explain(self, error: ProgramError, start: str = "") -> None:
+        """Show the output of a program that can't start, and then the error.  Each is shown only once."""
+        if os.getpid() != self._process or error.headline in self._shown:
+            return
+        if (output := "\n".join(error.output)) not in self._shown:
+            for line in error.output:
+                self._say(line)
+        self._shown |= {output, error.headline}
+        self._say(f"{start}{error.headline}. {error.advice}".rstrip())
 
     def _say(self, text: str) -> None:
         if self._writes_lines:

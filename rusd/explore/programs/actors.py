@@ -28,6 +28,7 @@ from rusd.explore.programs.functions import Ending, Function
 from rusd.explore.programs.leftovers import interrupt
 from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.endings import programming_error
+from rusd.explore.rules.suites import failed_tests
 from rusd.testing.commands import Family
 
 _ASSERTION = re.compile(r"AssertionError|assertion\b.*\bfailed", re.IGNORECASE)
@@ -255,10 +256,14 @@ class _ProcessActor(Actor):
         if not status:
             return Ending()
         lines = self.output.last_lines()
+        error = subprocess.CalledProcessError(status, command, self.output.text)
+        if tests := failed_tests(lines):
+            summary = f"the test {tests[0].name} has failed"
+            return Ending(error=error, summary=summary, last_lines=tests[0].output, failed_tests=tests)
         assertion = next(filter(_ASSERTION.search, reversed(lines)), "").strip()
         how = f"exit status {status}" if status > 0 else f"signal {-status}"
         return Ending(
-            error=subprocess.CalledProcessError(status, command, self.output.text),
+            error=error,
             is_assertion=bool(assertion),
             summary=assertion or how,
             has_started=status not in _NOT_FOUND,

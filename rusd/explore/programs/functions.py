@@ -24,6 +24,7 @@ import trio
 
 from rusd.environment.system.sleep import look_at_threads
 from rusd.explore.rules.endings import PROGRAMMING_ERRORS
+from rusd.explore.rules.suites import FailedTest
 
 ASYNC_LIBRARIES = ("asyncio", "trio")
 
@@ -58,6 +59,8 @@ class Ending:
     """The programming error of which it has died, if any."""
     last_lines: tuple[str, ...] = ()
     """What a command has printed last."""
+    failed_tests: tuple[FailedTest, ...] = ()
+    """The tests that have failed, if the command is a test suite."""
 
     @classmethod
     def of_error(cls, error: BaseException) -> Ending:

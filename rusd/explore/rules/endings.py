@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from rusd.explore.history import End, History
+from rusd.explore.history import Call, End, History
 from rusd.explore.rules.failure import Failure
 
 PROGRAMMING_ERRORS = (NameError, TypeError, AttributeError)
@@ -61,6 +61,8 @@ def judge_end(history: History, end: End) -> Failure | None:
             return None
         headline = f"{name} fails without any fault: {end.summary}"
         return Failure("error", headline, end.details, end.place, name, end.summary)
+    if end.tests or _only_sends_requests(history, name):  # etcd's error has reached it through other code
+        return None
     has_reason = any(name in strike.victims for strike in history.strikes) or any(
         other.actor != name and other.how in ("failed", "killed") for other in history.of(End)
     )
@@ -74,3 +76,12 @@ def judge_end(history: History, end: End) -> Failure | None:
     )
     place = end.place or re.sub(r"0x[0-9a-f]+|\d+", "", what)
     return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=not has_reason)
+
+
+def _only_sends_requests(history: History, name: str) -> bool:
+    """Return whether a program has made no call beside a service, and has met no fault itself."""
+    return (
+        any(service != name for service in history.services)
+        and not any(strike.actor == name for strike in history.strikes)
+        and not any(call.actor == name for call in history.of(Call))
+    )

@@ -66,8 +66,9 @@ def routines_of(history: History) -> dict[str, Routine]:
     for name in history.services:
         own = [record for record in history.records if record.actor == name]
         lives = [record for record in own if isinstance(record, Start | End)]
-        if lives and isinstance(lives[-1], Start):
-            holding = last_holding(history, name)
+        holding = last_holding(history, name)
+        uses_etcd = holding.awaits or holding.keys or any(isinstance(each, Call) for each in own)
+        if lives and isinstance(lives[-1], Start) and uses_etcd:
             called_at = next((record.at for record in own if isinstance(record, Call)), lives[-1].at)
             renews = any(isinstance(record, Call) and record.call == RENEWAL for record in own)
             changes = [change for record in own if isinstance(record, Call) for change in record.changes]

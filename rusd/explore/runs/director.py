@@ -17,6 +17,7 @@ from rusd.explore.history import End, Start, Strike, Wait
 from rusd.explore.programs.functions import Ending
 from rusd.explore.rules.hangs import names
 from rusd.explore.runs import faults
+from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.party import Offer, Party
 from rusd.explore.runs.quiet import Quiet
@@ -27,6 +28,9 @@ from rusd.explore.runs.waiting import TIMER_SECONDS, Habits, Limits, State, Wait
 from rusd.explore.schedules.equivalence import Step, Trace, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler
+
+_LISTENING_SECONDS = 0.1
+"""A process that has slept so long has finished its start."""
 
 
 @attrs.frozen
@@ -67,23 +71,27 @@ class Observations:
 class Director:
     """Runs the parties of ``steps`` as ``script`` says, in the event loop of their server."""
 
-    def __init__(self, steps: Steps, judge: Judge, script: Script) -> None:
+    def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals) -> None:
         self.seen = Observations(dict(script.plan.timers))
         self._steps = steps
         self._judge = judge
         self._script = script
+        self._arrivals = arrivals
         self._parties = {
             each.name: each for each in sorted(steps.parties, key=lambda each: not each.is_service)
         }
         parties = list(self._parties.values())
         self._supervisors = {
-            each.name: Supervisor(stays=each.name in script.stays) for each in parties if each.is_service
+            each.name: Supervisor(
+                stays=each.name in script.stays or script.habits.senders.get(each.name, False)
+            )
+            for each in parties
+            if each.is_service
         }
         self._scheduler = Scheduler(script.plan.departures, list(self._parties))
         self._quiet = Quiet([party.actor for party in parties], steps.server.faults.timeline, self._absorb)
         timers, is_real_etcd = dict(script.plan.timers), steps.server.is_real_etcd
         self._waiting = Waiting(parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd)
-        self._began = trio.current_time()
         self._idle_since = 0.0  # when the services first seemed to be idle
         self._expected = script.plan.expected
         self._first: tuple[Move, ...] = ()
@@ -91,7 +99,6 @@ class Director:
         self._doing: Doing | None = None
         self._lasting: list[Doing] = []  # the faults of this episode
         self._passed_over: set[str] = set()  # asleep while others have moved
-        self._last_words: dict[str, str] = {}  # of the services that have ended before their first call
         self._rested: set[str] = set()  # the services whose idle move was made in this episode
 
     @property
@@ -131,11 +138,13 @@ class Director:
         services, script = [self._parties[name] for name in self._supervisors], self._script
         for party in services:
             self._start(party)
-        while services and has_actors and not script.habits.connects_late:
+        # Requests can come only when a service that waits for them has begun to listen.
+        listens = _LISTENING_SECONDS * any(party.actor.can_crash for party in services)
+        while services and has_actors and (not script.habits.connects_late or self._quiet.slept < listens):
             await self._quiet.look()
             if any(party.has_connected for party in services) or not self._waits_for_start() or self._is_over:
                 return
-            script.habits.connects_late = self._quiet.slept >= script.limits.head_start
+            script.habits.connects_late |= self._quiet.slept >= script.limits.head_start
 
     async def _settle(self) -> None:
         """Wait until each actor has made a call, has ended, or waits."""
@@ -179,6 +188,8 @@ class Director:
         moves = tuple(move for party in self._parties.values() for move in party.moves(self._faults_for))
         if is_suspended := self._judge.review(now, is_at_rest=False):
             waiting.forgive_steps()
+        if not self._steps.history.strikes and (rejected := self._arrivals.find_rejected()):
+            self.seen.overrun = f"{rejected.name} has never connected"
         if self._is_over:
             return ()
         waiting.hurries = limits.may_hurry and all(each.is_at_rest for each in self._scheduler.left[:1])
@@ -211,16 +222,18 @@ class Director:
             party = self._parties[name]
             # A service may wait for an actor, which a fault may have stopped.
             is_excused = script.habits.connects_late and bool(self._steps.history.strikes)
-            if party.has_connected or (is_excused and not script.limits.is_patient):
+            is_excused_now = is_excused and not script.limits.is_patient
+            if self._arrivals.is_sender(party) or party.has_connected or is_excused_now:
                 continue
-            may_come = party.is_live or supervisor.is_pending or party.actor.has_daemons()
-            if may_come and trio.current_time() - self._began < script.limits.connect:
-                script.note(f"waiting for the first call of {name}{self._last_words.get(name, '')}")
+            if self._arrivals.may_come(party, is_pending=supervisor.is_pending):
+                script.note(self._arrivals.describe_wait(party))
+                self._waiting.forgive_steps()
                 return True
             self._steps.flush()
             self._judge.review(trio.current_time(), is_at_rest=False)
             if self._judge.failure is None and not is_excused:
                 self.seen.unconnected, self.seen.overrun = party, f"{name} has never connected"
+                return False
         return any(supervisor.is_pending for supervisor in self._supervisors.values())
 
     def _at_rest(self, moves: tuple[Move, ...]) -> tuple[Move, ...] | None:
@@ -244,7 +257,9 @@ class Director:
             self._waiting.forgive_steps()
             self._quiet.extend()
             return moves or None
-        services = [self._parties[name] for name in self._supervisors]
+        services = [
+            self._parties[name] for name in self._supervisors if name not in self._script.habits.senders
+        ]
         idle = [party for party in services if party.is_live and party.name not in self._rested]
         if not idle or judge.has_new_roles or self._script.turns:
             return ()
@@ -335,6 +350,7 @@ class Director:
 
         party.is_live, party.was_crashed = True, False
         party.wake("")
+        party.is_blocked = party.name in self._script.habits.senders  # no call of it is to be waited for
         party.stop_observing()
         self._steps.later(Start(party.name, trio.current_time()))
         party.actor.start(party.address, notify)
@@ -417,10 +433,7 @@ class Director:
                 now, has_failed=has_failed, has_connected=party.has_connected, faults=strikes
             )
         )
-        if not party.has_connected:
-            self._last_words[party.name] = ": ".join(
-                [f", which has ended with {ending.summary or 'exit status 0'}", *ending.last_lines[-1:]]
-            )
+        self._arrivals.note_end(party, ending, is_restarted=is_restarted)
         party.gave_up |= bool(strikes) and (has_failed or is_restarted)
         self._steps.later(party)
         self._steps.later(
@@ -439,6 +452,7 @@ class Director:
                 ending.place,
                 ending.bug,
                 is_restarted,
+                tuple(test.name for test in ending.failed_tests),
             )
         )
 

@@ -12,6 +12,7 @@ from rusd.explore.options import Options
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import Data
 from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
 from rusd.explore.runs.waiting import LINGER_SECONDS, Limits
 from rusd.explore.schedules.equivalence import Trace
@@ -124,6 +125,8 @@ class Outcome:
     """Whether the run has ended while a suspicion was open."""
     is_self_contained: bool = False
     """Whether the services had no port and no file that another copy would use.  Only first runs look."""
+    failed_tests: Mapping[str, Sequence[FailedTest]] = attrs.Factory(dict)
+    """The tests that have failed in each actor that is a test suite."""
     seconds: float = 0.0
     cpu_seconds: float = 0.0
 
@@ -131,6 +134,15 @@ class Outcome:
     def has_services(self) -> bool:
         """Whether there are services."""
         return bool(self.services)
+
+    @property
+    def is_survey(self) -> bool:
+        """Whether there are only services, and commands that send requests to them."""
+        return (
+            self.has_services
+            and not self.has_check
+            and {*self.trace.actors} <= {*self.services, *self.silent}
+        )
 
     @property
     def fails(self) -> bool:
@@ -146,7 +158,6 @@ class Outcome:
     def doubt(self) -> str:
         """Why the run has no verdict, or ""."""
         # Services that have borne a timeout on top of their faults have passed, whatever the order was.
-        is_survey = not self.has_check and len(self.services) == len(self.trace.actors)
-        is_borne = is_survey and not (self.failure or self.warnings or self.mistakes)
+        is_borne = self.is_survey and not (self.failure or self.warnings or self.mistakes)
         is_open = self.is_disturbed and not is_borne
         return self.overrun or ("a client has timed out while it was held back" if is_open else "")

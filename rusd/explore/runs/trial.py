@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 import attrs
 import trio
 
-from rusd.base.printable import printable
 from rusd.control.data import Backend
 from rusd.control.faults import Faults
 from rusd.explore import running
@@ -28,6 +27,7 @@ from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import RULES_OF_DATA, data_of
 from rusd.explore.rules.recovery import routines_of
+from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.director import Director, Script
 from rusd.explore.runs.judge import Judge, Reference
 from rusd.explore.runs.ledger import Ledger
@@ -50,10 +50,6 @@ Program = Callable[[Any], Any] | str | Sequence[Any]
 _RENEWAL_SECONDS = 0.3
 _WRITES_AFTER_BACKUP = 10
 """Other clients write so often after the backup, so that a restore sets the revision back in any case."""
-_ADDRESS = (
-    "Each actor must connect to its own address: a function gets it as its argument, and a command in "
-    "ETCDCTL_ENDPOINTS and RUSD_ENDPOINT. For an address that is fixed in a file, see --port"
-)
 _CHECKED_RULES = ("no-recovery", "missed-events")
 """After these failures the check still runs, because it tells the harm in the user's own terms."""
 _RELEASE_SECONDS = 0.2
@@ -93,6 +89,7 @@ class Stage:
     compact: Callable[[], Awaitable[int]]
     freeze: Callable[[], None] | None
     control: Any = None
+    read_log: Callable[[], str] = str
 
 
 @attrs.frozen
@@ -141,6 +138,7 @@ class Trial:
         note: Callable[[str], None] = lambda text: None,
     ) -> None:
         self.variables: dict[str, str] = {}
+        self.surroundings = Surroundings()
         self.has_check: bool | None = None
         """Whether a command checks the run, or None for a test in Python."""
         self.login: dict[str, str] = {}
@@ -313,7 +311,9 @@ class Trial:
             [*reference.routines],
             self._note,
         )
-        director = Director(Steps(parties, server, ledger, history, keeps_output=mode.tells), judge, script)
+        arrivals = Arrivals(parties, limits, self._habits, self.surroundings, stage.read_log)
+        steps = Steps(parties, server, ledger, history, keeps_output=mode.tells)
+        director = Director(steps, judge, script, arrivals)
         with scope, trio.move_on_after(max(0.0, mode.deadline - time.monotonic())) as budget:
             async with trio.open_nursery() as nursery:
                 if stage.freeze is None:
@@ -326,16 +326,14 @@ class Trial:
             party.let_go()
         seen = director.seen
         if budget.cancelled_caught:
-            silent = [each for each in parties if each.is_service and not each.has_connected]
-            if silent and mode.reference is None and silent[0].actor.output.text:
-                text = f"the time was up before the first call of the service {silent[0].name}. {_ADDRESS}"
-                raise ExploreError(_with_output(text, silent[0]))
+            if mode.reference is None:
+                arrivals.check_time_up()
             awaited = judge.waits_for and judge.waits_for.failure
             seen.overrun = TIME_IS_UP + (
                 f" before it was clear whether {awaited.headline}; give it more time" if awaited else ""
             )
         elif not history.strikes and not mode.turns:
-            _check_calls(parties, options, judge.failure, seen.unconnected)
+            arrivals.check(options.prefix, seen.unconnected, has_failed=judge.failure is not None)
         judge.close_episode()
         outcome = Outcome(
             options,
@@ -360,6 +358,9 @@ class Trial:
             data=None if any(end.how != "returned" for end in history.of(End)) else data_of(ledger.changed),
             reference=None if history.strikes else _reference_of(history),
             is_waiting=judge.waits_for is not None or bool(judge.doubt),
+            failed_tests={
+                actor.name: actor.ending.failed_tests for actor in self._actors if actor.ending is not None
+            },
         )
         return outcome, _run_of(parties, [strike.kind.name for strike in history.strikes])
 
@@ -418,40 +419,6 @@ async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[
         return ledger.revision
 
     return restore
-
-
-def _check_calls(
-    parties: Sequence[Party], options: Options, failure: Failure | None, unconnected: Party | None
-) -> None:
-    """Raise :class:`ExploreError` if an actor could not start, or if there was no call to explore."""
-    problems = []
-    for party in parties:
-        ending = party.actor.ending
-        if ending is not None and ending.error is not None and not party.has_called:
-            problems.append(_with_output(f"{party.name} has failed: {ending.summary}", party))
-            if not ending.has_started:
-                raise ExploreError(problems[-1])
-    if unconnected is not None:
-        ending = unconnected.actor.ending
-        state = "" if ending is None else f", and has ended with {ending.summary or 'exit status 0'}"
-        raise ExploreError(
-            _with_output(
-                f"the service {unconnected.name} has never connected{state}. {_ADDRESS}", unconnected
-            )
-        )
-    if any(party.has_called for party in parties):
-        return
-    # An actor may have failed so early that the others had no time for a call.
-    if problems and failure is not None:
-        raise ExploreError("\n".join(["no actor has made a call", *problems]))
-    keys = f" for a key with the prefix {options.prefix!r}" if options.prefix else ""
-    raise ExploreError(f"no actor has made a call{keys}. {_ADDRESS}")
-
-
-def _with_output(text: str, party: Party) -> str:
-    details = party.actor.ending.details if party.actor.ending else ()
-    printed = party.actor.output.text.splitlines()[-10:]
-    return "\n  ".join(map(printable, [text, *details, *printed]))
 
 
 async def _keep_alive(ledger: Ledger) -> None:

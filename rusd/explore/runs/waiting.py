@@ -123,6 +123,10 @@ class Habits:
     """How many times in a row some thread has stayed awake."""
     connects_late: bool = False
     """Whether the services make their first call only after the actors have started."""
+    callers: set[str] = attrs.Factory(set)
+    """The services that have made a call."""
+    senders: dict[str, bool] = attrs.Factory(dict)
+    """The services that only send requests to another one, each with whether it keeps running."""
 
 
 @attrs.frozen

@@ -70,6 +70,8 @@ class Coverage:
     """
     warnings: list[AssertionError] = attrs.Factory(list)
     """The findings that are only warnings."""
+    failed_tests: tuple[str, ...] = ()
+    """The names of the tests that have failed after a fault, if an actor is a test suite."""
 
     @property
     def is_exact(self) -> bool:
@@ -106,6 +108,7 @@ class Coverage:
             self.inconclusive
             and f"{count(self.inconclusive, 'run')} gave no verdict"
             + (self.doubt and f" (not confirmed: {self.doubt})"),
+            self.failed_tests and f"{count(len(self.failed_tests), 'test')} failed after a fault",
             self.untested and f"not tested: {', '.join(self.untested)}",
             self.sleepers and f"some orders are missing, because the others went on while {names} slept",
             self.silent and f"{' and '.join(self.silent)} made no call by default",

@@ -1,0 +1,89 @@
+"""The file of ``--baseline``: the known bugs, one in each line, which don't fail a search."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+import attrs
+
+from rusd.base.guessing import did_you_mean
+from rusd.base.printable import printable
+from rusd.explore.findings.story import OWN_WORDS
+from rusd.explore.rules.failure import RULES, Failure
+from rusd.explore.schedules.keys import without_ids
+
+_HEADER = "# The known bugs that rusd explore --baseline accepts. Delete a line when its bug is repaired.\n"
+_TEMPORARY = re.compile(r"\S*/(rusd-|tmp)\w{8}\b")
+_NUMBER = re.compile(r"(?<![A-Za-z\d])\d+(\.\d+)?")
+_LONG_NUMBER = re.compile(r"\d{3,}")
+
+
+@attrs.frozen
+class Baseline:
+    """The ``text`` of the file at ``path``, and the number of the line of each of its ``entries``.
+
+    With ``accepts_all``, new bugs are accepted too, because they will be added to the file.
+    """
+
+    path: str
+    text: str = ""
+    entries: dict[str, int] = attrs.Factory(dict)
+    accepts_all: bool = False
+
+    def accepts(self, entry: str) -> bool:
+        """Return whether the bug with this entry leaves the search green."""
+        return self.accepts_all or entry in self.entries
+
+    def write(self, path: str, bugs: Iterable[tuple[str, str]]) -> int:
+        """Write the file with these further entries and headlines, and return how many were new.
+
+        The old lines stay, because a search may miss a bug that is still there.  Raises :class:`OSError`.
+        """
+        new = {entry: headline for entry, headline in bugs if entry not in self.entries}
+        blocks = [f"\n# {headline}\n{entry}\n" for entry, headline in sorted(new.items())]
+        Path(path).write_text("".join([(self.text or _HEADER).rstrip("\n"), "\n", *blocks]), encoding="utf-8")
+        return len(new)
+
+
+def read_baseline(path: str) -> Baseline:
+    """Read a file.  Raises :class:`OSError`, or :class:`ValueError` with the first line that is wrong."""
+    lines, entries = [], dict[str, int]()
+    for number, raw in enumerate(Path(path).read_bytes().splitlines(), 1):
+        try:
+            lines.append(line := raw.decode("utf-8-sig"))
+        except UnicodeDecodeError:
+            raise ValueError(f"{path}:{number}: this line is not UTF-8") from None
+        if not line.strip() or line.lstrip().startswith("#"):
+            continue
+        rule, _, what = (part.strip() for part in line.partition(":"))
+        if not what or not re.fullmatch(r"[\w-]+", rule):
+            raise ValueError(
+                f'{path}:{number}: expected a # comment, or a bug like "no-recovery: a watches jobs/*", '
+                f"not {line.strip()[:80]!r}"
+            )
+        if rule not in RULES:
+            raise ValueError(f"{path}:{number}: there is no rule {rule!r}{did_you_mean(rule, RULES)}")
+        entries.setdefault(f"{rule}: {' '.join(what.split())}", number)
+    return Baseline(path, "\n".join(lines), entries)
+
+
+def subject_of(failure: Failure) -> str:
+    """Return what tells a failure from others of its rule, without the parts that differ between searches.
+
+    For a check or an assertion that is its message, because lines of code move.
+    """
+    if failure.kind in OWN_WORDS or not failure.place:
+        text = _NUMBER.sub("N", without_ids(_TEMPORARY.sub("DIR", failure.headline)))
+    else:
+        text = _LONG_NUMBER.sub("N", without_ids(_TEMPORARY.sub("DIR", failure.place)))
+        if failure.kind == "bad-error-path":  # its place does not name the actor
+            text = f"{failure.actor} {text}"
+    return " ".join(printable(text).split())
+
+
+def entry_of(failure: Failure, cause: Collection[str]) -> str:
+    """Return the line for a failure.  It names the ``cause`` of a failed check, as there may be two."""
+    why = f" [{', '.join(sorted(cause))}]" if cause and failure.kind in OWN_WORDS else ""
+    return f"{failure.kind}: {subject_of(failure) or 'it fails'}{why}"

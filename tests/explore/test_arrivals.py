@@ -1,0 +1,97 @@
+"""Programs that make no call: those that only send requests, and those that can't start."""
+
+import contextlib
+import itertools
+import pickle
+import queue
+import socket
+import ssl
+import threading
+
+import pytest
+
+from rusd.explore import ExploreError
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import conduct, player
+from tests.explore.programs import EtcdError, get, put
+
+
+def result_of(*actors, tls=False, **options):
+    def test(etcd):
+        etcd.explore(*actors, **{"patience": 0.2, "depth": 1, "faults": "lost", "first": False} | options)
+
+    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
+    return conduct(exploration, player(exploration, test, {"tls": tls}, None), None)
+
+
+def rest(_=None):
+    while True:
+        threading.Event().wait(0.05)  # the explorer can't end a thread in an endless wait
+
+
+@pytest.mark.full
+def test_a_service_without_calls_beside_one_with_calls_is_not_waited_for():
+    def serve(address):
+        with contextlib.suppress(EtcdError):
+            get(address, "k")
+        rest()
+
+    result = result_of(services=[serve, rest])
+    assert (result.findings, list(result.routines)) == ([], ["a"])
+    assert [row.sign for row in result.rows()] == ["✓"]
+    assert "b makes no call to etcd" in describe_result(result)
+
+
+@pytest.mark.full
+def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
+    answers = queue.Queue()
+
+    def serve(address):
+        try:
+            answers.put(put(address, "k", 1))
+        except EtcdError as error:
+            answers.put(error)
+        rest()
+
+    def ask(_):
+        if error := answers.get():
+            raise error
+
+    result = result_of(ask, services=[serve])
+    assert (result.findings, [row.sign for row in result.rows()]) == ([], ["✓"])
+
+
+def test_a_service_that_keeps_failing_is_given_up_with_its_output_and_without_other_advice():
+    lives = itertools.count(1)
+
+    def die(_):
+        print(f"no such module, life {next(lives)}")
+        raise OSError
+
+    with pytest.raises(
+        ExploreError, match=r"5 times with OSError\n  a  \| no such module, life 5\n"
+    ) as caught:
+        result_of(services=[die])
+    assert "address" not in str(caught.value)
+    assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
+
+
+def handshake(address):
+    with socket.create_connection((address.host, address.port)) as plain:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(plain, server_hostname=address.host).close()
+
+
+@pytest.mark.parametrize(
+    ("tls", "connect", "message"),
+    [
+        (False, handshake, "a speaks TLS.* --tls"),
+        (True, handshake, "a fails in the TLS handshake .* ETCDCTL_CACERT"),
+        (True, lambda address: get(address, "k"), "a connects without TLS"),
+    ],
+)
+def test_a_failed_handshake_is_named(tls, connect, message):
+    with pytest.raises(ExploreError, match=message):
+        result_of(services=[connect], tls=tls)

@@ -1,0 +1,151 @@
+"""What a CI system gets: JUnit XML, and a baseline of known bugs."""
+
+import re
+from xml.etree import ElementTree
+
+import pytest
+
+from rusd.explore.findings.baseline import Baseline, entry_of, read_baseline
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.junit import write_junit
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.report import write_report
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends.command import main
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import conduct, player
+from rusd.explore.rules.failure import Failure
+from rusd.explore.schedules.schedule import Plan
+from tests.explore.programs import EtcdError, blind_increment, counter, get, put, retrying_increment
+
+FAULTS = ("lost", "applied", "expire")
+
+
+def result_of(test, command=lambda token: token, **options):
+    exploration = Exploration(Memory(None, ""), command, Progress(None), **options)
+    return conduct(exploration, player(exploration, test, {}, None), None)
+
+
+def counting(actor, **options):
+    return counter(actor, **{"faults": FAULTS, "depth": 1, "first": False} | options)
+
+
+def verdicts(path):
+    tags = ("failure", "error", "skipped")
+    return {
+        case.get("name"): next((each.tag for each in case if each.tag in tags), "passed")
+        for case in ElementTree.parse(path).iter("testcase")
+    }
+
+
+def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
+    path = tmp_path / "junit.xml"
+    write_junit(path, result_of(counting(retrying_increment)))
+    assert verdicts(path) == {
+        "the search": "passed",
+        "no fault": "passed",
+        "lost": "passed",
+        "applied": "failure",
+        "expire": "skipped",
+    }
+    names = list(verdicts(path))
+    write_junit(path, result_of(counting(blind_increment)))
+    assert (list(verdicts(path)), verdicts(path)["no fault"]) == (names, "failure")
+    write_junit(path, Result(), "no actor has made a call", FAULTS)
+    assert verdicts(path) == dict.fromkeys(names, "skipped") | {"the search": "error"}
+
+
+def test_junit_is_valid_with_any_characters(tmp_path):
+    odd = "\x1b[31m\0\udcff\uffff<&"
+
+    def test(etcd):
+        etcd.explore(lambda address: put(address, "k", 1), depth=0)
+        raise AssertionError(odd)
+
+    write_junit(tmp_path / "junit.xml", result_of(test, lambda token: odd), odd)
+    assert verdicts(tmp_path / "junit.xml")["no fault"] == "failure"
+
+
+def baseline_for(test, path):
+    result = result_of(test, baseline=Baseline(str(path), accepts_all=True))
+    result.baseline.write(str(path), [(entry, finding.title) for finding, entry in result.accepted.items()])
+    return read_baseline(str(path))
+
+
+def test_a_baseline_accepts_one_cause_and_not_another(tmp_path):
+    def increment(address):
+        while True:
+            try:
+                return blind_increment(address)
+            except EtcdError:
+                continue
+
+    baseline = baseline_for(counting(increment, faults="none"), tmp_path / "known")
+    assert list(baseline.entries) == ["check: Two increments gave N [lost-update]"]
+    result = result_of(counting(increment, faults="lost", first=True), baseline=baseline)
+    assert (result.failures, len(result.accepted)) == ([], 1)
+    assert re.search(r"Accepted by \S+known:4: Two(?s:.*)No new bug, 1 accepted: ", describe_result(result))
+    write_report(tmp_path / "page.html", result)
+    assert "ACCEPTED" in (tmp_path / "page.html").read_text()
+    result = result_of(counting(increment, first=True), baseline=baseline)
+    assert [finding.faults for finding in result.failures] == [["applied"]]
+    assert "Not found this time" in describe_result(
+        result_of(counting(retrying_increment), baseline=baseline)
+    )
+
+
+def test_an_accepted_check_hides_no_other_message_with_the_same_cause(tmp_path):
+    def writing(*keys):
+        def test(etcd):
+            etcd.explore(lambda address: [put(address, key, 1) for key in keys], faults="lost", first=False)
+            for key in keys:
+                assert etcd.get(key), f"{key} is missing"
+
+        return test
+
+    result = result_of(writing("x", "y"), baseline=baseline_for(writing("x"), tmp_path / "known"))
+    assert [finding.headline for finding in result.failures] == ["y is missing"]
+
+
+def test_an_entry_has_nothing_that_differs_between_searches():
+    def entries(number, name):
+        return (
+            entry_of(Failure("no-recovery", "", place=f"a keeps v1/127.0.0.1:4{number}123"), ()),
+            entry_of(Failure("check", f"/tmp/rusd-{name}/n has {number}", place=f"t.py:{number}"), ["order"]),
+        )
+
+    assert entries(1, "abcd_efg") == entries(2, "hijk3lmn")
+
+
+def test_writing_a_baseline_keeps_its_lines(tmp_path):
+    path = tmp_path / "known"
+    path.write_text("# ticket 12\r\nno-backoff:  a")
+    assert read_baseline(str(path)).write(str(path), [("no-backoff: a", "old"), ("hang: b", "new")]) == 1
+    assert path.read_text() == "# ticket 12\nno-backoff:  a\n\n# new\nhang: b\n"
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (b"# fine\n\nno-recovry: a", "known:3: there is no rule 'no-recovry'. Did you mean no-recovery?"),
+        (b"hang: a\n<<<<<<< HEAD", "known:2: expected a # comment, or a bug"),
+        (b"hang:", "known:1: expected"),
+        (b"\n\xff", "known:2: this line is not UTF-8"),
+        (None, "--write-baseline"),
+    ],
+)
+def test_a_broken_baseline_is_refused_with_its_line(tmp_path, capsys, content, message):
+    if content is not None:
+        (tmp_path / "known").write_bytes(content)
+    with pytest.raises(SystemExit, match="2"):
+        main(["--actor", "true", "--baseline", str(tmp_path / "known")])
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("verbose", [False, True])
+def test_a_replay_that_passes_shows_its_calls_if_verbose(verbose):
+    def test(etcd):
+        etcd.explore(lambda address: get(address, "k"), verbose=verbose)
+
+    assert ("a  get k" in describe_result(result_of(test, replay=Plan()))) == verbose
