@@ -18,7 +18,6 @@ from collections.abc import Mapping
 import attrs
 import hpack
 
-from rusd.environment import system
 from rusd.environment.system import processes
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -97,7 +96,7 @@ def _field(block: bytes) -> str:
 
 def knows_owners() -> bool:
     """Return whether :func:`owner_of_port` works on this system."""
-    return system.has_psutil()
+    return processes.knows_owners()
 
 
 def owner_of_port(port: int, pids: Mapping[int, int]) -> int | None:

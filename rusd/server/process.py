@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 THREAD_SWITCH_SECONDS = 0.0002
 
 MODULES_FOR_LATER = (
+    "psutil",
     "rusd.etcd_files.backend",
     "rusd.environment.memory",
     "rusd.api.gateway.json_gateway",

@@ -5,13 +5,13 @@ from __future__ import annotations
 import ctypes
 import gc
 import platform
-import resource
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from rusd.base.collector import HAS_GENERATIONS, Collector, release_memory
+from rusd.environment.system.usage import process_usage
+from tests.support.systems import needs_psutil
 
 
 @pytest.fixture
@@ -81,9 +81,10 @@ def test_without_generations_python_decides_when_to_visit_the_heap(monkeypatch: 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries return memory by themselves")
 @pytest.mark.skipif(not HAS_GENERATIONS, reason="the free-threaded build has an allocator of its own")
+@needs_psutil
 def test_memory_between_live_blocks_is_returned() -> None:
     def resident_bytes() -> int:
-        return int(Path("/proc/self/statm").read_text().split()[1]) * resource.getpagesize()
+        return int(process_usage()["resident_memory_bytes"])
 
     blocks = [b"x" * size for size in [40_000] * 1000]
     kept = blocks[::10]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -126,6 +127,7 @@ def test_servers_alternate_and_a_failure_does_not_stop_the_others(tmp_path: Path
     assert so_far[0][0].values == {"a": [1.0, 1.0], "b": [None, 1.0]}
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 def test_a_folder_in_memory_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with working_folder(tmp_path) as folder:
         (folder / "data").write_text("x")

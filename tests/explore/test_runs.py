@@ -278,7 +278,7 @@ def test_services_are_explored_and_stopped():
         assert not thread.is_alive()
 
 
-@pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="needs /proc")
+@pytest.mark.usefixtures("each_system")
 def test_a_thread_that_a_client_leaves_spinning_is_ended_and_an_idle_one_is_not():
     start, end = threading.Event(), threading.Event()
 

@@ -139,7 +139,7 @@ def left() -> Counter[str]:
     """Count the objects and file descriptors that must not remain."""
     kinds = Counter(map(type, gc.get_objects()))
     found = Counter({kind.__qualname__: number for kind, number in kinds.items() if issubclass(kind, KEPT)})
-    found["descriptors"] = len(os.listdir("/proc/self/fd"))
+    found["descriptors"] = len(os.listdir("/dev/fd"))
     return found
 
 
@@ -158,7 +158,6 @@ async def come_and_go(port: int, said: bytes, awaited: bytes, *, rudely: bool) -
     sock.close()
 
 
-@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="no /proc here")
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize(
     "rudely", [pytest.param(False, marks=pytest.mark.full), True], ids=["closed", "reset"]

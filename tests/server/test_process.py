@@ -14,7 +14,9 @@ from rusd.server.process import MODULES_FOR_LATER, welcome
 ROOT = Path(__file__).parents[2]
 
 PLAIN_START = """
-import sys, socket
+import sys
+preloaded = set(sys.modules)  # for example by a sitecustomize
+import socket
 import trio
 import rusd.server.process
 
@@ -28,7 +30,7 @@ async def main():
     config = rusd.Config(data_dir=sys.argv[1], listen_client_urls=url, listen_peer_urls=url)
     async with rusd.serve(config) as server:
         assert b'"true"' in await trio.to_thread.run_sync(ask, int(server.client_urls[0].rpartition(":")[2]))
-        print(*sys.modules)
+        print(*sys.modules.keys() - preloaded)
 
 trio.run(main)
 """

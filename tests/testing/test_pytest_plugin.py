@@ -173,7 +173,7 @@ import json, os, threading, urllib.request
 import pytest
 
 def held():
-    return len(os.listdir("/proc/self/fd")), threading.active_count(), os.listdir()
+    return len(os.listdir("/dev/fd")), threading.active_count(), os.listdir()
 
 @pytest.fixture(scope="session", autouse=True)
 def nothing_is_left():

@@ -39,7 +39,11 @@ def reserve_fixed_port(host: str, port: int, *, is_shared: bool = False) -> sock
     # SO_REUSEADDR ignores the connections that an earlier server has left.  SO_REUSEPORT comes only after
     # the bind, because it would also ignore a running server, and the two would share the clients.
     sharing = [socket.SO_REUSEPORT] if is_shared else []
-    reserved = _bind(host, port, socket.SOCK_STREAM, socket.SO_REUSEADDR, *sharing)
+    try:
+        # First without SO_REUSEADDR, because Linux remembers it for the port, and lets the next bind pass.
+        reserved = _bind(host, port, socket.SOCK_STREAM, *sharing)
+    except OSError:
+        reserved = _bind(host, port, socket.SOCK_STREAM, socket.SO_REUSEADDR, *sharing)
     if not system.IS_LINUX:
         # macOS drops a connection to a port that is bound but not listening (tcp_input of XNU, for the state
         # CLOSED), so the clients of a killed member would hang.  The UDP port of the same number stands in

@@ -5,9 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
+import socket
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from rusd.environment import system
@@ -51,7 +53,10 @@ def find(session: int, mark: int, first: int = 0) -> list[Process]:
     """Return the processes that are in ``session`` or have ``mark``.  Either is 0 if it is not to count.
 
     ``first`` is the id of the first process with the mark.  It saves time on Linux, where psutil would take
-    several times as long for each run of the explorer.
+    three times as long for each run of the explorer.
+
+    macOS hides the variables of protected programs, such as its shell, and so their mark.  So without
+    ``/proc``, the process with the id ``session`` counts too, and with a ``mark`` all descendants do.
     """
     if system.HAS_PROC:
         return list(_find_in_proc(session, mark, first))
@@ -85,14 +90,26 @@ def _read(pid: int, name: str) -> bytes:
 def _find_with_psutil(session: int, mark: int) -> Iterator[Process]:
     import psutil
 
-    for pid in filter(None, psutil.pids()):
-        # psutil has raised SystemError for the variables of protected programs on macOS.
-        with contextlib.suppress(psutil.Error, OSError, SystemError):
-            if _is_in(pid, session) or (
-                mark and psutil.Process(pid).environ().get(MARK_VARIABLE) == str(mark)
-            ):
-                process = psutil.Process(pid)
-                yield Process(pid, process.name(), process.status() == psutil.STATUS_ZOMBIE)
+    # psutil has raised SystemError for protected programs on macOS.
+    unless_hidden = contextlib.suppress(psutil.Error, OSError, SystemError)
+    pids = list(filter(None, psutil.pids()))
+    found = [pid for pid in pids if pid == session or _is_in(pid, session)]
+    children = defaultdict(list)
+    for pid in pids if mark else ():
+        with unless_hidden:
+            process = psutil.Process(pid)
+            children[process.ppid()].append(pid)
+            if process.environ().get(MARK_VARIABLE) == str(mark):
+                found.append(pid)
+    for pid in found:  # grows meanwhile
+        found += children.pop(pid, ())
+    for pid in set(found):
+        name, has_ended = f"process {pid}", True
+        with unless_hidden:
+            process = psutil.Process(pid)
+            has_ended = process.status() == psutil.STATUS_ZOMBIE
+            name = process.name()
+        yield Process(pid, name, has_ended)
 
 
 def _is_in(pid: int, session: int) -> bool:
@@ -122,8 +139,11 @@ def list_under(leader: int) -> list[Listed]:
     return found
 
 
-def owner_of_port(port: int, pids: Iterable[int]) -> int | None:
+def owner_of_port(port: int, pids: Collection[int]) -> int | None:
     """Return the process among ``pids`` that has a TCP socket at the local ``port``, or None."""
+    if system.HAS_PROC:  # psutil would read the table of all sockets again for each process, in 9 ms
+        name = _socket_at(port)
+        return next((pid for pid in pids if _has_open(pid, name)), None) if name else None
     if not system.has_psutil():
         return None
     import psutil
@@ -135,6 +155,31 @@ def owner_of_port(port: int, pids: Iterable[int]) -> int | None:
             ):
                 return pid
     return None
+
+
+def knows_owners() -> bool:
+    """Return whether :func:`owner_of_port` works here.  This tries it, because a sandbox may forbid it."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return owner_of_port(probe.getsockname()[1], [os.getpid()]) is not None
+
+
+def _socket_at(port: int) -> str:
+    suffix = f":{port:04X}"
+    for table in ("tcp", "tcp6"):
+        with contextlib.suppress(OSError), open(f"/proc/net/{table}") as lines:
+            for fields in map(str.split, lines):
+                if fields[1].endswith(suffix) and fields[9] != "0":
+                    return f"socket:[{fields[9]}]"
+    return ""
+
+
+def _has_open(pid: int, name: str) -> bool:
+    with contextlib.suppress(OSError):
+        for descriptor in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # it has just been closed
+                if os.readlink(f"/proc/{pid}/fd/{descriptor}") == name:
+                    return True
+    return False
 
 
 def adopt_orphans() -> None:

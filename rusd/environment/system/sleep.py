@@ -18,16 +18,15 @@ from rusd.environment import system
 from rusd.environment.system.processes import list_under
 
 _ASLEEP = (b"S", b"Z", b"I")
-_HAS_PROC = system.HAS_PROC and os.path.exists(f"/proc/self/task/{os.getpid()}/schedstat")
 _HAS_CHILDREN = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 
-HAS_EXACT_EVIDENCE = _HAS_PROC
+HAS_EXACT_EVIDENCE = system.HAS_PROC and os.path.exists(f"/proc/self/task/{os.getpid()}/schedstat")
 """Without Linux's ``/proc``, processor time is known only to 10 ms, so looks must be farther apart."""
 
 
 def look_at_threads() -> Hashable | None:
     """Return how long the other threads of this process have run, or None if one of them is awake."""
-    if not _HAS_PROC:
+    if not HAS_EXACT_EVIDENCE:
         return round(time.process_time() - time.thread_time(), 3)
     own = str(threading.get_native_id())
     try:
@@ -46,7 +45,7 @@ def look_at_thread(thread: int) -> Hashable | None:
 
 def look_at_processes(leader: int) -> Hashable | None:
     """Return how long the process ``leader`` and its descendants have run, or None if one is awake."""
-    if not _HAS_PROC:
+    if not HAS_EXACT_EVIDENCE:
         rows = list_under(leader)
         return (
             tuple((row.pid, row.time) for row in rows)
@@ -75,7 +74,7 @@ def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
     Without ``thread``, this looks at the main threads of ``process`` and its descendants.  Without
     exact evidence, it knows only the program ``sleep``.
     """
-    if not _HAS_PROC:
+    if not HAS_EXACT_EVIDENCE:
         rows = list_under(process) if thread is None else []
         return tuple(row.pid for row in rows if row.name == "sleep" and row.state != "Z") or None
     try:

@@ -11,6 +11,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
 from multiprocessing.connection import Connection, wait
@@ -96,9 +97,8 @@ class Jobs:
             pipe.close()
         deadline = time.monotonic() + _END_SECONDS
         while (alive := [each for each in self._workers if each.is_alive()]) and time.monotonic() < deadline:
-            for (
-                worker
-            ) in alive:  # again, because Python sleeps through a signal that comes just before a wait
+            # Again and again, because Python sleeps through a signal that comes just before a wait.
+            for worker in alive:
                 worker.terminate()
             alive[0].join(_REMINDER_SECONDS)
         for worker in alive:
@@ -162,6 +162,7 @@ class Jobs:
         settle_after_fork()
         if os.getppid() == 1:  # the explorer is process 1, and would not collect what this worker kills
             adopt_orphans()
+        threading.Thread(target=_end_with_parent, name="parent", daemon=True).start()  # with signals blocked
         with contextlib.suppress(KeyboardInterrupt):
             interrupt_once()
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
@@ -173,6 +174,15 @@ class Jobs:
                     except ExploreError as error:
                         pipe.send(error)
             _ignore_signals()  # the parent sends SIGTERM right after it has closed the pipe
+
+
+def _end_with_parent() -> None:
+    """Interrupt this worker if the explorer is killed, because the run in progress could take minutes."""
+    if parent := multiprocessing.parent_process():
+        parent.join()
+        while True:
+            os.kill(os.getpid(), signal.SIGTERM)
+            time.sleep(_REMINDER_SECONDS)
 
 
 def interrupt_once() -> None:

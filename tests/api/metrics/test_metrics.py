@@ -10,10 +10,11 @@ import trio
 from trio.testing import MockClock
 
 from etcdpb import rpc_pb2
-from rusd.environment import Environment
+from rusd.environment import Environment, system
 from tests.support import http
 from tests.support.cluster import Machine, running_cluster
 from tests.support.inprocess import Etcd, running
+from tests.support.systems import needs_psutil
 
 NAMES = Path(__file__).parent / "metrics.txt"
 USED = Path(__file__).parent / "dashboard.txt"
@@ -70,10 +71,13 @@ async def scrape_url(environment: Environment, url: str) -> Scrape:
     return Scrape(answer.body)
 
 
+@needs_psutil
 async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
     left_out = set(re.findall(r"^\| `(\w+)` \| [^|]+ \|$", PAGE.read_text(), re.MULTILINE))
     rows = [line.split(" | ") for line in NAMES.read_text().splitlines() if not line.startswith("#")]
     assert len(rows) == 131
+    if not system.HAS_PROC:
+        left_out |= {"process_network_receive_bytes_total", "process_network_transmit_bytes_total"}
     async with running() as etcd:
         await etcd.put(b"k", b"v")
         found = await scrape(etcd)
@@ -174,6 +178,7 @@ async def test_health_checks_are_counted() -> None:
     assert found.of("etcd_server_healthcheck", "livez", "serializable_read") == 1
 
 
+@needs_psutil
 async def test_each_metric_of_etcds_dashboard_and_alerts_exists(autojump_clock: MockClock) -> None:
     names = {name for name in USED.read_text().splitlines() if not name.startswith("#")}
     async with running_cluster("a", "b", "c", metrics="extensive") as cluster:

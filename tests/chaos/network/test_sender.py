@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import socket
+from unittest.mock import Mock
 
 import hpack
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.network.sender import HEAD_BYTES, PREFACE, Head, owner_of_port, read_head
+from chaos.network.sender import HEAD_BYTES, PREFACE, Head, knows_owners, owner_of_port, read_head
+from tests.support.systems import needs_psutil
 
 HTTP1 = (
     b"GET /raft/stream/message/8211f1d0f64f3269 HTTP/1.1\r\nHost: 127.0.0.1:2380\r\n"
@@ -78,9 +80,19 @@ def test_no_bytes_break_it(data: bytes) -> None:
     read_head(PREFACE + data)
 
 
+@needs_psutil
+@pytest.mark.usefixtures("each_system")
 def test_the_process_behind_a_connection_is_found() -> None:
+    assert knows_owners()
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert owner_of_port(port, {3: 2**22 + 1, 7: os.getpid()}) == 7
         assert owner_of_port(port, {3: 2**22 + 1}) is None
     assert owner_of_port(port, {7: os.getpid()}) is None
+
+
+@needs_psutil
+@pytest.mark.usefixtures("like_macos")
+def test_a_system_that_hides_the_sockets_of_processes_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("psutil.Process.net_connections", Mock(side_effect=PermissionError))
+    assert not knows_owners()
