@@ -246,12 +246,29 @@ def test_a_signal_leaves_no_process_and_no_folder(place, number, jobs):
 
 def test_a_test_that_fails_after_a_fault_is_listed_and_is_no_bug(place):
     suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo '  AssertionError: want 1'; exit 1; }"
-    done = explore(place, "--actor", suite, "--faults", "lost", "--report=page.html", "--junit=junit.xml")
-    assert done.returncode == 0
+    done = explore(
+        place, "--actor", suite, "--faults", "lost,late", "--report=page.html", "--junit=junit.xml"
+    )
+    assert (done.returncode, done.stdout.count("  a  | --- FAIL")) == (0, 1)
     for text in (done.stdout, *((place["cwd"] / name).read_text() for name in ("page.html", "junit.xml"))):
         assert "TestPut fails after [lost]" in text and "want 1" in text
     done = explore(place, "--actor", suite.replace("||", "&&"))
     assert done.stdout.startswith("a fails without any fault: the test TestPut has failed")
+
+
+def test_each_way_in_which_a_test_fails_is_listed(place):
+    suite = "etcdctl put k 1 || { echo '--- FAIL: TestPut (0s)'; echo got $(etcdctl get k | wc -l); exit 1; }"
+    output = explore(place, "--actor", suite, "--faults=lost,applied", "--depth=1").stdout
+    assert "| got 0" in output and "| got 2" in output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("second", "is_sender"), [("while sleep 0.1; do :; done", True), ("sleep 8; etcdctl watch j", False)]
+)
+def test_a_service_that_is_slow_to_start_is_no_source_of_requests(place, second, is_sender):
+    done = explore(place, "--service", "etcdctl watch k", "--service", second, "--depth=0", "--patience=1")
+    assert (done.returncode, "b makes no call" in done.stdout) == (0, is_sender)
 
 
 def test_a_written_baseline_makes_the_same_search_pass(place):

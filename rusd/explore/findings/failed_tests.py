@@ -5,6 +5,7 @@ They are no bugs, because few tests expect that etcd fails.  But some show a wro
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 
 import attrs
@@ -16,37 +17,44 @@ from rusd.explore.runs.outcome import Outcome
 from rusd.explore.schedules.coverage import count
 from rusd.explore.schedules.schedule import Plan
 
+_CHANGING = re.compile(r"\d+([.:]\d+)+|\w*\d\w*\d\w*\d\w*|\d+ ?ms|\S*/(rusd-|tmp)\w{8}")
+"""Times, ids and temporary folders.  Small numbers stay, because they tell lines and results apart."""
+
 
 @attrs.define
 class Listing:
-    """A test that has failed in so many ``runs`` with one ``kind`` of fault, and the first of them."""
+    """One way in which a test fails: its first run, and the ``kinds`` of faults in all its ``runs``."""
 
     test: str
-    kind: str
     faults: str
-    lines: list[str]
+    output: list[str]
+    hints: list[str]
     command: str
-    has_hints: bool
+    kinds: list[str] = attrs.Factory(list)
     runs: int = 0
 
-    @property
-    def title(self) -> str:
-        """One line that names the test and the fault."""
-        return f"{self.test} fails after {self.faults} ({count(self.runs, 'run')} with {self.kind})"
-
     def __str__(self) -> str:
-        return "\n".join([self.title, *(f"  {line}" for line in self.lines), f"Repeat it:  {self.command}"])
+        more = f", and in {count(self.runs - 1, 'more run')} ({', '.join(self.kinds)})" * (self.runs > 1)
+        lines = [f"  {line}" for line in (*self.output, *self.hints)]
+        return "\n".join(
+            [f"{self.test} fails after {self.faults}{more}", *lines, f"Repeat it:  {self.command}"]
+        )
 
 
 class FailedTests:
-    """Each test with each kind of fault once."""
+    """The different outputs of each test: at most ``most`` with a known mistake, and as many without.
 
-    def __init__(self) -> None:
-        self._listings: dict[tuple[str, str, str], Listing] = {}
+    So a wrong result is listed also if the same test has met etcd's error before.
+    """
+
+    def __init__(self, most: int = 5) -> None:
+        self._most = most
+        self._tests: dict[tuple[str, str], dict[tuple[str, bool], Listing]] = {}
 
     def __iter__(self) -> Iterator[Listing]:
         """Yield the listings.  Those with a known mistake come first, because they matter most."""
-        return iter(sorted(self._listings.values(), key=lambda each: (not each.has_hints, each.test)))
+        listings = [each for ways in self._tests.values() for each in ways.values()]
+        return iter(sorted(listings, key=lambda each: (not each.hints, each.test)))
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -58,26 +66,21 @@ class FailedTests:
         steps = [step for step in outcome.trace.steps if step.fault]
         if not steps or outcome.is_disturbed:
             return
-        kind = FORMS[steps[0].fault].name
+        kinds = [FORMS[step.fault].name for step in steps]
         faults = " and ".join(
-            f"[{FORMS[step.fault].name}]" + (f' at "{step.move.text}"' if step.move.text else "")
-            for step in steps
+            f"[{kind}]" + (f' at "{printable(step.move.text)}"' if step.move.text else "")
+            for kind, step in zip(kinds, steps, strict=True)
         )
-        hints = [printable(f"← {mistake.text} (rule {mistake.rule})") for mistake in outcome.mistakes]
+        hints = list(
+            dict.fromkeys(printable(f"← {each.text} (rule {each.rule})") for each in outcome.mistakes)
+        )
         for actor, tests in outcome.failed_tests.items():
             for test in tests:
-                known = self._listings.get(key := (actor, test.name, kind))
-                if known is None and steps[1:] and test.name in self.names:
-                    continue  # the other fault is enough, probably
-                if known is None or (hints and not known.has_hints):
-                    lines = [*output_lines(actor, test.output, most=len(test.output)), *dict.fromkeys(hints)]
-                    known = self._listings[key] = Listing(
-                        printable(test.name),
-                        kind,
-                        printable(faults),
-                        lines,
-                        command(plan.token),
-                        bool(hints),
-                        known.runs if known else 0,
-                    )
-                known.runs += 1
+                ways = self._tests.setdefault((actor, test.name), {})
+                way = _CHANGING.sub("", "\n".join(test.output)), bool(hints)
+                if way not in ways and sum(has_hints == way[1] for _, has_hints in ways) < self._most:
+                    output = output_lines(actor, test.output, most=len(test.output))
+                    ways[way] = Listing(printable(test.name), faults, output, hints, command(plan.token))
+                if listing := ways.get(way):
+                    listing.runs += 1
+                    listing.kinds = list(dict.fromkeys([*listing.kinds, *kinds]))

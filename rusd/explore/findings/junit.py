@@ -70,7 +70,7 @@ def _fill(case: Element, kind: str, result: Result) -> None:
     blocks = [
         *(f"{row.sign} {row.title}: {row.text}" for row in rows),
         *(f"{'Accepted: ' * (each in result.accepted)}{each}" for each in others),
-        *(str(listing) for listing in result.failed_tests if listing.kind == kind),
+        *(str(listing) for listing in result.failed_tests if kind in listing.kinds),
     ]
     if blocks:
         _add(case, "system-out", "\n\n".join(blocks))

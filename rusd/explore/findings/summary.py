@@ -29,11 +29,17 @@ def describe_result(result: Result) -> str:
 
 def routine_lines(result: Result) -> list[str]:
     """Return a sentence about the routine of each service."""
-    senders = [name for name in result.coverage.silent if result.routines and name not in result.routines]
     return [
         *(printable(f"{name} {routine}.") for name, routine in result.routines.items()),
-        *(f"{name} makes no call to etcd, so it counts as a source of requests." for name in senders),
+        *(
+            f"{name} makes no call to etcd, so it counts as a source of requests."
+            for name in _senders(result)
+        ),
     ]
+
+
+def _senders(result: Result) -> list[str]:
+    return [name for name in result.coverage.silent if result.routines and name not in result.routines]
 
 
 def is_told(result: Result, accepted: Finding) -> bool:
@@ -90,6 +96,8 @@ def score(result: Result) -> str:
 def last_line(result: Result, *, has_reasons: bool = True) -> str:
     """Return the verdict with the coverage.  With ``has_reasons``, it says why runs have no verdict."""
     coverage = result.coverage if has_reasons else attrs.evolve(result.coverage, doubt="", deviation="")
+    if not has_reasons:  # the lines above the table name them
+        coverage.silent = tuple(name for name in coverage.silent if name not in _senders(result))
     if result.findings or result.accepted:
         return f"{score(result)}: {coverage}"
     if result.has_judged_no_fault:

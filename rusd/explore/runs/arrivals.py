@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections import Counter
-from collections.abc import Callable, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Hashable, Sequence
 
 import attrs
 import trio
@@ -26,6 +26,8 @@ _ADDRESS = (
 )
 _MOST_FALSE_STARTS = 5
 """systemd gives up after so many too."""
+_NAPS = 3
+"""A sender wakes up again and again.  A program that is slow to start stays asleep, or stays awake."""
 _FALLBACK_SECONDS = 2.0
 """After a failed handshake, a client has so long to connect in another way."""
 _REJECTION = re.compile(r"rejected connection on client endpoint\W*(\{.*\})")
@@ -63,6 +65,7 @@ class Arrivals:
         self._connected_at: dict[str, float] = {}
         self._rejected_at: dict[str, float] = {}
         self._ended_at: dict[str, float] = {}
+        self._naps: defaultdict[str, set[Hashable]] = defaultdict(set)
         self._false_starts: Counter[str] = Counter()
         self._last_ends: dict[str, tuple[Ending, list[str]]] = {}
 
@@ -83,15 +86,18 @@ class Arrivals:
         """Return whether a service only sends requests to another one."""
         self._note_connections()
         habits, name = self._habits, party.name
-        if name in habits.callers or not party.is_service:
-            return False
+        if name in habits.callers or name in habits.senders or not party.is_service:
+            return name in habits.senders
         first_call = min(self._connected_at.values(), default=math.inf)
         since = max(first_call, self._ended_at.get(name, self._began))
         is_alive = party.is_live or (since < math.inf and party.actor.has_daemons())
         is_done = not is_alive and party.actor.ending is not None and party.actor.ending.error is None
-        has_waited = trio.current_time() - since >= self._limits.head_start
-        if since < math.inf and (is_done or (is_alive and has_waited)) and not self._rejection(party):
-            habits.senders.setdefault(name, party.is_live)
+        if (
+            since < math.inf
+            and (is_done or (is_alive and self._has_waited(party, since)))
+            and not self._rejection(party)
+        ):
+            habits.senders[name] = party.is_live
         return name in habits.senders
 
     def may_come(self, party: Party, *, is_pending: bool) -> bool:
@@ -169,6 +175,15 @@ class Arrivals:
                 self._connected_at[party.name] = trio.current_time()
                 self._habits.callers.add(party.name)
                 self._habits.senders.pop(party.name, None)
+
+    def _has_waited(self, party: Party, since: float) -> bool:
+        """Return whether a service has run without a call for too long to be still starting."""
+        now, patience, naps = trio.current_time(), self._limits.head_start, self._naps[party.name]
+        if now - since >= patience / 2 and len(naps) < _NAPS and (look := party.actor.look()) is not None:
+            naps.add(look)
+        is_last_chance = now - self._began >= self._limits.connect - 1
+        is_restless = len(naps) >= _NAPS or not party.actor.can_crash  # a thread can't be looked at
+        return now - since >= patience and (is_restless or is_last_chance)
 
     def _is_hopeless(self, party: Party) -> bool:
         """Return whether a service keeps failing, and nothing is under way that it may be waiting for."""
