@@ -275,6 +275,7 @@ def test_a_written_baseline_makes_the_same_search_pass(place):
     search = [*COUNTER, *IS_TWO, "--faults=none", "--depth=1"]
     done = explore(place, *search, "--write-baseline", "known")
     assert (done.returncode, done.stderr.splitlines()[-1]) == (0, "Added 1 bug to known.")
+    assert "--depth=1 --replay " in done.stdout
     done = explore(place, *search, "--baseline", "known")
     assert (done.returncode, done.stdout.splitlines()[0]) == (0, "Accepted by known:4: n is 1")
 

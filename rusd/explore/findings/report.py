@@ -20,7 +20,7 @@ from rusd.explore.findings.summary import (
     score,
     undecided_lines,
 )
-from rusd.explore.schedules.coverage import Coverage
+from rusd.explore.schedules.coverage import Coverage, count
 
 _SIGNS = {"✓": "pass", "✗": "bug", "!": "warn", "?": "warn", "-": "about"}
 _MOST_MARKED = 4
@@ -104,6 +104,8 @@ def _overview(result: Result) -> str:
     elif result.has_judged_no_fault or result.coverage.stopped_by in ("an interruption", "an error"):
         badge = '<b class="warn">NO VERDICT</b>'
     headline = score(result) if result.findings or result.accepted else "Nothing was found"
+    if result.failed_tests.names:
+        headline = f"{score(result)}, {count(len(result.failed_tests.names), 'failed test')}"
     rows = "".join(
         f'<tr class="{_SIGNS[row.sign]}"><td>{row.sign}</td><td>{escape(row.title)}</td>'
         f"<td>{escape(row.text)}</td></tr>"

@@ -35,6 +35,7 @@ from rusd.explore.schedules.coverage import count
 
 __all__ = ["main", "make_parser"]
 
+_NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline")
 _SHOWN_LINES = 20
 _LEAST_COMMAND_SECONDS = 60.0
 
@@ -177,9 +178,11 @@ def _headline(printed: Sequence[str]) -> str:
 
 
 def _replay_command(arguments: Sequence[str], token: str) -> str:
+    """Return the command that repeats a run.  It has no baseline, because that would accept its bug."""
     kept = [
         argument
         for before, argument in zip(("", *arguments), arguments, strict=False)
-        if "--replay" not in (before, argument.partition("=")[0])
+        if argument.partition("=")[0] not in _NOT_REPLAYED
+        and (before not in _NOT_REPLAYED or argument.startswith("-"))
     ]
     return shlex.join(["rusd", "explore", *kept, "--replay", token])
