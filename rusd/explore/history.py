@@ -146,6 +146,14 @@ class Holding(Record):
 
 
 @attrs.frozen
+class Unanswered(Record):
+    """A ``call`` whose client still waits at the end of a silence of etcd, after so many ``seconds``."""
+
+    call: SeenCall
+    seconds: float
+
+
+@attrs.frozen
 class Wait(Record):
     """An actor that has been waiting for too long.
 

@@ -5,11 +5,18 @@ from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.methods import RENEWAL
 from rusd.control.timeline import Entry
 from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Start, Strike
+from rusd.explore.rules.routines import Activity, Routine
 
 
 def keys(text):
     """Return one key, or a prefix for text that ends with a star."""
     return KeyRange.of_prefix(text[:-1].encode()) if text.endswith("*") else KeyRange(text.encode())
+
+
+def routine(watch="", keep="", **fields):
+    """Return a routine that watches one range, keeps one key, or both."""
+    pairs = (("watch", watch), ("keep", keep))
+    return Routine(tuple(Activity(verb, keys(text)) for verb, text in pairs if text), **fields)
 
 
 class Play:
@@ -45,9 +52,9 @@ class Play:
         self.revision += 1
         return [Change(actor, key.encode(), self.revision, is_deletion, lease)]
 
-    def get(self, actor, text):
+    def get(self, actor, text, **named):
         request = rpc_pb2.RangeRequest(key=keys(text).key, range_end=keys(text).end)
-        return self.call(actor, "KV/Range", request, rpc_pb2.RangeResponse())
+        return self.call(actor, "KV/Range", request, None if named else rpc_pb2.RangeResponse(), **named)
 
     def put(self, actor, key, value="", lease=0, **named):
         request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode(), lease=lease)

@@ -17,7 +17,7 @@ from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.judge import Episode
-from rusd.explore.runs.outcome import Mode, Outcome
+from rusd.explore.runs.outcome import Outcome
 from rusd.explore.runs.supervisor import Supervisor
 from rusd.explore.runs.waiting import Habits, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import Step, Trace
@@ -108,14 +108,6 @@ def test_calls_do_not_go_on_for_ever(party, steps, state):
         assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is State.READY
         waiting.note_move(CALL, "", 0)
     assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is state
-
-
-def test_a_long_look_at_a_service_ends_although_it_keeps_asking_for_progress():
-    limits = Mode(is_long=True).limits(12, has_check=True, retries_check=False, has_actors=True)
-    waiting = Waiting([actor(is_service=True, awaited=["k"])], limits, Habits(), {})
-    for now, state in ((0, State.BLOCKED), (5, State.BLOCKED), (10, State.IDLE)):
-        waiting.note_move(Move("a.event.1", "a", Kind.EVENT), "", now)
-        assert waiting.decide(asleep_for(4), [], now + 4, is_missing=False) is state
 
 
 # -- the supervisor

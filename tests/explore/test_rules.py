@@ -12,16 +12,11 @@ from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.harm import data_of, judge_data
 from rusd.explore.rules.leaders import two_leaders
 from rusd.explore.rules.mistakes import MistakeReader, find_mistakes, missed_events
-from rusd.explore.rules.recovery import (
-    Routine,
-    have_own_routines,
-    keeps_exiting,
-    missing_routines,
-    routines_of,
-)
+from rusd.explore.rules.recovery import keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, missing_backoff
+from rusd.explore.rules.routines import have_own_routines, routines_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
-from tests.explore.histories import Play, keys
+from tests.explore.histories import Play, keys, routine
 
 TRACEBACK = "Traceback (most recent call last):"
 
@@ -185,9 +180,9 @@ def lacks(play, **routines):
     return [(each.failure.brief, each.failure.is_warning) for each in found if each.failure]
 
 
-WATCHER = Routine(awaits=(keys("jobs/*"),))
-LEADER = Routine(keys=(b"leader",))
-STANDBY = Routine(awaits=(keys("leader"),))
+WATCHER = routine(watch="jobs/*")
+LEADER = routine(keep="leader")
+STANDBY = routine(watch="leader")
 
 
 def test_the_routine_is_what_a_running_service_holds_in_the_end():
@@ -232,7 +227,7 @@ def test_a_key_that_is_gone_needs_no_watch():
 
 
 def test_a_key_with_an_id_that_an_earlier_fault_has_deleted_excuses_no_watch():
-    play, waiter = Play("a"), Routine(awaits=(keys("queue/694d9a1b2c3d4e5f"),))
+    play, waiter = Play("a"), routine(watch="queue/694d9a1b2c3d4e5f")
     play.expire("a", 7, "queue/694d9a1b2c3d4e60")
     play.strike("a", "compact")
     assert not lacks(play, a=waiter)
@@ -258,15 +253,15 @@ def test_a_key_with_a_lease_that_is_never_renewed_may_expire_although_another_le
     play.grant("a", 7)
     play.grant("a", 8)
     play.renew("a", 8)
+    play.hold("a", leader=7, node=8)
+    routines = routines_of(play.history)
+    play.hold("a")
     play.strike("a", "expire")
     play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
     play.add(Incident, "a", "", "", play.change("a", "node", is_deletion=True, lease=8))
-    found = [
-        each.failure for each in missing_routines(play.history, {"a": Routine(keys=(b"leader", b"node"))})
-    ]
-    assert [(each.brief, each.is_warning, each.expiring_keys) for each in found] == [
-        ("never writes node again", False, ()),
-        ("never writes leader again, and never renews its lease", True, (b"leader",)),
+    assert lacks(play, a=routines["a"]) == [
+        ("never writes node again", False),
+        ("never writes leader again, and never renews its lease", True),
     ]
 
 
@@ -284,7 +279,7 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
     [
         ("abab", "", True),
         ("abab", "b writes anyway", False),
-        ("abab", "a has no lease", False),
+        ("abab", "a has no lease", True),
         ("abab", "they compare", False),
         ("abab", "they watch each other", False),
         ("ab-ab-ab", "", False),
@@ -295,9 +290,9 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
 def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change, fails):
     work = frozenset([b"work"])
     routines = {
-        "a": Routine((keys("second"),) * ("each other" in change), (b"first",), writes=work),
-        "b": Routine(
-            (keys("first"),), (b"second",), writes=work if change == "b writes anyway" else frozenset()
+        "a": routine(watch="second" * ("each other" in change), keep="first", writes=work),
+        "b": routine(
+            watch="first", keep="second", writes=work if change == "b writes anyway" else frozenset()
         ),
     }
     play = Play("ab", pace=1)
@@ -337,15 +332,11 @@ def test_a_leased_key_must_come_back_unless_a_standby_takes_over():
     assert not have_own_routines(play.history, {"a": LEADER, "b": STANDBY})
 
 
-def test_a_key_whose_lease_is_never_renewed_only_warns():
-    assert lacks(leader_without_lease(renews=False), a=LEADER)[0][1]
-
-
 @pytest.mark.parametrize("renews", [True, False])
 def test_a_key_that_is_meant_to_expire_need_not_be_written_after_a_restart(renews):
     play = Play("a")
     play.strike("a", "crash")
-    assert len(lacks(play, a=Routine(keys=(b"events/1",), renews=renews))) == renews
+    assert len(lacks(play, a=routine(keep="events/1", renews=renews))) == renews
 
 
 @pytest.mark.parametrize(
@@ -376,14 +367,14 @@ def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
     assert (suspicion.failure, "shorter lease" in suspicion.doubt) == (None, True)
 
 
-def test_a_lease_that_is_not_renewed_after_its_stream_has_broken_expires():
+def test_a_run_waits_for_the_next_renewal_until_the_lease_has_run_out():
     play = Play("a")
     play.grant("a", 7)
     play.renew("a", 7)
     play.hold("a", leader=7)
     play.strike("a", "break-renewals")
     (suspicion,) = missing_routines(play.history, {"a": LEADER})
-    assert (suspicion.leases, suspicion.since) == ((7,), play.now + 10)
+    assert (suspicion.failure, suspicion.since > play.now + 10) == (None, True)
     play.renew("a", 7)
     assert not list(missing_routines(play.history, {"a": LEADER}))
 

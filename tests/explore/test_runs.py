@@ -212,7 +212,7 @@ def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
 
 
 def test_runs_in_which_the_program_does_not_repeat_itself_are_shown():
-    keys = itertools.cycle("xyz")
+    keys = ("x" + "/x" * number for number in itertools.count())
     coverage = explore(lambda etcd: etcd.explore(lambda a: put(a, next(keys), 1), faults=["lost"], depth=1))
     assert str(coverage).endswith('a did not come to "put x", so in 1 run the program did not repeat itself')
     assert [token.partition("=")[2] for token, _ in coverage.undecided] == ["lost"]

@@ -98,8 +98,9 @@ def test_a_service_must_come_back_to_its_watch(after_error, faults, expected):
 def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     service, faults = follower("sleep"), "lost,expire,break-watch"
     result = result_of(services=[service], faults=faults)
-    assert re.sub(r"within [\d.]+", "within X", describe_result(result)).splitlines()[:5] == [
+    assert re.sub(r"within [\d.]+", "within X", describe_result(result)).splitlines()[:6] == [
         "a watches k.",
+        "That is from 1 s without faults. What comes later was not tested.",
         "",
         "  ✓ a call times out    1 place, recovers within X s, is started again",
         "  - its lease expires   not tried, because it has no lease",
@@ -332,7 +333,7 @@ def test_a_service_that_fails_before_its_first_call_is_started_again():
             raise OSError("the database is not up yet")
         list(watch(address, "k"))
 
-    assert (verdicts(result_of(services=[serve], depth=0)), len(lives)) == ([], 3)
+    assert (verdicts(result_of(services=[serve], depth=0)), len(lives)) == ([], 3 + 1)  # the control run
 
 
 def test_a_service_that_never_connects_is_no_finding():

@@ -5,50 +5,40 @@ from __future__ import annotations
 import contextlib
 import itertools
 import math
-from collections.abc import Callable, Collection
-from typing import NamedTuple, Protocol
+import time
+from collections.abc import Callable
+from typing import NamedTuple
 
 import attrs
 
 import rusd
-from rusd.control.calls import KeyRange
+from rusd.explore.findings.control import Control, Play, Running
+from rusd.explore.findings.shrinking import shrink
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import Data, judge_data, view
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.rules.recovery import EXITS
-from rusd.explore.runs.judge import Reference
-from rusd.explore.runs.outcome import CONFIRMATION, TIME_IS_UP, Mode, Outcome
+from rusd.explore.runs.outcome import CONFIRMATION, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
-Play = Callable[[Plan, Mode], Outcome]
-"""Makes one run."""
-
 CAREFUL = Mode(tells=True, waits_for_actors=True, waits_for_services=True, confirms="missed-events")
 """For a run that may show any failure."""
+
+UNSETTLED = "it is not clear whether"
 
 TRIES = 3
 REPEATS = 2
 
 LOOPING_RULES = ("no-recovery", "endless-retry")
 """A service that retries for ever does not recover either, so a short run may show one for the other."""
-_SLOW_RULES = (*LOOPING_RULES, "missed-events", "two-leaders")
+_SLOW_RULES = (*LOOPING_RULES, "missed-events", "two-leaders", "no-timeout")
 """A run that confirms one of these takes long."""
 _HANGS = ("hang", "waits-for-peer")
 _MOST_TURNS = 24
 _MOST_DATA = 1000
-
-
-class Running(Protocol):
-    """A run that is made in the background."""
-
-    def wait(self, seconds: float) -> bool:
-        """Return whether the run has ended, as soon as it has, or after so many seconds."""
-
-    def outcome(self) -> Outcome:
-        """Wait for the end of the run, and return what has come of it."""
 
 
 class Case(NamedTuple):
@@ -68,87 +58,92 @@ class Case(NamedTuple):
 class Confirmation:
     """Makes the further runs for failures.  It also learns in :attr:`mode` how long the search must wait."""
 
-    def __init__(self, play: Play, note: Callable[[str], None]) -> None:
-        self.mode = Mode()
-        """The mode for the runs of the search."""
-        self.is_steady = False
-        """Whether a long run has shown that the services keep their routines."""
+    def __init__(self, play: Play, control: Control, note: Callable[[str], None]) -> None:
+        self._mode = Mode(settles=True)
         self._play = play
+        self._control = control
         self._note = note
         self._begun: dict[Plan, Running] = {}
         self._simplified: dict[Plan, Case] = {}
-        self._has_long_run = False
+        self._passed: set[Plan] = set()
         self._base: Outcome | None = None
         self._undisturbed: list[Data] = []
         self._serial: list[Data | None] | None = None
 
+    @property
+    def mode(self) -> Mode:
+        """The mode for the runs of the search."""
+        return self.informed(self._mode)
+
+    def informed(self, mode: Mode) -> Mode:
+        """Return ``mode`` with what is known about the program."""
+        control, by_clock = self._control, self._mode.leases_by_clock
+        return attrs.evolve(mode, reference=control.reference, masks=control.masks, leases_by_clock=by_clock)
+
+    def set_deadline(self, deadline: float) -> None:
+        """Let the runs of the search end at this monotonic time."""
+        self._mode = attrs.evolve(self._mode, deadline=deadline)
+
     def take_base(self, outcome: Outcome) -> None:
         """Take note of the run without departures."""
         self._base = outcome
-        self.mode = attrs.evolve(self.mode, reference=outcome.reference or Reference())
+        self._control.take_base(outcome)
+
+    def take_passed(self, plan: Plan) -> None:
+        """Take note of a schedule that has passed, so that shrinking need not try it."""
+        self._passed.add(plan)
 
     def take_data(self, data: Data) -> None:
         """Take note of the data after a run without faults."""
         if data not in self._undisturbed and len(self._undisturbed) < _MOST_DATA:
             self._undisturbed.append(data)
 
-    def careful(self, failure: Failure, patience: float, patiences: float = CONFIRMATION) -> Mode:
-        """Return the mode for a run that confirms or refutes ``failure``."""
+    def careful(self, failure: Failure) -> Mode:
+        """Return the mode for a run that confirms or refutes ``failure``, however late it is."""
         return attrs.evolve(
             self.mode,
             tells=True,
             waits_for_actors=True,
             waits_for_services=failure.kind == "check",
             confirms=failure.kind,
-            patiences=patiences,
-            deadline=self.mode.deadline + patience,
+            deadline=math.inf,
         )
 
     # -- failures
 
-    def simplified(self, case: Case) -> Case:
-        """Return the case without its first fault, if that has only made a service read and watch again."""
-        plan, failure = case.plan, case.outcome.failure
-        shape = [each.is_at_rest for each in plan.departures]
-        if failure is None or failure.kind != "missed-events" or shape != [True, False]:
-            return case
-        if plan not in self._simplified:
-            alone = Plan((plan.departures[1].shifted(-1),), timers=plan.timers)
-            outcome = self._play(alone, self.mode)
-            is_enough = fails_alike(outcome, failure) and outcome.has_departed
-            self._simplified[plan] = Case(alone, outcome) if is_enough else case
-        return self._simplified[plan]
+    def with_leases_by_clock(self, case: Case) -> Outcome | None:
+        """Return a run that passes if its leases end as on a plain etcd.  All later runs are made so."""
+        plan, outcome = case
+        is_undisturbed = outcome.has_leases and not any(each.fault for each in plan.departures)
+        if not is_undisturbed or self._mode.leases_by_clock or not outcome.failure:
+            return None
+        if outcome.failure.kind in (*_HANGS, *_SLOW_RULES):
+            return None
+        again = self._play(plan, attrs.evolve(self.careful(outcome.failure), leases_by_clock=True))
+        if again.failure is not None or again.doubt or not again.has_departed:
+            return None
+        if not fails_alike(self._play(plan, self.careful(outcome.failure)), outcome.failure):
+            return None  # it passes or fails by chance
+        self._mode = attrs.evolve(self._mode, leases_by_clock=True, waits_for_actors=True)
+        return again
 
-    def begin(self, case: Case, start: Callable[[Plan, Mode], Running]) -> Running:
-        """Start the run that :meth:`rerun` will need for the failure of ``case``, and return at once."""
-        case = self.simplified(case)
-        failure = case.outcome.failure
-        assert failure is not None
-        if failure.kind == "two-leaders":
-            self.check_routines(needs_writes=True)
-        before = self._awaited_parts()
-        running = start(case.pinned, self.careful(failure, case.outcome.options.patience))
-        if failure.kind == "no-recovery":
-            self._check_routines_beside(running)
-        if before == self._awaited_parts():  # else it waits for something that a service gives up by itself
-            self._begun[case.plan] = running
+    def simplified(self, case: Case, failure: Failure) -> Case:
+        """Return the case without the departures that a slow suspicion does not need."""
+        if failure.kind not in _SLOW_RULES:
+            return case
+        if case.plan not in self._simplified:
+            self._simplified[case.plan] = self.shrink(case, failure)
+        return self._simplified[case.plan]
+
+    def begin(self, case: Case, failure: Failure, start: Callable[[Plan, Mode], Running]) -> Running:
+        """Start the run that :meth:`rerun` will need for ``failure``, and return at once."""
+        case = self.simplified(case, failure)
+        running = self._begun[case.plan] = start(case.pinned, self.careful(failure))
         return running
 
-    def _awaited_parts(self) -> dict[str, tuple[tuple[KeyRange, ...], tuple[bytes, ...]]]:
-        routines = self.mode.reference.routines if self.mode.reference else {}
-        return {name: (each.awaits, each.keys) for name, each in routines.items()}
-
-    def _check_routines_beside(self, running: Running) -> None:
-        """Check the routines at once.  If they seem smaller, the other copy may be why, so do it again."""
-        mode, before, was_steady = self.mode, self._awaited_parts(), self.is_steady
-        with contextlib.suppress(ExploreError):
-            self.check_routines()
-            if before == self._awaited_parts():
-                return
-        with contextlib.suppress(ExploreError):
-            running.outcome()
-        self.mode, self.is_steady, self._has_long_run = mode, was_steady, False
-        self.check_routines()
+    def is_too_late(self, plan: Plan) -> bool:
+        """Return whether the time of the search is up, and no run is under way that confirms ``plan``."""
+        return plan not in self._begun and time.monotonic() >= self._mode.deadline
 
     def _take_begun(self, plan: Plan) -> Outcome | None:
         """Return what has come of the run from :meth:`begin`, unless the search may have disturbed it."""
@@ -158,51 +153,61 @@ class Confirmation:
                 return outcome
         return None
 
-    def rerun(self, case: Case, failure: Failure, patiences: float = CONFIRMATION) -> Outcome:
-        """Run a case again with long waits.  A result without a failure refutes a suspicion."""
-        patience = case.outcome.options.patience
-        if failure.kind in ("no-recovery", "two-leaders"):
-            self.check_routines(needs_writes=failure.kind == "two-leaders")
+    def controlled(self, outcome: Outcome, again: Callable[[], Outcome]) -> Outcome:
+        """Return a run whose findings a control run bears out.  If that knows better, play ``again``."""
         for _ in range(TRIES):
-            mode = self.careful(failure, patience, patiences)
-            outcome = self._take_begun(case.plan) or self._play(case.pinned, mode)
-            if outcome.fails or outcome.overrun.startswith(TIME_IS_UP):
+            found = [each for each in (outcome.failure, *outcome.warnings) if each is not None]
+            verdicts = list(map(self._control.bears_out, found))
+            if all(verdicts):
+                return outcome
+            if None in verdicts:
+                break
+            outcome = again()
+        doubt = f"{UNSETTLED} {found[0].headline}, because the runs without faults differ or end early"
+        return attrs.evolve(outcome, failure=None, episodes=(), overrun=doubt)
+
+    def rerun(self, case: Case, failure: Failure) -> Outcome:
+        """Run a case again with long waits.  A result without a failure refutes a suspicion."""
+
+        def play() -> Outcome:
+            return self._take_begun(case.plan) or self._play(case.pinned, self.careful(failure))
+
+        for _ in range(TRIES):
+            outcome = self.controlled(play(), play)
+            if outcome.fails or outcome.overrun.startswith(UNSETTLED) or shows(outcome, failure):
                 break
             is_refuted = case.outcome.is_suspicion or case.outcome.failure is None
             if (
                 outcome.failure is None and outcome.has_departed and is_refuted
             ):  # the search was too impatient
-                seconds = min(1.5 * outcome.longest_wait, CONFIRMATION * patience)
-                self.mode = attrs.evolve(
-                    self.mode,
-                    waits_for_actors=self.mode.waits_for_actors or failure.kind in _HANGS,
-                    grace={
-                        **self.mode.grace,
-                        failure.kind: max(seconds, self.mode.grace.get(failure.kind, 0)),
-                    },
+                seconds = min(1.5 * outcome.longest_wait, CONFIRMATION * outcome.options.patience)
+                grace = {failure.kind: max(seconds, self._mode.grace.get(failure.kind, 0))}
+                self._mode = attrs.evolve(
+                    self._mode,
+                    waits_for_actors=self._mode.waits_for_actors or failure.kind in _HANGS,
+                    grace={**self._mode.grace, **(grace if self._control.agrees_with(failure) else {})},
                 )
                 break
         return outcome
 
-    def shrink(self, case: Case, passed: Collection[Plan]) -> Case:
-        """Leave out each departure without which the run still fails.  Plans in ``passed`` are not tried."""
-        failure, smallest = case.outcome.failure, case
-        assert failure is not None
-        for departure in reversed(case.plan.departures):
-            rest = tuple(each for each in smallest.plan.departures if each != departure)
-            if (
-                rest
-                and not departure.is_at_rest
-                and (plan := Plan(rest, timers=case.plan.timers)) not in passed
-            ):
-                self._note("shrinking")
-                outcome = self._play(plan, self.mode)
-                if fails_alike(outcome, failure) and outcome.has_departed:
-                    smallest = Case(plan, outcome)
-        if smallest is case:
-            return case
-        outcome = self._play(smallest.pinned, self.careful(failure, case.outcome.options.patience))
-        return Case(smallest.plan, outcome) if fails_alike(outcome, failure) else case
+    def hurried(self, plan: Plan, failure: Failure) -> Case | None:
+        """Return a run with the short waits of the search, if it follows ``plan`` and shows ``failure``."""
+        outcome = self._play(plan, attrs.evolve(self.mode, deadline=math.inf))
+        return Case(plan, outcome) if outcome.has_departed and shows(outcome, failure) else None
+
+    def shrink(self, case: Case, failure: Failure) -> Case:
+        """Leave out each departure without which a hurried run still shows ``failure``."""
+        smallest = case
+
+        def still_fails(plan: Plan) -> bool:
+            nonlocal smallest
+            self._note("shrinking")
+            found = None if plan in self._passed else self.hurried(plan, failure)
+            smallest = found or smallest
+            return found is not None
+
+        shrink(case.plan, still_fails)
+        return smallest
 
     def repeat(self, case: Case) -> int:
         """Return in how many of some more runs the failure comes again."""
@@ -215,11 +220,18 @@ class Confirmation:
         return sum(fails_alike(self._play(case.pinned, mode), failure) for _ in range(REPEATS))
 
     def try_on_etcd(self, case: Case, failure: Failure) -> tuple[bool | None, str]:
-        """Return whether a real etcd shows the failure too, and a sentence about that."""
+        """Return whether a real etcd shows the failure too, and a sentence that says what was repeated."""
         self._note("replaying on etcd")
+        has_faults = any(each.fault for each in case.plan.departures)
         # The run on rusd has already shown that no timer of the program ends a hang.
-        mode = Mode(
-            waits_for_services=True, on_etcd=True, grace=self.mode.grace, reference=self.mode.reference
+        is_slow = failure.kind in _SLOW_RULES
+        mode = self.careful(failure) if is_slow else Mode(waits_for_services=True, grace=self._mode.grace)
+        mode = attrs.evolve(self.informed(mode), on_etcd=True)
+        mode = attrs.evolve(mode, leases_by_clock=mode.leases_by_clock or not has_faults)
+        setting = (
+            "behind a proxy that has caused these faults and has ordered the calls"
+            if has_faults
+            else "behind a proxy that has put the calls in this order"
         )
         for _ in range(TRIES):
             try:
@@ -229,44 +241,14 @@ class Confirmation:
             if not outcome.on_etcd:
                 return None, "It was not replayed on a real etcd, because the test makes its own server."
             is_same_data = bool(case.outcome.mistakes) and outcome.data == case.outcome.data
-            is_alike = fails_alike(outcome, failure) or (case.outcome.failure is None and is_same_data)
+            is_alike = shows(outcome, failure) or (case.outcome.failure is None and is_same_data)
             if is_alike and outcome.has_departed:
-                return True, "It fails on a real etcd too."
+                return True, f"The same happens on a real etcd, {setting}."
         return (
             False,
-            "It does NOT fail on a real etcd. If the program does not depend on timing, report this.",
+            f"It does NOT happen on a real etcd, {setting}. If the program does not depend on timing, "
+            "report this.",
         )
-
-    def check_routines(self, *, needs_writes: bool = False) -> None:
-        """Remove the watches and keys from the routines that a service gives up by itself.
-
-        With ``needs_writes``, a long run with faults is not enough, because they change who writes what.
-        """
-        reference = self.mode.reference
-        if (
-            (self._has_long_run if needs_writes else self.is_steady)
-            or reference is None
-            or not any(each.awaits or each.keys for each in reference.routines.values())
-        ):
-            return
-        self.is_steady = self._has_long_run = True
-        self._note("making sure of the routines")
-        later = self._play(Plan(), attrs.evolve(self.mode, is_long=True, deadline=math.inf)).reference
-        routines = later.routines if later else {}
-        shared = {
-            name: each.shared_with(routines[name])
-            for name, each in reference.routines.items()
-            if name in routines
-        }
-        self.mode = attrs.evolve(self.mode, reference=attrs.evolve(reference, routines=shared))
-
-    def forget_keys(self, service: str, keys: Collection[bytes]) -> None:
-        """Do not wait for these keys of a service again, because it never renews their leases."""
-        if (reference := self.mode.reference) is not None and service in reference.routines:
-            routine = reference.routines[service]
-            rest = tuple(key for key in routine.keys if key not in keys)
-            routines = {**reference.routines, service: attrs.evolve(routine, keys=rest)}
-            self.mode = attrs.evolve(self.mode, reference=attrs.evolve(reference, routines=routines))
 
     # -- harm to the data
 
@@ -289,11 +271,8 @@ class Confirmation:
     def is_stable(self, mistake: Mistake, *runs: Outcome) -> bool:
         """Return whether the keys of a mistake hold no ids or times: in ``runs``, and without departures."""
         is_long = self._base is not None and mistake.actor in self._base.services  # it may write by the clock
-        base, again = (
-            self._base,
-            self._play(Plan(), attrs.evolve(self.mode, is_long=is_long, deadline=math.inf)),
-        )
-        pairs = (runs, (base, again))
+        mode = attrs.evolve(self.mode, observes=runs[0].options.patience * is_long, deadline=math.inf)
+        pairs = (runs, (self._base, self._play(Plan(), mode)))
         return all(
             len(
                 {each and each.data is not None and view(mistake, each.data) for each in pair} - {False, None}
@@ -324,6 +303,13 @@ def may_overlap(failure: Failure) -> bool:
     That is worth it for the slow ones.  But a service that exits may have met a lock of its other copy.
     """
     return failure.kind in _SLOW_RULES and not failure.place.endswith(EXITS)
+
+
+def shows(outcome: Outcome, failure: Failure) -> bool:
+    """Return whether a run has the same failure or warning."""
+    if failure.is_warning:
+        return any(each.signature == failure.signature for each in outcome.warnings)
+    return fails_alike(outcome, failure)
 
 
 def fails_alike(outcome: Outcome, failure: Failure) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Protocol
 
@@ -9,7 +10,18 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.findings.confirmation import CAREFUL, LOOPING_RULES, REPEATS, Case, Confirmation, Play
+from rusd.explore.findings.confirmation import (
+    CAREFUL,
+    LOOPING_RULES,
+    REPEATS,
+    UNSETTLED,
+    Case,
+    Confirmation,
+    fails_alike,
+    may_overlap,
+    shows,
+)
+from rusd.explore.findings.control import Control, Play
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding
 from rusd.explore.options import Options
@@ -22,6 +34,9 @@ from rusd.explore.schedules.survey import Survey
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
 _NOT_AGAIN = "a failure did not come again: "
+_LEAST_SECONDS = 0.01
+_RULES_WITH_MEMORY = ("events-twice", "leak")
+"""These warnings may need the faults before the last one."""
 
 
 class Listener(Protocol):
@@ -64,7 +79,8 @@ class Examiner:
         command: Callable[[str], str],
         has_etcd: bool,
     ) -> None:
-        self.confirmation = Confirmation(play, listener.show)
+        self.control = Control(play, listener.show, options.patience)
+        self.confirmation = Confirmation(play, self.control, listener.show)
         self._result = result
         self._options = options
         self._play = play
@@ -72,7 +88,7 @@ class Examiner:
         self._command = command
         self._has_etcd = has_etcd
         self._usual_hints: frozenset[str] = frozenset()  # which an undisturbed run has too
-        self._passed: set[Plan] = set()  # with one fault at an idle service
+        self._has_table = False
         self._doubted: set[tuple[str, str]] = set()  # the warnings that did not come again
 
     def begin(self, first: Outcome) -> None:
@@ -80,34 +96,73 @@ class Examiner:
         self.confirmation.take_base(first)
         self._usual_hints = frozenset() if first.fails else first.hints
         self._result.allowed_faults = self._options.faults
-        if not first.has_check and first.reference is not None:
-            self._result.routines = first.reference.routines
+        self._has_table = not first.has_check and first.reference is not None
+        self.review_control()
+
+    def observe(self, seconds: float = 0.0) -> None:
+        """Make the first control run, which lasts so many ``seconds``, or the usual time."""
+        left = self.confirmation.mode.deadline - time.monotonic()
+        self.control.observe(max(min(self._options.patience, left / 3), _LEAST_SECONDS))
+        self.control.observe(seconds)
+
+    def review_control(self) -> None:
+        """Take note of the latest control run, and report what has gone wrong in it."""
+        control, result = self.control, self._result
+        self._show_routines()
+        outcome, control.last = control.last, None
+        if outcome is None:
+            return
+        plan = Plan(observed=outcome.observed)
+        leaks = [each for each in outcome.warnings if each.kind == "leak"]
+        for failure in leaks if outcome.failure is None else [outcome.failure]:
+            if result.find(failure, plan, frozenset()) is None:
+                self._report(Case(plan, outcome), failure, "the control run")
+
+    def _show_routines(self) -> None:
+        if self._has_table and (reference := self.control.reference) is not None:
+            self._result.routines = {name: str(each) for name, each in reference.routines.items()}
+            self._result.observed = self.control.seconds
 
     def complete(self, case: Case) -> Case:
-        """Return a case that was the first run, after a run without departures if a rule needs that."""
+        """Return a case that was the first run, after the runs without departures that the rules need."""
         plan, outcome = case
+        confirmation, deadline = self.confirmation, self.confirmation.mode.deadline
+        if (passing := confirmation.with_leases_by_clock(case)) is not None:
+            return Case(plan, passing)
         is_open = outcome.failure is None or outcome.failure.kind == "waits-for-peer"
-        if not is_open or not (outcome.has_services or outcome.failure or outcome.mistakes):
+        has_question = outcome.has_services or outcome.failure or outcome.mistakes or not outcome.has_departed
+        if outcome.has_departed and not (is_open and has_question) and not self._is_of_service(outcome):
             return case
-        deadline = self.confirmation.mode.deadline
         base = self._play(Plan(timers=plan.timers), Mode(deadline=deadline)) if plan.departures else outcome
         if base.overrun.startswith(TIME_IS_UP):
             return Case(plan, base)
-        self.confirmation.take_base(base)
+        confirmation.take_base(base)
         if base.data is not None:
-            self.confirmation.take_data(base.data)
-        if plan.departures and (outcome.has_services or outcome.failure):
-            self.confirmation.check_routines()
-            mode = attrs.evolve(CAREFUL, reference=self.confirmation.mode.reference, deadline=deadline)
-            return Case(plan, self._play(plan, mode))
-        return case
+            confirmation.take_data(base.data)
+        if outcome.has_services and (not outcome.has_check or plan.observed):
+            self.observe(plan.observed)
+        has_names = not outcome.has_departed and self.control.compare_starts()
+        if not (has_names or outcome.has_services or (plan.departures and outcome.failure)):
+            return case
+
+        def play() -> Outcome:
+            return self._play(plan, attrs.evolve(confirmation.informed(CAREFUL), deadline=deadline))
+
+        return Case(plan, confirmation.controlled(play(), play))
+
+    @staticmethod
+    def _is_of_service(outcome: Outcome) -> bool:
+        """Return whether a run has failed by a rule that only a control run can confirm."""
+        return (
+            outcome.has_services and outcome.failure is not None and outcome.failure.kind == "missed-events"
+        )
 
     def report_known(self, case: Case, origin: str, repeats: int) -> None:
         """Report what a careful run has shown whose schedule did not come from the search."""
         plan, outcome = case
         self._result.failed_tests.note(plan, outcome, self._command)
-        for warning in outcome.warnings:
-            self._report(case, warning, origin)
+        self.review_control()
+        self._examine_warnings(case, None, origin)
         if outcome.fails and outcome.failure is not None:
             self._report(case, outcome.failure, origin, repeats=repeats)
         else:
@@ -116,8 +171,20 @@ class Examiner:
     def is_known(self, case: Case) -> bool:
         """Return whether the failure of a run has the cause of an earlier finding."""
         plan, outcome = case
-        assert outcome.failure is not None
-        return self._result.find(outcome.failure, plan, outcome.hints - self._usual_hints) is not None
+        failure = outcome.failure
+        return bool(failure and self._result.find(failure, plan, outcome.hints - self._usual_hints))
+
+    def to_confirm(self, case: Case) -> Failure | None:
+        """Return the failure or warning of a run that takes a further run to judge, if any."""
+        plan, outcome = case
+        if (failure := outcome.failure) is None:
+            slow = [each for each in outcome.warnings if each.kind == "no-timeout" and not outcome.doubt]
+            new = [each for each in slow if each.signature not in self._doubted]
+            return next((each for each in new if not self._result.find(each, plan, frozenset())), None)
+        needs_mark = (
+            outcome.is_suspicion and not outcome.is_disturbed and self._result.lacks_mark(failure, plan)
+        )
+        return failure if needs_mark or not self.is_known(case) else None
 
     def assess(self, case: Case, tour: Plan | None, search: Search | Survey) -> None:
         """Give a run its verdict, and tell ``search``.  Raises :class:`StopSearchError`."""
@@ -137,13 +204,16 @@ class Examiner:
             else:
                 verdict = _Verdict(outcome, self._examine_data(case, origin), outcome.doubt)
             if not verdict.doubt and not verdict.has_failed:
-                self._examine_warnings(Case(plan, verdict.outcome), origin)
+                verdict = self._examine_warnings(Case(plan, verdict.outcome), tour, origin) or verdict
+            self.review_control()
         except StopSearchError:
             self._record(plan, attrs.evolve(verdict, has_failed=True), search)
             raise
         if verdict.doubt and (outcome.failure is not None or outcome.is_waiting):
             is_fleeting = verdict.is_minor or (outcome.failure is None and TIME_IS_UP in outcome.overrun)
             result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
+        if verdict.doubt.startswith(UNSETTLED):
+            result.unsettled.append(printable(verdict.doubt))
         if verdict.doubt and outcome.failure is not None:
             coverage.doubt = coverage.doubt or printable(outcome.failure.headline)
         self._record(plan, verdict, search)
@@ -157,8 +227,9 @@ class Examiner:
         )
         is_decided = verdict.has_failed or (has_departed and not verdict.doubt)
         self._result.count_run(plan, outcome.episodes, has_failed=verdict.has_failed, is_decided=is_decided)
-        if is_decided and not verdict.has_failed and [each.is_at_rest for each in plan.departures] == [True]:
-            self._passed.add(plan)
+        is_single = [each.is_at_rest for each in plan.departures] == [True]
+        if is_decided and not verdict.has_failed and is_single and not outcome.warnings:
+            self.confirmation.take_passed(plan)
         if outcome.reference is not None and outcome.data is not None and not outcome.doubt:
             self.confirmation.take_data(outcome.data)
 
@@ -171,17 +242,19 @@ class Examiner:
         if known := self._result.find(suspected, plan, outcome.hints - self._usual_hints):
             return self._examine_duplicate(case, known)
         self._listener.show(f"{origin.removesuffix(' of the search')} has failed; making sure")
-        simpler = confirmation.simplified(case)
+        if (passing := confirmation.with_leases_by_clock(case)) is not None:
+            return _Verdict(passing)
+        simpler = confirmation.simplified(case, suspected)
         plan, again = simpler.plan, confirmation.rerun(simpler, suspected)
         if again.failure is not None and again.failure.kind == "missed-events" != suspected.kind:
             again = confirmation.rerun(Case(plan, again), again.failure)  # it was not waited for
-        if again.failure is None and tour is not None and not again.doubt:
-            # A service may recover only once, so the faults before this one may matter.
-            whole = confirmation.rerun(Case(tour, outcome), suspected)
-            plan, again = (tour, whole) if whole.fails else (plan, again)
+        is_unfounded = not self.control.agrees_with(suspected)
+        if again.failure is None and not (again.doubt or is_unfounded):
+            whole = self._with_earlier_faults(tour, suspected)
+            plan, again = whole if whole is not None and whole.outcome.fails else (plan, again)
         if (failure := again.failure) is None or not again.fails:
             # A suspicion of a service that doesn't even come again for a moment is not refuted by waiting.
-            has_waited = again.longest_wait > 0 or suspected.kind not in LOOPING_RULES
+            has_waited = again.longest_wait > 0 or is_unfounded or suspected.kind not in LOOPING_RULES
             is_refuted = failure is None and outcome.is_suspicion and again.has_departed and has_waited
             is_refuted &= not again.doubt
             reason = again.doubt or _NOT_AGAIN + suspected.headline
@@ -190,48 +263,74 @@ class Examiner:
         case = Case(plan, again)
         coverage = self._result.coverage
         is_minimal = coverage.is_exact and coverage.full_depth >= len(plan.departures) - 1
-        if not is_minimal and plan is not tour:
-            case = confirmation.shrink(case, self._passed)
+        if (
+            not is_minimal
+            and not may_overlap(failure)
+            and (smaller := confirmation.shrink(case, failure)) != case
+        ):
+            careful = confirmation.rerun(smaller, failure)
+            case = Case(smaller.plan, careful) if fails_alike(careful, failure) else case
         plan, failure = case.plan, case.outcome.failure or failure
         if not (known := self._result.find(failure, plan, case.outcome.hints - self._usual_hints)):
             if not (repeats := confirmation.repeat(case)):
                 return _Verdict(outcome, doubt=_NOT_AGAIN + failure.headline)
             known = self._report(case, failure, origin, suspected, repeats)
+        elif self._result.lacks_mark(failure, plan):
+            self._result.mark(failure, plan, case.outcome.trace, known)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
+    def _with_earlier_faults(self, tour: Plan | None, failure: Failure) -> Case | None:
+        """Return a careful run with those faults of a tour that ``failure`` needs, if it comes again.
+
+        A service may recover only once, so the faults before the last one may matter.
+        """
+        confirmation = self.confirmation
+        if tour is None or (whole := confirmation.hurried(tour, failure)) is None:
+            return None
+        smallest = confirmation.shrink(whole, failure)
+        return Case(smallest.plan, confirmation.rerun(smallest, failure))
+
     def _examine_duplicate(self, case: Case, known: Finding) -> _Verdict:
-        """Count a known failure.  For the table, a shorter wait confirms it for another kind of fault."""
+        """Count a known failure.  For the table, it is confirmed for each kind of fault."""
         plan, outcome = case
         failure = outcome.failure
         assert failure is not None
         if self._result.lacks_mark(failure, plan) and not outcome.is_disturbed:
             if outcome.is_suspicion:
-                again = self.confirmation.rerun(case, failure, patiences=1)
+                if self.confirmation.is_too_late(plan) and not known.is_warning:
+                    return _Verdict(
+                        outcome, doubt=f"{TIME_IS_UP} before it was clear whether {failure.headline}"
+                    )
+                again = self.confirmation.rerun(case, failure)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
-                failure = attrs.evolve(
-                    failure, brief=f"{again.failure.brief} (waited {self._options.patience:g} s)"
-                )
+                failure = attrs.evolve(failure, brief=again.failure.brief)
             self._result.mark(failure, plan, outcome.trace, known)
         return _Verdict(outcome, has_failed=not known.is_warning)
 
     # -- warnings, and mistakes in runs that have passed
 
-    def _examine_warnings(self, case: Case, origin: str) -> None:
+    def _examine_warnings(self, case: Case, tour: Plan | None, origin: str) -> _Verdict | None:
+        """Report the warnings that come again.  Return another verdict if one turns out to be a failure."""
         plan, outcome = case
         for warning in outcome.warnings:
             if known := self._result.find(warning, plan, frozenset()):
-                if self._result.lacks_mark(warning, plan):
+                if self._result.lacks_mark(warning, plan) and self.control.agrees_with(warning):
                     self._result.mark(warning, plan, outcome.trace, known)
             elif warning.signature not in self._doubted:
-                again = outcome if outcome.lines else self.confirmation.rerun(case, warning)
-                if same := next(
-                    (each for each in again.warnings if each.signature == warning.signature), None
-                ):
-                    self.confirmation.forget_keys(same.actor, same.expiring_keys)
-                    self._report(Case(plan, again), same, origin)
+                again = case
+                if not outcome.lines or warning.kind == "no-timeout":
+                    again = self.confirmation.shrink(case, warning)
+                    again = Case(again.plan, self.confirmation.rerun(again, warning))
+                if again.outcome.fails and warning.claims and not self.control.agrees_with(warning):
+                    return self._examine_failure(again, None, origin)
+                if not shows(again.outcome, warning) and warning.kind in _RULES_WITH_MEMORY:
+                    again = self._with_earlier_faults(tour, warning) or again
+                if same := [each for each in again.outcome.warnings if each.signature == warning.signature]:
+                    self._report(again, same[0], origin)
                 elif warning.kind != "no-recovery":  # for that one, the search has learned to wait longer
                     self._doubted.add(warning.signature)
+        return None
 
     def _examine_data(self, case: Case, origin: str) -> bool:
         """Report the mistakes that have changed the data, and return whether the run fails for one."""
@@ -280,11 +379,12 @@ class Examiner:
         notes, on_etcd = [], None
         if repeats < REPEATS:
             notes.append("It does not fail each time with this schedule, so something else matters too.")
-        if self._has_etcd and not failure.is_warning:
+        if self._has_etcd and not (failure.is_warning and is_warning) and origin != "the control run":
             on_etcd, note = self.confirmation.try_on_etcd(case, failure)
             notes.append(note)
         shown = attrs.evolve(failure, is_warning=is_warning)
         is_searched = origin.startswith("run ")
+        plan = attrs.evolve(plan, observed=plan.observed or self.control.needed_seconds)
         finding = Finding(
             shown,
             outcome.lines,
@@ -301,6 +401,7 @@ class Examiner:
         aliases = [failure, suspected] if suspected and suspected.kind in LOOPING_RULES else [failure]
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
         self._result.mark(failure, plan, outcome.trace, finding)
+        self._show_routines()
         self._listener.found(finding)
         if options.first and finding in self._result.failures:
             raise StopSearchError

@@ -8,14 +8,16 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Protocol
 
 import attrs
 
 from rusd.explore.findings.backlog import Backlog, Job
 from rusd.explore.findings.baseline import Baseline
-from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case, Running
-from rusd.explore.findings.confirmation import Play as Play  # noqa: PLC0414 - its earlier path
+from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Case
+from rusd.explore.findings.control import Play as Play  # noqa: PLC0414 - its earlier path
+from rusd.explore.findings.control import Running
 from rusd.explore.findings.examiner import Examiner, Listener, StopSearchError
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.result import Result
@@ -24,6 +26,7 @@ from rusd.explore.runs.outcome import TIME_IS_UP, Mode, Outcome
 from rusd.explore.runs.trial import Trial
 from rusd.explore.runs.waiting import Habits
 from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Search
 from rusd.explore.schedules.survey import Survey
@@ -108,6 +111,8 @@ class Exploration:
                 self._finish_replay(Case(self._replay, first), play, examiner)
             else:
                 self._search(first, play, workers, examiner)
+            if self.result.unsettled and not self.result.failures:
+                raise ExploreError(self.result.unsettled[0])
         except StopSearchError:
             self.result.coverage.stopped_by = "the first failure"
         finally:
@@ -116,6 +121,7 @@ class Exploration:
                 self.result.note_suspicion(
                     plan, f"the search has ended before it was clear whether {headline}"
                 )
+            use_masks(())
             self.result.seconds = time.monotonic() - self._began
             self.result.coverage.warnings = [*self.result.warnings]
             self.result.coverage.failed_tests = self.result.failed_tests.names
@@ -128,7 +134,8 @@ class Exploration:
         for _ in range(TRIES - 1):
             if outcome.fails or (outcome.has_departed and not outcome.is_disturbed):
                 break
-            outcome = play(plan, attrs.evolve(CAREFUL, reference=examiner.confirmation.mode.reference))
+            again = partial(play, plan, examiner.confirmation.informed(CAREFUL))
+            outcome = examiner.confirmation.controlled(again(), again)
         if not outcome.fails and not outcome.has_departed:
             raise ExploreError(
                 "the schedule to replay does not fit the calls of the program. If the program has changed, "
@@ -144,10 +151,10 @@ class Exploration:
         options, confirmation = first.options, examiner.confirmation
         is_survey = first.is_survey
         budget = options.time or (SURVEY_SECONDS if is_survey else None)
-        confirmation.mode = attrs.evolve(confirmation.mode, deadline=self._began + (budget or math.inf))
+        confirmation.set_deadline(self._began + (budget or math.inf))
         if self._remembered is not None:
             self._try_remembered(Case(self._remembered, first), examiner)
-            first = play(Plan(), Mode(deadline=confirmation.mode.deadline))
+            first = play(Plan(), Mode(deadline=confirmation.mode.deadline, masks=examiner.control.masks))
         if first.overrun.startswith(TIME_IS_UP):
             if self.result.failures:
                 self.result.coverage.stopped_by = "the time"
@@ -155,8 +162,10 @@ class Exploration:
             raise ExploreError("the time was up during the first run; give the search more time")
         if first.overrun:
             raise ExploreError(f"{first.overrun}. An actor must end; a program that doesn't is a service")
+        if first.has_services and not first.has_check and first.failure is None:
+            first = self._observe(first, play, workers, examiner)
         timers: dict[str, float] = {}
-        while True:  # again if the program turns out to have timers, because they change the schedules
+        while True:  # again if the program has timers or random names, because they change the schedules
             search = (
                 Survey(options.runs, options.depth)
                 if is_survey
@@ -170,6 +179,12 @@ class Exploration:
                     timers |= {name: case.outcome.timers[name] for name in new}
                     if case.outcome.failure is not None:
                         examiner.assess(case, tour, search)
+                    break
+                if (
+                    not case.outcome.has_departed
+                    and not case.outcome.fails
+                    and examiner.control.compare_starts()
+                ):
                     break
                 examiner.assess(case, tour, search)
                 if coverage.runs == 1 and not timers:
@@ -185,6 +200,17 @@ class Exploration:
                 "were held back, or failures did not repeat. Give the clients longer timeouts"
                 + (coverage.doubt and f". The first failure was: {coverage.doubt}")
             )
+
+    def _observe(self, first: Outcome, play: Play, workers: Workers | None, examiner: Examiner) -> Outcome:
+        """Make the first control run, and begin the long one.  Return a first run that fits them."""
+        examiner.confirmation.take_base(first)
+        examiner.observe()
+        if workers is not None and first.is_survey:
+            examiner.control.start(workers.start)
+        if examiner.control.take_news():
+            again = play(Plan(), attrs.evolve(examiner.confirmation.mode, deadline=math.inf))
+            return first if again.overrun else again
+        return first
 
     def _try_remembered(self, case: Case, examiner: Examiner) -> None:
         """Report the finding of the last time if it is still there, and else forget it."""
@@ -213,38 +239,62 @@ class Exploration:
         yield Case(Plan(timers=tuple(timers.items())), first), None
         coverage = search.coverage
         # Without workers, two copies of the program must not run at once, because they may share a port.
-        backlog = Backlog(examiner, workers.start) if workers and isinstance(search, Survey) else None
-        self._backlog = backlog
+        is_survey, control = isinstance(search, Survey), examiner.control
+        backlog = self._backlog = Backlog(examiner, workers.start if workers else None) if is_survey else None
         while True:
             yield from () if backlog is None else backlog.take_ready()
+            if is_survey and not control.is_pending() and self._has_room(first, examiner):
+                examiner.review_control()
+                if control.take_news():  # an activity that has begun late is a new target
+                    base = play(Plan(), examiner.confirmation.mode)
+                    yield from [] if base.overrun else [(Case(Plan(), base), None)]
             jobs, mode = workers.count if workers else 1, examiner.confirmation.mode
             # With two runs for each worker, a slow one keeps the others waiting less often.
             plans = [] if coverage.stopped_by else search.next_plans(2 * jobs if jobs > 1 else 1)
             if plans and time.monotonic() >= mode.deadline:
                 coverage.stopped_by, plans = "the time", []
             if not plans:
-                if backlog is None or not backlog.cases:
+                if backlog is not None and backlog.cases:
+                    self._listener.show("making sure of the last suspicions")
+                    yield from backlog.take_all()
+                elif not (is_survey and self._observe_longer(first, examiner)):
                     return
-                self._listener.show("making sure of the last suspicions")
-                yield from backlog.take_all()
                 continue
             plans = [attrs.evolve(plan, timers=tuple(timers.items())) for plan in plans]
             self._listener.show(f"schedule {coverage.runs + 1} of at most {first.options.runs}")
             try:
                 outcomes = _play_all(plans, mode, play, workers)
             except ExploreError:
-                if backlog is None or not backlog.cases:
+                if backlog is None or not (backlog.is_busy or control.is_pending()):
                     raise
-                yield from backlog.take_all()  # the program may refuse to start beside its other copy
-                backlog, outcomes = None, _play_all(plans, mode, play, workers)
+                backlog.stop_overlapping()  # the program may refuse to start beside its other copy
+                yield from backlog.take_all()
+                control.observe(control.long_seconds)
+                outcomes = _play_all(plans, mode, play, workers)
             for plan, outcome in zip(plans, outcomes, strict=True):
                 cases = _parts(search, plan, outcome)
-                if cases[1:] and outcome.failure is None and not outcome.doubt and not outcome.warnings:
-                    examiner.confirmation.is_steady |= outcome.seconds >= first.options.patience
                 if outcome.overrun == TIME_IS_UP:  # its last schedule was not tried
                     coverage.stopped_by = "the time"
                     cases.pop()
                 yield from cases if backlog is None else backlog.pass_on(cases)
+
+    def _has_room(self, first: Outcome, examiner: Examiner, seconds: float = 0.0) -> bool:
+        """Return whether the search may try further schedules after so many ``seconds``."""
+        coverage, deadline = self.result.coverage, examiner.confirmation.mode.deadline
+        has_runs = first.options.depth > 0 and coverage.runs < first.options.runs
+        return has_runs and not coverage.stopped_by and time.monotonic() + seconds < deadline
+
+    def _observe_longer(self, first: Outcome, examiner: Examiner) -> bool:
+        """Use the time that is left to look for activities that begin late.  Return whether it was used."""
+        control = examiner.control
+        seconds = 0.0 if control.is_pending() else control.long_seconds
+        if self.result.failures or first.failure or not self._has_room(first, examiner, seconds):
+            return False
+        if control.seconds >= control.long_seconds:
+            return False
+        has_lasted = control.observe(control.long_seconds)
+        examiner.review_control()
+        return has_lasted
 
 
 def _play_all(plans: Sequence[Plan], mode: Mode, play: Play, workers: Workers | None) -> Sequence[Outcome]:

@@ -13,13 +13,13 @@ from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.story import OWN_WORDS, Finding, Line
 from rusd.explore.rules.failure import Failure
-from rusd.explore.rules.recovery import Routine
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.coverage import Coverage, count
 from rusd.explore.schedules.equivalence import Trace
-from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.schedule import Departure, Plan
 
 _REWRITE = "bystander.rewrite"
+_BREAK_STREAMS = ("break-watch", "break-renewals", "outage", "bad-member")
 
 
 @attrs.define
@@ -53,6 +53,7 @@ class _Known:
     signatures: frozenset[tuple[str, str]]
     cause: frozenset[str]
     is_proven: bool  # the rule has failed the run, whatever the options make of that
+    errors: frozenset[str]
     subject: str
     entry: str  # its line in a baseline
 
@@ -66,8 +67,12 @@ class Result:
         self.replayed: Sequence[Line] = ()
         """The story of a replayed run, if it is to be shown also without a finding."""
         self.coverage = Coverage(0)
-        self.routines: Mapping[str, Routine] = {}
-        """The routines of the services, if there is to be a table."""
+        self.routines: Mapping[str, str] = {}
+        """What each service does without faults, if there is to be a table."""
+        self.observed = 0.0
+        """For how many seconds the services were observed without faults."""
+        self.unsettled: list[str] = []
+        """The suspicions that were neither confirmed nor refuted."""
         self.allowed_faults: Sequence[str] = ()
         self.offered_faults: set[str] = set()
         """The kinds of faults that could have struck some move."""
@@ -124,7 +129,8 @@ class Result:
         """Return the finding that has the same cause as ``failure``.
 
         Most rules name the mistake themselves.  A check can fail for many reasons, so there the mistakes in
-        the story must be the same, or else the kinds of departures.
+        the story must be the same, or else the kinds of departures.  A service has different code for each
+        kind of error, so it can fail to recover in as many ways.
         """
         traits = hints | _families(plan)
         for known in self._known:
@@ -132,6 +138,8 @@ class Result:
                 continue
             if self.baseline and failure.kind in OWN_WORDS and subject_of(failure) != known.subject:
                 continue  # an accepted bug must not hide a new one
+            if failure.kind == "no-recovery" and not failure.is_warning and not known.errors <= _errors(plan):
+                continue
             if failure.signature in known.signatures and (
                 failure.kind not in OWN_WORDS or known.cause <= traits
             ):
@@ -145,7 +153,7 @@ class Result:
         self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
         cause = hints or _families(plan)
         subject, entry = subject_of(failures[0]), entry_of(failures[0], cause)
-        self._known.append(_Known(finding, signatures, cause, is_proven, subject, entry))
+        self._known.append(_Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry))
 
     # -- the kinds of faults
 
@@ -215,6 +223,12 @@ class Result:
             marks = self._tallies[kinds[0]].marks
             if marks.get(failure.signature, (True, ""))[0]:
                 marks[failure.signature] = finding.is_warning or is_accepted, text
+            for kind in kinds[1:]:  # the finding needs these too
+                if KINDS[kind].title != KINDS[kinds[0]].title:
+                    brief = failure.brief or failure.headline
+                    later = f'{failure.kind}: after "{KINDS[kinds[0]].title}", {brief}'
+                    mark = finding.is_warning or is_accepted, printable(later) + " (accepted)" * is_accepted
+                    self._tallies[kind].marks.setdefault(failure.signature, mark)
 
     def failed_runs(self, kind: str) -> int:
         """Return how many runs with this kind of fault have failed, whether the fault was needed or not."""
@@ -239,7 +253,10 @@ class Result:
         if title == FORMS[_REWRITE].title and self._has_rewritten is False:
             return Row("-", title, "not tried on watched keys, because none exists (see --setup)")
         fleeting = [text for tally in tallies for text in tally.fleeting]
-        if passed := sum(tally.passed for tally in tallies):
+        passed, undecided = sum(each.passed for each in tallies), sum(each.undecided for each in tallies)
+        if 0 < passed < undecided:
+            return Row("?", title, f"{undecided} of {count(passed + undecided, 'run')} gave no verdict")
+        if passed:
             parts = [count(passed, "place")]
             if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:
                 parts.append(f"recovers within {max(slowest) + 0.05:.1f} s")
@@ -265,6 +282,22 @@ class Result:
 
 def _kinds(plan: Plan) -> list[str]:
     return [FORMS[each.fault].name for each in plan.departures if each.fault]
+
+
+def _errors(plan: Plan) -> frozenset[str]:
+    """Return the ways in which the faults of ``plan`` show to a service."""
+    return frozenset(way for each in plan.departures if each.fault for way in _ways(each))
+
+
+def _ways(departure: Departure) -> list[str]:
+    kind = FORMS[departure.fault]
+    if kind.name not in _BREAK_STREAMS:
+        return [kind.family or kind.name]
+    return [
+        "stream",
+        *["expire"] * (departure.fault == "outage.long"),
+        *["error"] * (kind.name != "break-watch"),
+    ]
 
 
 def _families(plan: Plan) -> frozenset[str]:

@@ -29,12 +29,14 @@ def describe_result(result: Result) -> str:
 
 def routine_lines(result: Result) -> list[str]:
     """Return a sentence about the routine of each service."""
+    observed = f"That is from {result.observed:.0f} s without faults. What comes later was not tested."
     return [
         *(printable(f"{name} {routine}.") for name, routine in result.routines.items()),
         *(
             f"{name} makes no call to etcd, so it counts as a source of requests."
             for name in _senders(result)
         ),
+        *([observed] if result.routines and result.observed else []),
     ]
 
 

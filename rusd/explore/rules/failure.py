@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import math
+from typing import Literal
 
 import attrs
+
+from rusd.control.calls import KeyRange
 
 RULES = {
     "check": "The data must pass your check after any order of the calls and any fault.",
@@ -14,15 +17,32 @@ RULES = {
     "waits-for-peer": "Wait with a timeout, or let the peer keep a key with a lease that shows it is alive.",
     "bad-error-path": "Repair the code that handles this error, and keep the token as a test of it.",
     "endless-retry": "After this error, start over: read the keys again, grant a new lease, or log in again.",
-    "no-recovery": "When a watch or a lease ends, set it up again in a loop, or exit and be restarted.",
+    "no-recovery": "After an error, set the watch, the lease or the work up again, or exit and be restarted.",
     "missed-events": "Start the watch at the revision of the last read or event plus one.",
     "two-leaders": "Lead only while no older candidate is left, and stop the work when the lease has ended.",
     "applied-twice": "A write that has timed out may have been applied, so check before repeating it.",
     "lost-update": "Write in a transaction that compares the mod revision which was read.",
     "unfenced-write": "Write in a transaction that compares the key which the lease holds.",
     "no-backoff": "Sleep between the attempts, and longer after each failure.",
+    "no-timeout": "Give each call a timeout, and try again after it.",
+    "events-twice": "Resume the watch at the revision of the last event plus one.",
+    "leak": "Cancel the old watch, or stop renewing the old lease, before setting up a new one.",
 }
 """The name of each rule, with one sentence of advice."""
+
+
+@attrs.frozen
+class Claim:
+    """What a failure takes for granted about a service without faults.  A control run must bear that out.
+
+    The service keeps up this activity with ``keys``.  Or with "lead", it is the only one that writes them.
+    Or with "trust", it relies on its watch, and does not read them again by the clock.
+    """
+
+    verb: Literal["watch", "keep", "read", "write", "lead", "trust"]
+    keys: KeyRange
+    pause: float = 0.0
+    may_expire: bool = False
 
 
 @attrs.frozen
@@ -40,8 +60,9 @@ class Failure:
     actor: str = ""
     brief: str = ""
     is_warning: bool = False
-    expiring_keys: tuple[bytes, ...] = ()
-    """The keys that are missing because their leases are never renewed."""
+    claims: tuple[Claim, ...] = ()
+    age: float = 0.0
+    """For how many seconds the run had lasted at the verdict, if that rests on a wait."""
 
     @property
     def signature(self) -> tuple[str, str]:
@@ -54,14 +75,12 @@ class Suspicion:
     """A ``failure`` that time may still refute.  The actor has had its chance from ``since`` on.
 
     A loop counts only up to its ``last`` repetition, because that may have been the final one.
-    With ``is_fast``, it has failed so often that a shorter wait is enough.  ``leases`` are those that etcd
-    would let expire at ``since``; the run then goes on.  With ``doubt``, the wait would be too long, and that
-    text says why.
+    With ``is_fast``, it has failed so often that a shorter wait is enough.  Without a failure, the run only
+    waits until ``since``.  With ``doubt``, the wait would be too long, and that text says why.
     """
 
     failure: Failure | None
     since: float
     is_fast: bool = False
-    leases: tuple[int, ...] = ()
     doubt: str = ""
     last: float = math.inf

@@ -12,44 +12,53 @@ from itertools import pairwise
 
 from rusd.control.calls import KeyRange, show
 from rusd.explore.history import Call, History, Incident
-from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.failure import Claim, Failure, Suspicion
 from rusd.explore.rules.hangs import names
-from rusd.explore.rules.recovery import Routine, covers, disturbed_at, have_own_routines, last_holding
+from rusd.explore.rules.recovery import disturbed_at
+from rusd.explore.rules.routines import Routine, covers, have_own_routines, last_holding, name_of
 from rusd.explore.schedules.keys import without_ids
 
 _TURNS = 4
 """When a leader hands over, one of its writes may come after the first write of its successor."""
 
-_WORK_SECONDS, _MOST_WORK_SECONDS = 4.0, 15.0
+_WORK_SECONDS, _MOST_WORK_SECONDS = 4.0, 11.0
 """After the roles have changed, a run waits so long for the services to begin their new work."""
 
 
 def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -> Iterator[Suspicion]:
     """Yield a suspicion for each key of a leader that two services keep writing in turns."""
-    keys = _keys_of_leaders(routines)
+    keys = keys_of_leaders(routines)
     if not keys or not history.strikes:
         return
     since = disturbed_at(history)
     if not have_own_routines(history, routines):
         changed_at = max(since, *(last_holding(history, name).at for name in routines))
-        yield Suspicion(None, min(changed_at + _WORK_SECONDS, since + _MOST_WORK_SECONDS))
+        work = {name_of("write", KeyRange(key)) for key in keys}
+        pauses = [
+            each.pause for routine in routines.values() for each in routine.activities if each.name in work
+        ]
+        seconds = max(_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
+        yield Suspicion(None, min(changed_at + seconds, since + seconds + _MOST_WORK_SECONDS))
     for key, turns in _turns(history, keys, since).items():
         writers = {call.actor for call in turns}
-        # A former leader without a lease may not know of that yet, and `no-recovery` judges it.
-        if len(turns) < _TURNS or not all(last_holding(history, name).keys for name in writers):
+        if len(turns) < _TURNS:
             continue
         if now - turns[-1].at <= 2 * max(later.at - earlier.at for earlier, later in pairwise(turns)) + 1:
             name = without_ids(show(key))
             brief = f"{names(writers)} keep writing {name} in turns, which only the leader writes"
             detail = f"The writer has changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
             is_warning = not _is_queue(routines, key)
-            failure = Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning)
+            claims = (Claim("lead", KeyRange(key)),)
+            failure = Failure(
+                "two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning, claims
+            )
+            # A former leader can't know that its lease has ended before it tries to renew it.
             yield Suspicion(failure, max(turns[1].at, since + _notice_seconds(history)), last=turns[-1].at)
 
 
-def _keys_of_leaders(routines: Mapping[str, Routine]) -> set[bytes]:
+def keys_of_leaders(routines: Mapping[str, Routine]) -> set[bytes]:
     """Return the keys that only one service writes, if it has a leased key, and another one only waits."""
-    if not any(each.awaits and not each.writes for each in routines.values()):
+    if not any((each.awaits or each.of("read")) and not each.writes for each in routines.values()):
         return set()
     writers = Counter(key for each in routines.values() for key in each.writes)
     return {key for each in routines.values() if each.keys for key in each.writes if writers[key] == 1}
@@ -62,7 +71,8 @@ def _is_queue(routines: Mapping[str, Routine], key: bytes) -> bool:
     """
 
     def awaits(one: Routine, other: Routine) -> bool:
-        return any(covers(one.awaits, KeyRange(each)) for each in other.keys)
+        followed = [each.keys for each in one.of("watch", "read")]
+        return any(covers(followed, KeyRange(each)) for each in other.keys)
 
     (leader,) = (each for each in routines.values() if key in each.writes)
     others = [each for each in routines.values() if not each.writes]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from typing import Any
 
 import attrs
@@ -18,7 +18,8 @@ from etcdpb import rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
 from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
-from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.failure import Claim, Failure, Suspicion
+from rusd.explore.rules.routines import Routine
 from rusd.explore.schedules.keys import pattern, without_ids
 
 _MOST_AHEAD = 100
@@ -53,14 +54,34 @@ def find_mistakes(history: History) -> list[Mistake]:
     return MistakeReader(history).find()
 
 
-def missed_events(mistakes: Iterable[Mistake]) -> Iterator[Suspicion]:
+def missed_events(mistakes: Iterable[Mistake], routines: Mapping[str, Routine] = {}) -> Iterator[Suspicion]:
     """Yield a suspicion for each watch with a gap, if the actor has not read the changed key since."""
     for mistake in mistakes:
         if mistake.unseen:
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
             brief = f"never learns of a change of {key} between its read and its watch"
-            place = f"{name} {mistake.place}"
-            yield Suspicion(Failure("missed-events", f"{name} {brief}", (), place, name, brief), mistake.at)
+            place, keys = f"{name} {mistake.place}", KeyRange(mistake.unseen[0].key)
+            if name not in routines:
+                yield Suspicion(
+                    Failure("missed-events", f"{name} {brief}", (), place, name, brief), mistake.at
+                )
+            elif not reread_pause(routines[name], keys):  # else its next read makes up for the gap
+                claims = (Claim("trust", keys),)
+                failure = Failure("missed-events", f"{name} {brief}", (), place, name, brief, claims=claims)
+                yield Suspicion(failure, mistake.at)
+
+
+def reread_pause(routine: Routine, keys: KeyRange) -> float:
+    """Return after how many seconds a service reads ``keys`` again by the clock, or 0 if it never does."""
+    return min((each.pause for each in routine.of("read") if each.keys.overlaps(keys)), default=0.0)
+
+
+def repeated_events(mistakes: Iterable[Mistake]) -> Iterator[Failure]:
+    """Yield a warning for each event that a new watch delivers again.  Only a check can tell its harm."""
+    for mistake in mistakes:
+        if mistake.rule == "events-twice":
+            name, brief = mistake.actor, f"gets an event of {mistake.place} twice"
+            yield Failure(mistake.rule, f"{name} {brief}", (), name, name, brief, is_warning=True)
 
 
 def unfenced_writes(mistakes: Iterable[Mistake]) -> Iterator[Failure]:
@@ -117,6 +138,10 @@ class _Actor:
     known: _Knowledge = attrs.Factory(_Knowledge)
     followed: _Knowledge = attrs.Factory(_Knowledge)  # up to the starts of its watches
     starts: dict[KeyRange, int] = attrs.Factory(dict)  # of its last watch of each range
+    events: dict[KeyRange, int] = attrs.Factory(dict)  # the revision of its last event for each watched range
+    resumed: dict[int, int] = attrs.Factory(
+        dict
+    )  # that revision when each watch began, by the id of its call
     writes: dict[Hashable, tuple[Call, int]] = attrs.Factory(dict)  # the last one of each kind of keys
     failed_at: dict[int, int] = attrs.Factory(dict)  # the index for each call that is late, by its id
     lost_keys: set[bytes] = attrs.Factory(set)  # with leases that have expired, until it has a new one
@@ -155,8 +180,7 @@ class MistakeReader:
                 case Call():
                     self._read_call(index, record)
                 case Event():
-                    for event in record.entry.response.events:
-                        self._actors[record.actor].known.add(KeyRange(event.kv.key), event.kv.mod_revision)
+                    self._read_event(index, record)
                 case Incident():
                     self._read_incident(record)
                 case Rewind():
@@ -189,6 +213,18 @@ class MistakeReader:
             for keys in call.access.reads:
                 life.known.add(keys, (call == "KV/Range" and call.request.revision) or record.revision)
 
+    def _read_event(self, index: int, record: Event) -> None:
+        life, call = self._actors[record.actor], record.entry.call
+        if call is None or not (events := record.entry.response.events):
+            return
+        for event in events:
+            life.known.add(KeyRange(event.kv.key), event.kv.mod_revision)
+        if (first := events[0].kv).mod_revision <= life.resumed.pop(id(call), 0):
+            text = f"{record.actor} has got the event of revision {first.mod_revision} before"
+            self._mistakes.append(Mistake("events-twice", record.actor, text, (first.key,), index, record.at))
+        for watched in call.access.reads:
+            life.events[watched] = events[-1].kv.mod_revision
+
     def _read_incident(self, record: Incident) -> None:
         self._note(record.changes)
         if record.fault == "expire":
@@ -202,6 +238,7 @@ class MistakeReader:
             life.known.rewind(revision)
             life.followed.rewind(revision)
             life.starts.clear()
+            life.events.clear()
 
     def _missed(self, gap: _Gap) -> Mistake:
         name, first = gap.record.actor, gap.changes[0]
@@ -234,6 +271,7 @@ class MistakeReader:
         (watched,) = record.call.access.reads
         start = record.call.request.create_request.start_revision or record.revision + 1
         gap = _Gap(life, index, record, start, [])
+        life.resumed[id(record.call)] = life.events.get(watched, 0)
         if watched in life.starts:
             first = bisect_left(self._changes, life.starts[watched], key=_revision)
             candidates = self._changes[first : bisect_left(self._changes, start, key=_revision)]

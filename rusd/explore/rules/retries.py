@@ -1,9 +1,9 @@
-"""The rules for calls that are repeated: ``endless-retry`` and ``no-backoff``."""
+"""The rules for calls that fail: ``endless-retry``, ``no-backoff`` and ``no-timeout``."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterator
 from itertools import pairwise
 from statistics import median
 from typing import NamedTuple
@@ -12,9 +12,9 @@ import attrs
 
 from rusd.api.services import errors
 from rusd.control.methods import RENEWAL, WATCH
-from rusd.explore.history import Call, Event, History, Record
+from rusd.explore.history import Call, Event, History, Record, Unanswered
 from rusd.explore.rules.failure import Failure, Suspicion
-from rusd.explore.rules.recovery import LONGEST_NOTICE_SECONDS
+from rusd.explore.rules.routines import LONGEST_NOTICE_SECONDS
 from rusd.explore.schedules.keys import describe, label
 
 SUSPICIOUS_REPEATS = 3
@@ -164,3 +164,11 @@ def missing_backoff(history: History) -> list[Failure]:
         for actor, rate in rates.items()
         if rate > MOST_CALLS_PER_SECOND
     ]
+
+
+def missing_timeouts(history: History) -> Iterator[Failure]:
+    """Yield a warning for each actor that has waited for an answer for as long as etcd was silent."""
+    for record in history.of(Unanswered, history.episode):
+        name, brief = record.actor, f"waits for the answer to {describe(record.call)} without a timeout"
+        detail = f"It was still waiting after {record.seconds:.0f} s; --patience lengthens that wait."
+        yield Failure("no-timeout", f"{name} {brief}", (detail,), name, name, brief, is_warning=True)

@@ -7,7 +7,7 @@ make the moves, :mod:`.supervisor` restarts services, and :mod:`.judge` applies 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import attrs
 import trio
@@ -16,18 +16,20 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.history import End, Start, Strike, Wait
 from rusd.explore.programs.functions import Ending
 from rusd.explore.rules.hangs import names
+from rusd.explore.rules.routines import Routine
 from rusd.explore.runs import faults
 from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.judge import Judge
+from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.runs.party import Offer, Party
 from rusd.explore.runs.quiet import Quiet
 from rusd.explore.runs.steps import Doing, Steps
 from rusd.explore.runs.supervisor import Supervisor
 from rusd.explore.runs.waiting import LINGER_SECONDS as LINGER_SECONDS  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.waiting import TIMER_SECONDS, Habits, Limits, State, Waiting
-from rusd.explore.schedules.equivalence import Step, Trace, actor_span
+from rusd.explore.schedules.equivalence import EVERYTHING, Step, Trace, actor_span
 from rusd.explore.schedules.keys import span
-from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler
+from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, stem
 
 _LISTENING_SECONDS = 0.1
 """A process that has slept so long has finished its start."""
@@ -38,8 +40,8 @@ class Script:
     """What a run is to do: its ``plan``, with the ``faults`` that are allowed.
 
     With ``turns``, the actors start one after the other in this order.  With ``tells``, the history has the
-    lines of the program.  ``stays`` are the services that don't end by themselves.  ``note`` gets a text
-    while the run waits for something.
+    lines of the program.  ``routines`` are those of the services that don't end by themselves.
+    ``note`` gets a text while the run waits for something.
     """
 
     plan: Plan
@@ -48,7 +50,7 @@ class Script:
     habits: Habits
     turns: Sequence[str] = ()
     tells: bool = False
-    stays: Sequence[str] = ()
+    routines: Mapping[str, Routine] = attrs.Factory(dict)
     note: Callable[[str], None] = lambda text: None
 
 
@@ -83,7 +85,7 @@ class Director:
         parties = list(self._parties.values())
         self._supervisors = {
             each.name: Supervisor(
-                stays=each.name in script.stays or script.habits.senders.get(each.name, False)
+                stays=each.name in script.routines or script.habits.senders.get(each.name, False)
             )
             for each in parties
             if each.is_service
@@ -91,7 +93,17 @@ class Director:
         self._scheduler = Scheduler(script.plan.departures, list(self._parties))
         self._quiet = Quiet([party.actor for party in parties], steps.server.faults.timeline, self._absorb)
         timers, is_real_etcd = dict(script.plan.timers), steps.server.is_real_etcd
-        self._waiting = Waiting(parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd)
+        self._periodic = {
+            f"{name}.{label}": seconds
+            for name, routine in script.routines.items()
+            for label, seconds in routine.periodic_moves().items()
+        }
+        self._waiting = Waiting(
+            parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd, periodic=self._periodic
+        )
+        self._lease_timers = LeaseTimers(steps.history)
+        self._began = trio.current_time()
+        self._made_at: dict[str, float] = {}  # the last time of each periodic move
         self._idle_since = 0.0  # when the services first seemed to be idle
         self._expected = script.plan.expected
         self._first: tuple[Move, ...] = ()
@@ -184,6 +196,8 @@ class Director:
         """Return the possible moves, none at the end of the run, or None to wait."""
         waiting, limits, now = self._waiting, self._script.limits, trio.current_time()
         self._steps.flush()
+        if await self._end_due_leases():
+            return None
         self._steps.note_holdings()
         moves = tuple(move for party in self._parties.values() for move in party.moves(self._faults_for))
         if is_suspended := self._judge.review(now, is_at_rest=False):
@@ -242,18 +256,15 @@ class Director:
         if self._is_over:
             return ()
         must_wait = judge.review(trio.current_time(), is_at_rest=True)
-        for party in self._parties.values():
-            if leases := [lease for lease in self._steps.leases(party) if lease in judge.expiring]:
-                party.orphans = leases
-                return (party.leases_end(),)
+        self._idle_since = self._idle_since or trio.current_time()
+        if observe := self._script.limits.observe:
+            must_wait = self._waiting.is_observing = trio.current_time() < self._idle_since + observe
         self.seen.overrun = judge.doubt if judge.failure is None else ""
         if judge.failure is not None or judge.doubt:
             return ()
-        if must_wait:
-            assert judge.waits_for is not None
-            if (failure := judge.waits_for.failure) is not None:
-                self._script.note(f"waiting for {failure.actor} to recover")
-        if must_wait or self._is_still_starting():
+        if must_wait and judge.waits_for is not None and (failure := judge.waits_for.failure) is not None:
+            self._script.note(f"waiting for {failure.actor} to recover")
+        if must_wait or self._is_still_starting() or self._awaits_planned_call():
             self._waiting.forgive_steps()
             self._quiet.extend()
             return moves or None
@@ -266,12 +277,46 @@ class Director:
         return (idle[0].idle(self._faults_for(idle[0], None, Kind.IDLE)),)
 
     def _is_still_starting(self) -> bool:
-        """Return whether a fault for idle services would come too early, as it can on a busy machine."""
-        left, now = self._scheduler.left, trio.current_time()
-        if not left or not left[0].is_at_rest or self._steps.history.strikes or self._judge.has_routines:
+        """Return whether the services have yet to begin their routines, which the faults are to meet."""
+        left, script, now = self._scheduler.left, self._script, trio.current_time()
+        if self._steps.history.strikes or script.turns or (script.plan.departures and not left):
             return False
-        self._idle_since = self._idle_since or now
-        return self._quiet.stall < LINGER_SECONDS and now - self._idle_since < self._script.limits.fault
+        is_for_rest = bool(left) and left[0].is_at_rest
+        if self._judge.is_warming_up(now, needs_rare=not is_for_rest):
+            return True
+        is_busy = self._quiet.stall < LINGER_SECONDS and now - self._idle_since < script.limits.fault
+        return is_for_rest and is_busy and not self._judge.has_routines
+
+    def _awaits_planned_call(self) -> bool:
+        """Return whether the next departure is at a move that comes by the clock, and is not overdue."""
+        planned = [each.at for each in self._scheduler.left[:1] if not each.is_at_rest]
+        if not planned or (name := stem(planned[0])) not in self._periodic:
+            return False
+        if planned[0].partition("@")[0] in {step.move.name for step in self._made}:
+            return False
+        strikes = self._steps.history.strikes
+        since = max(self._made_at.get(name, self._began), strikes[-1].at if strikes else self._began)
+        return trio.current_time() < since + 1.5 * self._periodic[name] + LINGER_SECONDS
+
+    def _running_leases(self, party: Party) -> list[int]:
+        """Return the leases of a party whose time passes now."""
+        if not self._script.limits.hurries_leases:
+            return self._steps.ledger.leases_of(party.name)
+        is_held = party.offers or party.events.pending
+        return self._steps.leases(party) if party.is_live and not is_held else []
+
+    async def _end_due_leases(self) -> bool:
+        """End the leases that were not renewed in time, and return whether there were any."""
+        for party in self._parties.values():
+            if due := self._lease_timers.due(self._steps.ledger.leases_of(party.name)):
+                party.orphans = [lease for lease in party.orphans if lease not in due]
+                doing = Doing(party.leases_end(), "", party, None, trio.current_time(), "")
+                await self._steps.end_leases(doing, due, "lets a lease run out")
+                if self._doing is not None:
+                    self._doing.writes.add(EVERYTHING)
+                self._quiet.note_progress()
+                return True
+        return False
 
     async def _unblock(self, moves: tuple[Move, ...]) -> tuple[Move, ...]:
         """Let the leases run out that a real etcd would end next, or else judge the hang."""
@@ -358,6 +403,8 @@ class Director:
     def _absorb(self) -> bool:
         """Deal with what the actors have done.  Return whether the server is still working on a call."""
         is_busy, doing, is_real_etcd = False, self._doing, self._steps.server.is_real_etcd
+        running = [lease for party in self._parties.values() for lease in self._running_leases(party)]
+        self._lease_timers.tick(trio.current_time(), running)
         for party in self._parties.values():
             self._absorb_answers(party)
             was_waiting = party.is_blocked and not party.offers
@@ -471,6 +518,7 @@ class Director:
             has_logged_in=party.has_logged_in,
             has_endpoints=party.has_endpoints,
             requires_leader=party.requires_leader,
+            last_read=self._steps.last_read(party) if offer else b"",
         )
         return faults.faults_for(target, self._script.faults)
 
@@ -485,6 +533,9 @@ class Director:
         source = party.actor.line() if has_source else ""
         doing = self._doing = Doing(move, fault, party, party.begin(move, fault), now, fault, source=source)
         doing.reads |= set(map(span, party.awaited))
+        doing.longest_silence = self._script.limits.silence
+        if stem(move.name) in self._periodic:
+            self._made_at[stem(move.name)] = now
         if move.kind is Kind.IDLE:
             self._rested.add(party.name)
         if not fault:

@@ -16,8 +16,9 @@ from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall, show
 from rusd.control.describing import describe_request
 from rusd.control.methods import QUEUEING, RENEWAL, WATCH
+from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import Call, Rewind
+from rusd.explore.history import Call, Rewind, Unanswered
 from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.runs.party import OBSERVE, Party
 from rusd.explore.runs.steps import Doing, Steps
@@ -36,6 +37,7 @@ class Target:
     ``is_first`` says that the actor makes such a call for the first time, and for an idle service that it is
     the first of the services.  With ``is_opening``, the actor has made no move yet.  With
     ``requires_leader``, its watches have asked to be ended if their member has no leader.
+    ``last_read`` is a key that it has read with its call before.
     """
 
     kind: Kind
@@ -49,6 +51,14 @@ class Target:
     has_logged_in: bool = False
     has_endpoints: bool = False
     requires_leader: bool = False
+    last_read: bytes = b""
+
+    @property
+    def reads_on(self) -> bool:
+        """Whether this is a read of other keys than the last one, such as the next page of a list."""
+        if self.call is None or self.call != "KV/Range" or not self.last_read:
+            return False
+        return not self.call.access.reads[0].contains(self.last_read)
 
     @property
     def is_idle(self) -> bool:
@@ -219,7 +229,11 @@ class Outage(Fault):
         steps.tell(doing, f"etcd {self.what}", is_outside=True)
         try:
             await self._go_down(doing, steps)
-            while trio.current_time() - began < patience * self.share:
+            seconds, waiting = patience * self.share, dict[Entry, float]()
+            while (now := trio.current_time()) - began < max(seconds, doing.longest_silence * bool(waiting)):
+                held = [entry for party in steps.parties for entry in party.held_requests]
+                is_early = now - began < seconds / 2
+                waiting = {each: waiting.get(each, now) for each in held if is_early or each in waiting}
                 for party in steps.parties:
                     party.take_withdrawn()
                     self._meet(party)
@@ -231,6 +245,9 @@ class Outage(Fault):
                 steps.flush()
                 if _has_shown_enough(steps, first_record):
                     break
+            for entry, since in waiting.items():
+                if entry.call is not None and not entry.gave_up and now - since > seconds / 4:
+                    steps.history.add(Unanswered(entry.client, now, entry.call, now - since))
         finally:
             with trio.CancelScope(shield=True):
                 await self._come_back(steps)
@@ -385,14 +402,15 @@ class Bystander(Fault):
 
 
 class Rewrite(Fault):
-    """Another client writes a key that the actor watches, with the same value and lease."""
+    """Another client writes a key that the actor watches or has just read, with the same value and lease."""
 
     def applies(self, target: Target) -> bool:
-        return target.call == WATCH or (target.is_idle and target.has_watches)
+        return target.call == WATCH or target.reads_on or (target.is_idle and target.has_watches)
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
         watched = doing.party.explored_waits if doing.offer is None else doing.offer.held.call.access.reads
-        await _rewrite(doing, steps, watched)
+        is_read = doing.offer is not None and doing.offer.held.call != WATCH
+        await _rewrite(doing, steps, [KeyRange(steps.last_read(doing.party))] if is_read else watched)
         await steps.make(doing)
 
 

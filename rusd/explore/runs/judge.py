@@ -7,25 +7,56 @@ from collections.abc import Collection, Mapping
 import attrs
 
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import Call, End, Event, History, Holding, Incident, Strike
+from rusd.explore.history import Call, End, Event, History, Holding, Incident, Start, Strike
 from rusd.explore.rules.endings import judge_end
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.leaders import two_leaders
-from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, unfenced_writes
-from rusd.explore.rules.recovery import Routine, have_own_routines, keeps_exiting, missing_routines
-from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff
+from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
+from rusd.explore.rules.mistakes import (
+    Mistake,
+    MistakeReader,
+    missed_events,
+    repeated_events,
+    unfenced_writes,
+)
+from rusd.explore.rules.recovery import keeps_exiting, missing_routines
+from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
+from rusd.explore.rules.routines import Routine, done_by, have_own_routines, name_of, routines_of
+from rusd.explore.schedules.keys import pattern
+from rusd.explore.schedules.masks import Use
 
 _SECONDS_PER_RECORD = 1e-4
 """The rules read the whole history, so a long one is reviewed less often."""
 
+_MOST_USES = 200
+
+_START_SECONDS = 1.0
+"""By so much a start may take longer than in the control run, besides a share of that time."""
+
 
 @attrs.frozen
 class Reference:
-    """What an undisturbed run has shown: the routines, and the patterns of the keys that it deletes."""
+    """What an undisturbed run has shown: the routines, and the patterns of the keys that it deletes.
+
+    ``uses`` are its first keys, by which two such runs show the names that are random.
+    """
 
     routines: Mapping[str, Routine] = attrs.Factory(dict)
     temporary: frozenset[bytes] = frozenset()
+    uses: tuple[Use, ...] = ()
+
+    @classmethod
+    def of(cls, history: History, now: float, patience: float) -> Reference:
+        """Return what a run without faults has shown.  Only a control run has ``patience``."""
+        calls = list(history.of(Call))
+        deleted = [pattern(change.key) for call in calls for change in call.changes if change.is_deletion]
+        uses = dict.fromkeys(
+            Use(call.actor, str(call.call), keys.key)
+            for call in calls
+            for keys in (*call.call.access.reads, *call.call.access.writes)
+        )
+        return cls(routines_of(history, now, patience), frozenset(deleted), tuple(uses)[:_MOST_USES])
 
 
 @attrs.frozen
@@ -69,8 +100,6 @@ class Judge:
         """Why the run can have no verdict."""
         self.waits_for: Suspicion | None = None
         """The suspicion that was open at the last review."""
-        self.expiring: tuple[int, ...] = ()
-        """The leases that a service has not renewed in time."""
         self.longest_wait = 0.0
         """For how many seconds a suspicion was open that has been refuted."""
         self.episodes: list[Episode] = []
@@ -102,14 +131,32 @@ class Judge:
         self._next_review = now + self._read * _SECONDS_PER_RECORD
         suspicions = [*endless_retries(history, now), *keeps_exiting(history, now)] if self._has_loops else []
         if is_at_rest and history.services:
-            suspicions += missing_routines(history, self._reference.routines)
-            suspicions += two_leaders(history, self._reference.routines, now)
-            suspicions += [each for each in missed_events(self._find_mistakes()) if self._is_of_service(each)]
+            routines = self._reference.routines
+            suspicions += two_leaders(history, routines, now)
+            suspicions += missing_routines(history, routines)
+            suspicions += filter(self._is_of_service, missed_events(self._find_mistakes(), routines))
+            suspicions += leaks_after_faults(history, routines)
         return self._weigh(suspicions, now)
+
+    def is_warming_up(self, now: float, *, needs_rare: bool) -> bool:
+        """Return whether a service has yet to begin an activity of its routine, and still may."""
+        history = self._history
+        for name, routine in self._reference.routines.items():
+            start = max((each.at for each in history.of(Start) if each.actor == name), default=now)
+            coming = [
+                each
+                for each in routine.activities
+                if (needs_rare or each.is_frequent) and now < start + 1.5 * each.begin + _START_SECONDS
+            ]
+            calls = [call for call in history.of(Call) if call.actor == name] if coming else []
+            done = {name_of(*each) for call in calls for each in done_by(call)}
+            if any(each.name not in done if each.calls else not self.has_routines for each in coming):
+                return True
+        return False
 
     @property
     def has_routines(self) -> bool:
-        """Whether each service has the routine that it has in an undisturbed run."""
+        """Whether each service has the watches and keys that it has in an undisturbed run."""
         return have_own_routines(self._history, self._reference.routines)
 
     @property
@@ -122,6 +169,11 @@ class Judge:
         self.failure = judge_hang(self._history, patience, self._reference.temporary)
         self.is_suspicion = True
 
+    def note_long_run(self, now: float) -> None:
+        """Judge a run without faults that has lasted for long enough to show what keeps growing."""
+        for warning in leaks_without_faults(self._history, now):
+            self._note(warning)
+
     def close_episode(self) -> None:
         """Sum up the faults so far, because another one strikes the idle services, or the run ends."""
         history = self._history
@@ -130,7 +182,12 @@ class Judge:
         for suspicion in missed_events(self.mistakes):
             if not self._is_of_service(suspicion) and self.failure is None and _has_ended(history, suspicion):
                 self._note(suspicion.failure)
-        for warning in (*unfenced_writes(self.mistakes), *missing_backoff(history)):
+        for warning in (
+            *unfenced_writes(self.mistakes),
+            *repeated_events(self.mistakes),
+            *missing_backoff(history),
+            *missing_timeouts(history),
+        ):
             self._note(warning)
         hits = [each.fault for each in records if isinstance(each, Call | Event | Incident) and each.fault]
         over = max((each.at for each in records if isinstance(each, Strike | Incident)), default=None)
@@ -173,12 +230,18 @@ class Judge:
                     if each.failure and each.failure.actor == failure.actor
                 )
                 is_explained = (first.kind, failure.kind) == ("endless-retry", "no-recovery")
-                self._note(first if is_explained else failure)
+                self._note(self._with_wait(first if is_explained else failure, now))
                 self.is_suspicion = True
             else:
                 self.doubt = self.doubt or suspicion.doubt
-                self.expiring += suspicion.leases
         return self.failure is None and self.waits_for is not None
+
+    def _with_wait(self, failure: Failure, now: float) -> Failure:
+        history = self._history
+        began = history.records[0].at
+        last = history.strikes[-1].at if history.strikes else began
+        wait = f"The explorer has waited for {now - last:.0f} s; --patience lengthens that wait."
+        return attrs.evolve(failure, details=(*failure.details, wait), age=now - began)
 
     def _seconds_for(self, suspicion: Suspicion) -> float:
         waits, failure = self._waits, suspicion.failure

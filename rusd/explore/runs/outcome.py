@@ -16,11 +16,15 @@ from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
 from rusd.explore.runs.waiting import LINGER_SECONDS, Limits
 from rusd.explore.schedules.equivalence import Trace
+from rusd.explore.schedules.keys import Masks
 
 TIME_IS_UP = "the time was up"
 
 CONFIRMATION = 3.75
 """A service gets so many times the patience to recover.  That is 45 s, because 30 s are usual."""
+
+OBSERVATION = 5.5
+"""The long control run lasts so many times the patience.  That is 66 s, to show what comes once a minute."""
 
 _GRACE_SECONDS = 3.0
 _LEAST_STALL_SECONDS = 30.0
@@ -31,29 +35,33 @@ _LEAST_CONNECT_SECONDS = 60.0
 class Mode:
     """How a run is made.  The search waits briefly and tells no story, because most of its runs pass.
 
-    ``confirms`` names the rule whose suspicion this run is to confirm or refute.  It waits for ``patiences``
-    times the patience.  Other runs wait briefly, or for the seconds that ``grace`` has for a rule, because
-    the program has proved to be that slow.
+    ``confirms`` names the rule whose suspicion this run is to confirm or refute.  Other runs wait briefly, or
+    for the seconds that ``grace`` has for a rule, because the program has proved to be that slow.
 
-    With ``is_long``, the services are watched for the whole patience after they have become idle.
-    With ``turns``, the actors come one after the other in this order.  ``deadline`` is a monotonic time.
+    A control run ``observes`` the services for so many seconds after they have come to rest.
+    With ``leases_by_clock``, the time of leases never stands still, and none ends early without a fault.
+    With ``turns``, the actors come one after the other in this order.
+
+    ``deadline`` is a monotonic time.  A run that ``settles`` goes on after it while a suspicion is open.
     """
 
     tells: bool = False
     waits_for_actors: bool = False
     waits_for_services: bool = False
     on_etcd: bool = False
-    is_long: bool = False
+    observes: float = 0.0
+    leases_by_clock: bool = False
     confirms: str = ""
-    patiences: float = CONFIRMATION
     grace: Mapping[str, float] = attrs.Factory(dict)
     reference: Reference | None = None
+    masks: Masks = ()
     turns: tuple[str, ...] = ()
     deadline: float = math.inf
+    settles: bool = False
 
     def limits(self, patience: float, *, has_check: bool, retries_check: bool, has_actors: bool) -> Limits:
         """Return how long the run waits for its actors."""
-        idles = self.is_long or (self.waits_for_services and not (retries_check and self.confirms))
+        idles = self.waits_for_services and not (retries_check and self.confirms)
         # The first run shows the routines, of which a service may set up a part a moment later.
         quiet = min(patience, LINGER_SECONDS) if self.reference is None and not has_check else 0.0
         return Limits(
@@ -61,19 +69,24 @@ class Mode:
             idle=patience if idles else 0.0,
             stall=max(5 * patience, _LEAST_STALL_SECONDS),
             is_patient=self.waits_for_actors,
-            quiet=patience if self.is_long else quiet,
+            quiet=quiet,
             connect=max(5 * patience, _LEAST_CONNECT_SECONDS),
             head_start=patience,
             fault=patience,
-            chatter=math.inf if has_check and not self.is_long else patience,
+            chatter=math.inf if has_check and not self.observes else patience,
+            silence=CONFIRMATION * patience * (self.confirms == "no-timeout"),
+            observe=self.observes,
+            hurries_leases=not self.leases_by_clock,
             # If the routines are known, the rules say when services have recovered.
-            may_hurry=self.reference is not None and not (has_check or has_actors or self.is_long),
+            may_hurry=self.reference is not None and not (has_check or has_actors),
         )
 
     def waits(self, patience: float, *, has_check: bool) -> Waits:
         """Return how long the run waits for a suspicion."""
+        if self.observes:
+            return Waits(patience * CONFIRMATION, patience, patience, math.inf)
         if self.confirms:
-            usual, fast, warning = patience * self.patiences, patience, patience
+            usual, fast, warning = patience * CONFIRMATION, patience, patience
         else:
             slowest = max((seconds for rule, seconds in self.grace.items() if rule != "check"), default=0.0)
             usual = warning = max(min(patience, _GRACE_SECONDS), slowest)
@@ -123,6 +136,10 @@ class Outcome:
     """What the run has shown, if it had no fault."""
     is_waiting: bool = False
     """Whether the run has ended while a suspicion was open."""
+    observed: float = 0.0
+    """The seconds for which a control run was to observe the services."""
+    has_leases: bool = False
+    """Whether a program was granted a lease."""
     is_self_contained: bool = False
     """Whether the services had no port and no file that another copy would use.  Only first runs look."""
     failed_tests: Mapping[str, Sequence[FailedTest]] = attrs.Factory(dict)

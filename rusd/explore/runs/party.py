@@ -155,6 +155,17 @@ class Party:
         return tuple(filter(self._explored_keys.overlaps, self.awaited))
 
     @property
+    def held_requests(self) -> list[Entry]:
+        """Its calls that stand still and have no deadline, without streams and waits for a lock."""
+        late = {offer.held for offer in self.late}
+        return [
+            held.entry
+            for held in self._hold.calls
+            if held not in late and held.call not in (WATCH, RENEWAL, OBSERVE, *QUEUEING)
+            if (source := held.entry.source) and not (source.cancelled or source.header(b"grpc-timeout"))
+        ]
+
+    @property
     def has_steps(self) -> bool:
         """Whether any move of this actor was made."""
         return bool(self._moved)

@@ -19,6 +19,9 @@ from rusd.explore.schedules.equivalence import Span, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move
 
+_RECENT = 50
+"""So many records back, a call still counts as the one before the next."""
+
 
 @attrs.define
 class Doing:
@@ -40,6 +43,7 @@ class Doing:
     reads: set[Span] = attrs.Factory(set)
     writes: set[Span] = attrs.Factory(set)
     has_changed_keys: bool = False
+    longest_silence: float = 0.0
 
 
 @attrs.frozen
@@ -78,6 +82,13 @@ class Steps:
     def leases(self, party: Party) -> list[int]:
         """Return the leases of the present life of an actor."""
         return [lease for lease in self.ledger.leases_of(party.name) if lease not in party.orphans]
+
+    def last_read(self, party: Party) -> bytes:
+        """Return the first key that an actor has got with its last call, if that was a read."""
+        calls = (each for each in reversed(self.history.records[-_RECENT:]) if isinstance(each, Call))
+        last = next((each for each in calls if each.actor == party.name and not each.is_background), None)
+        found = last.entry.response.kvs if last and last.call == "KV/Range" and last.is_answered else ()
+        return bytes(found[0].key) if found else b""
 
     async def make(self, doing: Doing) -> None:
         """Make a move as it is without a fault."""

@@ -26,18 +26,17 @@ from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, g
 from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import RULES_OF_DATA, data_of
-from rusd.explore.rules.recovery import routines_of
 from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.director import Director, Script
 from rusd.explore.runs.judge import Judge, Reference
 from rusd.explore.runs.ledger import Ledger
-from rusd.explore.runs.outcome import TIME_IS_UP
+from rusd.explore.runs.outcome import OBSERVATION, TIME_IS_UP
 from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
 from rusd.explore.runs.party import Party
 from rusd.explore.runs.steps import Server, Steps
 from rusd.explore.runs.waiting import Habits
-from rusd.explore.schedules.keys import pattern
+from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
 from rusd.testing.event_loop import EventLoop
 
@@ -222,6 +221,7 @@ class Trial:
         if self.stage is not None:
             raise ExploreError("a test can call etcd.explore only once; make a second test for the other one")
         self.stage = stage
+        use_masks(self._mode.masks)
         self._threads = set(threading.enumerate())
         if self._earlier is not None and self._earlier.loop is stage.loop:
             raise ExploreError("each run needs a new server: use the fixture etcd, and not etcd_session")
@@ -252,7 +252,7 @@ class Trial:
         scope = trio.CancelScope()
         self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
         outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
-        is_first = self._mode.reference is None and not run.faults
+        is_first = self._mode.reference is None and not run.faults and not self._mode.observes
         if is_first and all(actor.is_self_contained(ports) for actor in self._actors):
             outcome = attrs.evolve(outcome, is_self_contained=True)
         self.outcome = outcome
@@ -308,18 +308,19 @@ class Trial:
             self._habits,
             mode.turns,
             mode.tells,
-            [*reference.routines],
+            reference.routines,
             self._note,
         )
         arrivals = Arrivals(parties, limits, self._habits, self.surroundings, stage.read_log)
         steps = Steps(parties, server, ledger, history, keeps_output=mode.tells)
         director = Director(steps, judge, script, arrivals)
-        with scope, trio.move_on_after(max(0.0, mode.deadline - time.monotonic())) as budget:
+        with scope, trio.CancelScope() as budget:
             async with trio.open_nursery() as nursery:
-                if stage.freeze is None:
-                    nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
-                else:
+                nursery.start_soon(_end_in_time, budget, mode, judge, name="end the run in time")
+                if stage.freeze is not None and not mode.leases_by_clock:
                     stage.freeze()
+                elif not mode.leases_by_clock:
+                    nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
                 await director.run()
                 nursery.cancel_scope.cancel()
         for party in parties:
@@ -334,7 +335,11 @@ class Trial:
             )
         elif not history.strikes and not mode.turns:
             arrivals.check(options.prefix, seen.unconnected, has_failed=judge.failure is not None)
+        now = trio.current_time()
+        if mode.observes >= OBSERVATION * options.patience:
+            judge.note_long_run(now)
         judge.close_episode()
+        patience = options.patience * bool(mode.observes)
         outcome = Outcome(
             options,
             director.trace,
@@ -356,7 +361,9 @@ class Trial:
             hints=frozenset(mistake.rule for mistake in judge.mistakes),
             mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
             data=None if any(end.how != "returned" for end in history.of(End)) else data_of(ledger.changed),
-            reference=None if history.strikes else _reference_of(history),
+            reference=None if history.strikes else Reference.of(history, now, patience),
+            observed=mode.observes,
+            has_leases=any(call.call == "Lease/LeaseGrant" for call in history.of(Call)),
             is_waiting=judge.waits_for is not None or bool(judge.doubt),
             failed_tests={
                 actor.name: actor.ending.failed_tests for actor in self._actors if actor.ending is not None
@@ -395,13 +402,6 @@ def _run_of(parties: Sequence[Party], faults: list[str]) -> Run:
     )
 
 
-def _reference_of(history: History) -> Reference:
-    changes = [change for call in history.of(Call) for change in call.changes]
-    return Reference(
-        routines_of(history), frozenset(pattern(each.key) for each in changes if each.is_deletion)
-    )
-
-
 async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[], Awaitable[int]]:
     """Return a function that restores the server as it is now, and returns its revision."""
     backup = None
@@ -419,6 +419,13 @@ async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[
         return ledger.revision
 
     return restore
+
+
+async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge) -> None:
+    await trio.sleep(max(0.0, mode.deadline - time.monotonic()))
+    while mode.settles and (judge.failure or (judge.waits_for and judge.waits_for.failure)):  # noqa: ASYNC110
+        await trio.sleep(_RENEWAL_SECONDS)
+    budget.cancel()
 
 
 async def _keep_alive(ledger: Ledger) -> None:

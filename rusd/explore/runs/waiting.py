@@ -8,13 +8,13 @@ have slept for the whole patience.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import Protocol
 
 import attrs
 
-from rusd.explore.schedules.schedule import Kind, Move
+from rusd.explore.schedules.schedule import Kind, Move, stem
 
 LINGER_SECONDS = 1.0
 """How long the others wait for an actor that sleeps, if it doesn't wait for anything in etcd."""
@@ -156,10 +156,19 @@ class Limits:
     """The full patience, of which a lasting fault takes a share."""
     chatter: float = float("inf")
     """Services that keep making new calls are idle after so long without an actor or a fault."""
+    silence: float = 0.0
+    """An etcd that answers nothing stays so for up to this long, while a client still waits."""
+    observe: float = 0.0
+    """A control run goes on for so long after the services have first come to rest."""
+    hurries_leases: bool = True
+    """Whether the leases that an actor leaves behind end early even without a fault."""
 
 
 class Waiting:
-    """The state of one run.  ``timers`` are those of the plan."""
+    """The state of one run.  ``timers`` are those of the plan.
+
+    ``periodic`` has the :func:`~rusd.explore.schedules.schedule.stem` of each move that comes by the clock.
+    """
 
     def __init__(
         self,
@@ -169,13 +178,18 @@ class Waiting:
         timers: Mapping[str, float],
         *,
         is_real_etcd: bool = False,
+        periodic: Collection[str] = (),
     ) -> None:
         self.state = State.SETTLING
         self.is_routine = False
         """Whether the services were found to do nothing but repeat their calls."""
         self.hurries = False
         """Whether services are idle after two routine calls, because no later fault needs a call."""
+        self.is_observing = False
+        """Whether the services are only watched, so that none of them waits for another."""
         self._parties = parties
+        self._periodic = periodic
+        self._repeating: set[str] = set()  # the services whose last move was periodic
         self._limits = limits
         self._habits = habits
         self._timers = timers
@@ -199,7 +213,10 @@ class Waiting:
     @property
     def orphaned(self) -> list[Subject]:
         """The parties whose former leases run out when nothing else can happen."""
-        return [party for party in self._parties if party.orphans and (self.actors or party.gave_up)]
+        may_hurry = self._limits.hurries_leases or self._has_struck
+        return [
+            each for each in self._parties if may_hurry and each.orphans and (self.actors or each.gave_up)
+        ]
 
     @property
     def _live(self) -> list[Subject]:
@@ -209,7 +226,10 @@ class Waiting:
         """Note that ``move`` is made, and return whether it is progress."""
         is_alone = not self.actors
         self._has_struck |= bool(fault)
-        if is_alone and move.kind is not Kind.LEASES_END and all(each.is_routine for each in self._parties):
+        is_periodic = not fault and stem(move.name) in self._periodic
+        (self._repeating.add if is_periodic else self._repeating.discard)(move.actor)
+        is_routine = is_periodic or all(each.is_routine for each in self._parties)
+        if is_alone and move.kind is not Kind.LEASES_END and is_routine:
             self._routine_steps += 1
         elif move.kind is not Kind.IDLE:
             self._routine_steps, self._routine_since = 0, now
@@ -247,7 +267,8 @@ class Waiting:
             release_renewals()
         if any(party.was_crashed for party in self._live) and elapsed < self._limits.stall:
             return False
-        if not self.actors and any(len(each.offers) >= _CROWD for each in self._live) and evidence.is_served:
+        is_crowded = not self.actors and any(len(each.offers) >= _CROWD for each in self._live)
+        if (is_crowded or self.is_observing) and evidence.is_served:
             return True
         running = [each for each in self._live if not each.is_blocked and not each.offers]
         longest = BUSY_SECONDS if running else TIMER_SECONDS
@@ -275,6 +296,8 @@ class Waiting:
         limits, actors = self._limits, self.actors
         if is_missing and evidence.silence < LINGER_SECONDS and evidence.elapsed < BUSY_SECONDS:
             return State.EXPECTING
+        if self.is_observing and not self.orphaned:
+            return State.IDLE
         if self._steps >= limits.steps:
             return State.TOO_LONG
         self.is_routine = not actors and self._follow_routine(moves, now)
@@ -295,7 +318,8 @@ class Waiting:
     def _linger(self, party: Subject) -> float:
         """Return how long an actor must have slept to count as waiting for another one."""
         is_known = (party.name, party.last_move) in self._habits.waits_elsewhere
-        if self.hurries and (party.has_repeated or self._delays_recovery(party)):
+        has_repeated = party.has_repeated or party.name in self._repeating
+        if self.hurries and (has_repeated or self._delays_recovery(party)):
             return 0.0  # its next heartbeat would come first, so that the others would never get a turn
         if is_known or (party.awaited and not party.expects_retry):
             return self._timers.get(party.name, 0.0)

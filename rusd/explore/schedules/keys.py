@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import re
 import zlib
+from functools import lru_cache
 
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.explore.schedules.equivalence import Span, keys_span
 
-_RANDOM = re.compile(
+Masks = tuple[bytes, ...]
+"""Regular expressions from :mod:`.masks`.  Each ends with a random word, and has all before it in a group."""
+
+RANDOM = re.compile(
     rb"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"  # a UUID
     rb"|(?<![a-zA-Z0-9])(?:(?=[a-zA-Z]*\d)[a-zA-Z0-9]{3,}|[a-f]{8,})"  # a word with a digit, or of hex digits
     rb"|[^ -~].*",  # binary data
@@ -22,14 +26,31 @@ _ID = re.compile(
 _VERBS = {"Range": "get", "DeleteRange": "delete", "LeaseKeepAlive": "renew"}
 
 
+_masks: list[re.Pattern[bytes]] = []
+
+
+def use_masks(masks: Masks) -> None:
+    """Hide these words too from now on.  A process explores only one program at a time."""
+    if masks != tuple(mask.pattern for mask in _masks):
+        _masks[:] = map(re.compile, masks)
+        pattern.cache_clear()
+
+
+@lru_cache(maxsize=4096)
 def pattern(key: bytes) -> bytes:
     """Return a key with ``*`` for each part that may differ in another run."""
-    return _RANDOM.sub(b"*", key)
+    key = RANDOM.sub(b"*", key)
+    for mask in _masks:
+        key = mask.sub(rb"\1*", key)
+    return key
 
 
 def without_ids(text: str) -> str:
-    """Return ``text`` with ``ID`` for each part that surely is one, such as a UUID."""
-    return _ID.sub("ID", text)
+    """Return the ``text`` of a key with ``ID`` for each part that surely is one, such as a UUID."""
+    data = _ID.sub("ID", text).encode(errors="surrogatepass")
+    for mask in _masks:
+        data = mask.sub(rb"\1ID", data)
+    return data.decode(errors="surrogatepass")
 
 
 def describe(call: SeenCall) -> str:
@@ -42,15 +63,24 @@ def describe(call: SeenCall) -> str:
 
 def label(call: SeenCall) -> str:
     """Return the method of a call and a hash of its first key, for example ``txn.3f2``."""
-    method = call.rpartition("/")[2].lower()
-    ranges = (*call.access.reads, *call.access.writes)
-    return f"{method}.{zlib.crc32(pattern(ranges[0].key)) % 4096:03x}" if ranges else method
+    return label_of(call, first_key(call))
+
+
+def label_of(method: str, key: bytes | None) -> str:
+    """Return the :func:`label` of a call with this first key."""
+    method = method.rpartition("/")[2].lower()
+    return method if key is None else f"{method}.{zlib.crc32(pattern(key)) % 4096:03x}"
+
+
+def first_key(call: SeenCall) -> bytes | None:
+    """Return the first key that a call names, if any."""
+    return next((keys.key for keys in (*call.access.reads, *call.access.writes)), None)
 
 
 def span(keys: KeyRange) -> Span:
     """Return a span that contains ``keys``, and the keys that may stand in their place in another run."""
-    if random := _RANDOM.search(keys.key):
-        stem = keys.key[: random.start()]
+    if (masked := pattern(keys.key)) != keys.key:
+        stem = masked.partition(b"*")[0]
         is_inside = not keys.end or keys.end.startswith(stem)
         keys = KeyRange.of_prefix(stem) if is_inside else KeyRange(stem, b"\0")
     if keys.end == b"\0":

@@ -10,6 +10,7 @@ Such a fault begins an *episode*, in which the names of moves count from 1 again
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter
 from collections.abc import Sequence
@@ -99,27 +100,33 @@ class Plan:
 
     ``timers`` has, for some actors, the seconds after which they have made a call by themselves although they
     seemed to wait for an event.
+
+    ``observed`` is the length of the control run in seconds, if the usual one is too short for this schedule.
     """
 
     departures: tuple[Departure, ...] = ()
     expected: Sequence[frozenset[str]] = attrs.field(default=(), eq=False)
     timers: tuple[tuple[str, float], ...] = ()
+    observed: float = attrs.field(default=0.0, eq=False)
 
     @property
     def token(self) -> str:
         """The plan as one word that needs no quoting in a shell."""
         parts = [f"{each.at}={each.to}" for each in self.departures]
         parts += [f"{actor}={round(seconds * 1000)}ms" for actor, seconds in self.timers]
+        parts += [f"observe={math.ceil(self.observed)}s"] if self.observed else []
         return ",".join(parts) or "default"
 
     @classmethod
     def from_token(cls, token: str) -> Plan:
         """Return the plan with this :attr:`token`.  Raises :class:`ValueError`."""
-        departures, timers = [], []
+        departures, timers, observed = [], [], 0
         for part in [] if token == "default" else token.split(","):  # noqa: S105 - no secret
             at, _, to = part.partition("=")
             if timer := re.fullmatch(r"([a-z]+)=(\d{1,4})ms", part):
                 timers.append((at, int(timer[2]) / 1000))
+            elif seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
+                observed = int(seconds[1])
             elif _MOVE_NAME.fullmatch(at) and (to in FORMS or _MOVE_NAME.fullmatch(to)):
                 departures.append(Departure(at, to))
             else:
@@ -127,7 +134,7 @@ class Plan:
                     f"{token!r} is no schedule to replay; copy it from the last line of a finding, "
                     "for example a.txn.3f2.1=applied"
                 )
-        return cls(tuple(departures), timers=tuple(timers))
+        return cls(tuple(departures), timers=tuple(timers), observed=observed)
 
 
 class Scheduler:
@@ -209,10 +216,20 @@ class Scheduler:
 
 def shifted(name: str, episodes: int) -> str:
     """Return the name that a move has so many episodes later."""
+    episode = episode_of(name) + episodes
+    return _EPISODE.sub(rf"\1.after{episode}." if episode else r"\1.", name, count=1)
+
+
+def stem(name: str) -> str:
+    """Return the name of a move without its episode and its number, for example ``a.put.3f2``."""
+    return shifted(name, -episode_of(name)).rpartition(".")[0]
+
+
+def episode_of(name: str) -> int:
+    """Return in which episode a move is made."""
     found = _EPISODE.match(name)
     assert found is not None
-    episode = int(found[2] or 0) + episodes
-    return f"{found[1]}.{f'after{episode}.' if episode else ''}{name[found.end() :]}"
+    return int(found[2] or 0)
 
 
 def _visit(name: str, count: int) -> str:

@@ -47,6 +47,7 @@ class Survey:
         self._most_waiting = most_waiting
         self._queue: list[_Queued] = []
         self._numbers = itertools.count()
+        self._added: set[tuple[Departure, ...]] = set()
         self._tried: set[Hashable] = set()
         self._failing: set[Hashable] = set()  # the faults at kinds of calls that fail a run by themselves
         self._decided: set[Hashable] = set()  # the kinds of faults that have struck, by actor
@@ -120,7 +121,9 @@ class Survey:
     def record(self, plan: Plan, trace: Trace, *, doubt: str = "", has_failed: bool = False) -> bool:
         """Take note of a schedule from :meth:`split`, as :meth:`Search.record` does."""
         scheduler, before = trace.follow(plan.departures), plan.departures
-        self._recorder.record(plan, trace, scheduler, doubt=doubt, has_failed=has_failed)
+        # Calls that come by the clock have no fixed order, so it is enough that the departures were taken.
+        followed = plan if scheduler.left else attrs.evolve(plan, expected=())
+        self._recorder.record(followed, trace, scheduler, doubt=doubt, has_failed=has_failed)
         self._open[len(before)] -= bool(before)
         self._unrecorded = max(0, self._unrecorded - 1)
         if before:
@@ -148,6 +151,10 @@ class Survey:
             heapq.heapify(self._queue)
 
     def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[str]]) -> None:
+        if not departures[0].is_at_rest:  # a later first run has the same start, but comes to another rest
+            if departures in self._added:
+                return
+            self._added.add(departures)
         self._open[len(departures)] += 1
         if len(self._queue) < self._most_waiting:
             needs_start = not departures[0].is_at_rest
@@ -174,8 +181,8 @@ class Survey:
 
     def _rank(self, plan: Plan) -> int:
         *before, last = plan.departures
-        if last.is_at_rest:
-            return 0
+        if last.is_at_rest:  # after an event, a watch is resumed in another way than before the first one
+            return -1 if last.fault == "bystander.rewrite" else 0
         novelties = _novelties(plan)
         rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
         if before and novelties[0] in self._missed:  # the calls of a start are more likely to come again

@@ -1,0 +1,30 @@
+"""Whether a control run bears out what a failure takes for granted."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from rusd.explore.rules.failure import Claim, Failure
+from rusd.explore.rules.leaders import keys_of_leaders
+from rusd.explore.rules.mistakes import reread_pause
+from rusd.explore.rules.routines import Routine, name_of
+from rusd.explore.schedules.keys import pattern
+
+
+def is_borne_out(failure: Failure, routines: Mapping[str, Routine]) -> bool:
+    """Return whether the run of ``failure`` would have the same verdict with these ``routines``."""
+    routine = routines.get(failure.actor, Routine())
+    activities = {each.name: each for each in routine.activities}
+
+    def holds(claim: Claim) -> bool:
+        if claim.verb == "lead":
+            return pattern(claim.keys.key) in map(pattern, keys_of_leaders(routines))
+        if claim.verb == "trust":
+            return failure.actor in routines and not reread_pause(routine, claim.keys)
+        shown = activities.get(name_of(claim.verb, claim.keys))
+        # The run has waited for two of the pauses that it knew.
+        return (
+            shown is not None and shown.pause <= 2 * claim.pause + 1 and shown.may_expire == claim.may_expire
+        )
+
+    return all(map(holds, failure.claims))

@@ -1,0 +1,98 @@
+"""The rule ``leak``: watches and leases that a service no longer needs must not pile up."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+
+from rusd.control.calls import KeyRange
+from rusd.control.methods import RENEWAL
+from rusd.explore.history import Call, History, Holding, Record, Start, Strike
+from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.routines import Routine, listed, live_leases, ttls_of
+
+_PILE = 5
+_LONGEST_WAIT_SECONDS = 6.0
+"""How long a run waits to see whether an old lease is still renewed."""
+
+
+def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
+    """Yield a suspicion for each service that has more watches or leases than before, and than ever."""
+    strike = next(history.of(Strike, history.episode), None)
+    for name, routine in routines.items() if strike is not None else ():
+        assert strike is not None
+        life = _life(history, name)
+        before = [each for each in life if each.at <= strike.at]
+        if not before:  # it was started again, which has ended all that it had
+            continue
+        earlier = _watches(before)
+        for keys, number in _watches(life).items():
+            if number > max(earlier[keys], routine.most_watches.get(keys, number)) > 0:
+                at = next(each.at for each in reversed(life) if isinstance(each, Holding))
+                yield Suspicion(
+                    _leak_of_watches(name, keys, number), min(at, strike.at + _LONGEST_WAIT_SECONDS)
+                )
+        leases, usual = _leases(life), max(len(_leases(before)), routine.most_leases)
+        if routine.renews and len(leases) > usual:
+            calls = [each for each in life if isinstance(each, Call)]
+            granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
+            if len(renewed := _renewed(life, granted_at) & leases) > usual:
+                yield Suspicion(_leak_of_leases(name, len(renewed)), granted_at)
+            else:
+                ttl = max(ttls_of(calls)[lease] for lease in leases)
+                yield Suspicion(None, granted_at + min(ttl / 2, _LONGEST_WAIT_SECONDS))
+
+
+def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:
+    """Yield a warning for each service whose watches or leases have grown in each third of a long run."""
+    for name in history.services:
+        life = _life(history, name)
+        third = (now - life[0].at) / 3
+        ends = [life[0].at + number * third for number in (1, 2, 3)]
+        stages = [[each for each in life if each.at <= end] for end in ends]
+        watches = list(map(_watches, stages))
+        for keys, number in watches[-1].items():
+            if _grows([each[keys] for each in watches]):
+                yield _leak_of_watches(name, keys, number)
+        leases = [
+            len(_leases(stage) & _renewed(stage, end - third))
+            for stage, end in zip(stages, ends, strict=True)
+        ]
+        if _grows(leases):
+            yield _leak_of_leases(name, leases[-1])
+
+
+def _grows(numbers: Sequence[int]) -> bool:
+    return numbers[-1] >= _PILE and all(1.25 * earlier < later for earlier, later in pairwise(numbers))
+
+
+def _life(history: History, name: str) -> list[Record]:
+    """Return the records of a service since its last start, with those of etcd itself."""
+    own = [each for each in history.records if each.actor in (name, "")]
+    return own[max((index for index, each in enumerate(own) if isinstance(each, Start)), default=0) :]
+
+
+def _watches(records: Sequence[Record]) -> Counter[KeyRange]:
+    return Counter(next((each.awaits for each in reversed(records) if isinstance(each, Holding)), ()))
+
+
+def _leases(records: Sequence[Record]) -> frozenset[int]:
+    return next(iter(deque(live_leases(records), maxlen=1)), frozenset())
+
+
+def _renewed(records: Sequence[Record], since: float) -> set[int]:
+    calls = (each for each in records if isinstance(each, Call) and each.at > since)
+    return {each.call.request.ID for each in calls if each.call == RENEWAL}
+
+
+def _leak_of_watches(name: str, keys: KeyRange, number: int) -> Failure:
+    return _leak(name, f"piles up watches of {listed([keys])}", f"It has {number} of them open.")
+
+
+def _leak_of_leases(name: str, number: int) -> Failure:
+    return _leak(name, "piles up leases", f"It keeps renewing {number} of them.")
+
+
+def _leak(name: str, brief: str, detail: str) -> Failure:
+    return Failure("leak", f"{name} {brief}", (detail,), f"{name} {brief}", name, brief, is_warning=True)

@@ -1,0 +1,290 @@
+"""What each service does when nothing goes wrong, as a control run shows it."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import Literal
+
+import attrs
+
+from rusd.control.calls import KeyRange
+from rusd.control.methods import QUEUEING, RENEWAL
+from rusd.explore.history import Call, End, Event, History, Holding, Incident, Record, Start
+from rusd.explore.schedules.keys import first_key, label_of, pattern, without_ids
+
+Verb = Literal["watch", "keep", "read", "write"]
+
+Name = tuple[str, bytes, bool]
+"""What is equal for an activity in all runs: its verb, the pattern of its keys, and whether it is a range."""
+
+LONGEST_NOTICE_SECONDS = 60.0
+"""A client learns of a lost lease at its next renewal.  The explorer waits no longer than this for it."""
+
+_NUMBER = re.compile(rb"\d+")
+_MOST_EXAMPLES = 200
+_FREQUENT_FROM = 3
+
+
+@attrs.frozen
+class Activity:
+    """Something that a service does until the end of a control run.
+
+    It watches ``keys``, keeps them with a lease, or reads or writes them again and again.  It does so from
+    ``begin`` seconds after its start on, and rests for up to ``pause`` seconds.
+    """
+
+    verb: Verb
+    keys: KeyRange
+    begin: float = 0.0
+    pause: float = 0.0
+    is_frequent: bool = True
+    """Whether it comes often enough that each run can wait for it."""
+    may_expire: bool = False
+    """Whether this is a key that the service neither renews nor writes again."""
+    calls: frozenset[tuple[str, bytes | None]] = frozenset()
+    """The method and the first key of its calls."""
+
+    @property
+    def name(self) -> Name:
+        """What is equal for this activity in all runs."""
+        return name_of(self.verb, self.keys)
+
+
+@attrs.frozen
+class Routine:
+    """The ``activities`` of a service that was observed for so many ``seconds`` without a fault.
+
+    ``writes`` are the keys that it has put without a lease, and ``tried`` is all that it has done, even if
+    only once or for a while.  It has had at most ``most_leases`` at a time, and so many watches of
+    each range as ``most_watches`` says.  ``renewal_pause`` is None unless it renews a lease frequently.
+    """
+
+    activities: tuple[Activity, ...] = ()
+    seconds: float = 0.0
+    renews: bool = False
+    renewal_pause: float | None = None
+    writes: frozenset[bytes] = frozenset()
+    tried: frozenset[tuple[Verb, KeyRange]] = frozenset()
+    most_leases: int = 0
+    most_watches: Mapping[KeyRange, int] = attrs.Factory(dict)
+    event_pause: float | None = None
+    """The longest time between its events, if they keep coming."""
+
+    def of(self, *verbs: Verb) -> list[Activity]:
+        """Return the activities with these verbs."""
+        return [each for each in self.activities if each.verb in verbs]
+
+    @property
+    def awaits(self) -> tuple[KeyRange, ...]:
+        """The ranges that the service watches."""
+        return tuple(each.keys for each in self.of("watch"))
+
+    @property
+    def keys(self) -> tuple[bytes, ...]:
+        """The keys that the service keeps with a lease."""
+        return tuple(each.keys.key for each in self.of("keep"))
+
+    def has_tried(self, other: Routine) -> bool:
+        """Return whether this service has done all that ``other`` keeps doing, at least for a while."""
+        return {each.name for each in other.activities} <= {name_of(*each) for each in self.tried}
+
+    def periodic_moves(self) -> dict[str, float]:
+        """Return the labels of the moves that keep coming, each with the seconds within which it comes."""
+        moves = {
+            label_of(*call): max(each.begin, each.pause) for each in self.activities for call in each.calls
+        }
+        return moves if self.event_pause is None else moves | {"event": self.event_pause}
+
+    def __str__(self) -> str:
+        parts = [f"watches {listed(self.awaits)}"] if self.awaits else []
+        parts += [f"keeps {listed(map(KeyRange, self.keys))} with a lease"] if self.keys else []
+        for verb in ("read", "write"):
+            if calls := self.of(verb):
+                pause = max(each.pause for each in calls)
+                parts.append(f"{verb}s {listed(each.keys for each in calls)} at least every {pause:.1f} s")
+        if not parts:
+            return "watches nothing, keeps no key with a lease, and repeats no call"
+        return ", ".join([*parts[:-1], "and " * (len(parts) > 1) + parts[-1]])
+
+
+def routines_of(history: History, now: float = 0.0, patience: float = 0.0) -> dict[str, Routine]:
+    """Return the routine of each service that still runs at the end of an undisturbed run.
+
+    A run without ``patience`` was too short to tell which calls keep coming.
+    """
+    routines = {}
+    for name in history.services:
+        own = [record for record in history.records if record.actor == name]
+        lives = [index for index, record in enumerate(own) if isinstance(record, Start | End)]
+        holding = last_holding(history, name)
+        uses_etcd = holding.awaits or holding.keys or any(isinstance(each, Call) for each in own)
+        if lives and isinstance(own[lives[-1]], Start) and uses_etcd:
+            routines[name] = _Life(own[lives[-1] :], max(now, own[-1].at), patience).routine()
+    return routines
+
+
+class _Life:
+    """The ``records`` of a service from its start until ``now``."""
+
+    def __init__(self, records: Sequence[Record], now: float, patience: float) -> None:
+        self._records = records
+        self._start, self._now, self._patience = records[0].at, now, patience
+        self._calls = [each for each in records if isinstance(each, Call)]
+        self._holdings = [each for each in records if isinstance(each, Holding)]
+        self._renewals: defaultdict[int, list[float]] = defaultdict(list)
+        for call in self._calls:
+            if call.call == RENEWAL:
+                self._renewals[call.call.request.ID].append(call.at)
+
+    def routine(self) -> Routine:
+        calls = list(self._periodic_calls())
+        changes = [change for call in self._calls for change in call.changes]
+        pauses = [pause for each in self._renewals.values() if (pause := self._pause(each)) is not None]
+        tried = [each for call in self._calls for each in done_by(call)]
+        tried += [("watch", keys) for keys, _ in self._spans("watch")]
+        tried += [("keep", keys) for keys, _ in self._spans("keep")]
+        most_watches: Counter[KeyRange] = Counter()
+        for holding in self._holdings:
+            most_watches |= Counter(holding.awaits)
+        return Routine(
+            (*self._watches(), *self._kept_keys({each.name for each in calls}), *calls),
+            self._now - self._start,
+            bool(self._renewals),
+            max((each for each in pauses if each <= self._patience / 2), default=None),
+            frozenset(each.key for each in changes if not each.lease and not each.is_deletion),
+            frozenset({name_of(*each): each for each in tried}.values()),
+            max(map(len, live_leases(self._records)), default=0),
+            dict(most_watches),
+            self._pause([each.at for each in self._records if isinstance(each, Event)]),
+        )
+
+    def _pause(self, times: Sequence[float]) -> float | None:
+        """Return the longest pause of something that has happened at ``times``, or None if it has ended."""
+        if len(times) < 2 or not self._patience:
+            return None
+        pause = max(later - earlier for earlier, later in pairwise(times))
+        return pause if self._now - times[-1] <= 1.5 * pause + self._patience / 12 else None
+
+    def _spans(self, verb: Verb) -> Iterator[tuple[KeyRange, list[float]]]:
+        """Yield the keys of each watch or kept key, with the times at which it has come and gone in turns."""
+        times: defaultdict[Name, list[float]] = defaultdict(list)
+        examples: dict[Name, KeyRange] = {}
+        before: set[Name] = set()
+        for holding in self._holdings:
+            ranges = holding.awaits if verb == "watch" else map(KeyRange, holding.keys)
+            held = {name_of(verb, keys): keys for keys in ranges}
+            for name in (*(each for each in held if each not in before), *before - held.keys()):
+                times[name].append(holding.at)
+            examples |= held
+            before = set(held)
+        return ((examples[name], each) for name, each in times.items())
+
+    def _watches(self) -> Iterator[Activity]:
+        for keys, times in self._spans("watch"):
+            pause = max(
+                (back - gone for gone, back in zip(times[1::2], times[2::2], strict=False)), default=0
+            )
+            if len(times) % 2 or self._now - times[-1] < 1.5 * pause:
+                yield Activity("watch", keys, times[0] - self._start, pause, pause <= self._patience / 2)
+
+    def _kept_keys(self, periodic: set[Name]) -> list[Activity]:
+        """Return the keys that the service has had without a break.  Its writes stand for the others."""
+        ttls, kept, logs = ttls_of(self._calls), list[Activity](), list[Activity]()
+        for keys, times in self._spans("keep"):
+            if len(times) == 1 or (len(times) % 2 and not self._patience):
+                lease = self._holdings[-1].keys[keys.key]
+                may_expire = lease not in self._renewals and name_of("write", keys) not in periodic
+                is_log = may_expire and ttls.get(lease, 0) > 2 * LONGEST_NOTICE_SECONDS
+                activity = Activity("keep", keys, times[0] - self._start, may_expire=may_expire)
+                (logs if is_log else kept).append(activity)
+        return kept or logs  # no run can last until the first renewal of these, so they count only alone
+
+    def _periodic_calls(self) -> Iterator[Activity]:
+        made: defaultdict[Name, list[Call]] = defaultdict(list)
+        examples: dict[Name, tuple[Verb, KeyRange]] = {}
+        for call in self._calls:
+            for verb, keys in done_by(call) if call.is_answered else ():
+                made[name := name_of(verb, keys)].append(call)
+                examples.setdefault(name, (verb, keys))
+        for name, calls in made.items():
+            if (pause := self._pause([call.at for call in calls])) is not None:
+                yield Activity(
+                    *examples[name],
+                    begin=calls[0].at - self._start,
+                    pause=pause,
+                    is_frequent=len(calls) >= _FREQUENT_FROM and pause <= self._patience / 2,
+                    calls=frozenset(
+                        (str(each.call), first_key(each.call)) for each in calls[:_MOST_EXAMPLES]
+                    ),
+                )
+
+
+def name_of(verb: str, keys: KeyRange) -> Name:
+    """Return the name of an activity.  Calls may count in their keys, as in ``log/1`` and ``log/2``."""
+    key = pattern(keys.key)
+    return verb, _NUMBER.sub(b"*", key) if verb in ("read", "write") else key, bool(keys.end)
+
+
+def done_by(call: Call) -> list[tuple[Verb, KeyRange]]:
+    """Return the keys that a call has written, or else the first ones that it has read."""
+    if written := [change.key for change in call.changes if not change.is_deletion]:
+        return [("write", KeyRange(key)) for key in written]
+    access = call.call.access
+    if call.changes or not access.kind or call.call in QUEUEING:
+        return []
+    return [("read", keys) for keys in (*access.reads, *access.writes)[:1]]
+
+
+def live_leases(records: Iterable[Record]) -> Iterator[frozenset[int]]:
+    """Yield the leases that were granted in ``records`` and have not ended, each time that they change."""
+    live = frozenset[int]()
+    for record in records:
+        if isinstance(record, Call) and record.is_answered and record.call == "Lease/LeaseGrant":
+            yield (live := live | {record.entry.response.ID})
+        elif isinstance(record, Call) and record.entry.applied and record.call == "Lease/LeaseRevoke":
+            yield (live := live - {record.call.request.ID})
+        elif isinstance(record, Incident) and record.leases:
+            yield (live := live - {*record.leases})
+
+
+def ttls_of(calls: Iterable[Call]) -> dict[int, int]:
+    """Return the seconds for which each lease was granted."""
+    grants = [call.entry.response for call in calls if call.call == "Lease/LeaseGrant"]
+    return {grant.ID: grant.TTL for grant in grants if grant is not None}
+
+
+def last_holding(history: History, name: str) -> Holding:
+    """Return what a service watches and keeps now."""
+    holdings = (
+        each for each in reversed(history.records) if isinstance(each, Holding) and each.actor == name
+    )
+    return next(holdings, Holding(name, 0.0, (), {}))
+
+
+def have_own_routines(history: History, routines: Mapping[str, Routine]) -> bool:
+    """Return whether each service has its own watches and keys, and has not changed places with another."""
+    for name, routine in routines.items():
+        holding = last_holding(history, name)
+        keys, watches = set(map(pattern, holding.keys)), set(holding.awaits)
+        awaits = [each.keys for each in routine.of("watch") if each.is_frequent]
+        if not keys.issuperset(map(pattern, routine.keys)):
+            return False
+        if not all(each in watches or covers(holding.awaits, each) for each in awaits):
+            return False
+    return True
+
+
+def covers(ranges: Sequence[KeyRange], keys: KeyRange) -> bool:
+    """Return whether one of ``ranges`` overlaps ``keys``, or differs from it only in ids."""
+    return keys in ranges or any(
+        each.overlaps(keys) or pattern(each.key) == pattern(keys.key) for each in ranges
+    )
+
+
+def listed(ranges: Iterable[KeyRange], most: int = 3) -> str:
+    """Return the first few ranges as text."""
+    texts = list(dict.fromkeys(without_ids(str(keys)) for keys in sorted(ranges, key=lambda each: each.key)))
+    return ", ".join(texts[:most]) + (f" and {len(texts) - most} more" if texts[most:] else "")

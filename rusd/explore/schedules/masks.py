@@ -1,0 +1,73 @@
+"""Learns which words of keys differ between two starts of a program, such as the name of a pod.  Sans-IO."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from rusd.explore.schedules.keys import RANDOM, Masks
+
+_WORDS = re.compile(rb"([a-zA-Z0-9*]+)")
+
+
+class Use(NamedTuple):
+    """A key that an actor has named in a call."""
+
+    actor: str
+    method: str
+    key: bytes
+
+
+def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
+    """Return a mask for each word that differs between the keys of two undisturbed runs.
+
+    The ``longer`` run may have further keys, but if it lacks one of the ``shorter``, that has changed.
+    """
+    both = {each.key for each in shorter} & {each.key for each in longer}
+    stable = [_split(key) for key in both]
+    changed: defaultdict[tuple[str, str], list[bytes]] = defaultdict(list)
+    for use in longer:
+        changed[use.actor, use.method] += [use.key] * (use.key not in both)
+    masks: list[bytes] = []
+    for use in shorter:
+        words = _split(use.key)
+        alike = [key for key in changed[use.actor, use.method] if _split(key)[::2] == words[::2]]
+        if alike and use.key not in both:
+            other = min(alike, key=lambda key: sum(map(bytes.__ne__, words, _split(key))))
+            masks += _masks_for(use.key, other, stable)
+    return tuple(dict.fromkeys(masks))
+
+
+def _masks_for(one: bytes, other: bytes, stable: Sequence[list[bytes]]) -> Iterator[bytes]:
+    words, others = _split(one), _split(other)
+    differing = [index for index in range(1, len(words), 2) if words[index] != others[index]]
+    if len(differing) == len(words) // 2 > 1:
+        return  # they are two different keys
+    for index in differing:
+        yield _mask(words, index, differing, b"+", stable)
+    # A random name can lack a digit by chance, and then it no longer looks random.
+    raw, raw_others = _WORDS.split(one), _WORDS.split(other)
+    for index in range(1, len(words), 2) if len(raw) == len(raw_others) == len(words) else ():
+        is_id = words[index] == others[index] == b"*" and raw[index] != raw_others[index]
+        if is_id and len(raw[index]) == len(raw_others[index]) and not raw[index].isdigit():
+            yield _mask(words, index, differing, b"{%d}" % len(raw[index]), stable)
+
+
+def _mask(
+    words: list[bytes], index: int, differing: Sequence[int], length: bytes, stable: Sequence[list[bytes]]
+) -> bytes:
+    """Return the expression for the word at ``index``.  It spares the words that both runs have there."""
+    before = b"".join(
+        rb"(?:[a-zA-Z0-9*]+)" if place in differing or word == b"*" else re.escape(word)
+        for place, word in enumerate(words[:index])
+    )
+    spared = sorted({each[index] for each in stable if each[:index] == words[:index] and each[index:]})
+    exceptions = b"".join(b"(?!%s(?![a-zA-Z0-9]))" % re.escape(word) for word in spared)
+    return b'^("?%s)%s[a-zA-Z0-9]%s(?![a-zA-Z0-9])' % (before, exceptions, length)
+
+
+def _split(key: bytes) -> list[bytes]:
+    """Return the separators and the words of a key in turns."""
+    return _WORDS.split(RANDOM.sub(b"*", key))
