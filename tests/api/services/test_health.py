@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+import trio
+import trio.testing
+
 from etcdpb.health_pb2 import HealthCheckRequest, HealthCheckResponse, HealthListRequest
+from rusd.rpc.grpc import Code, StatusError
 from tests.support.inprocess import running
 
 
@@ -30,4 +35,10 @@ async def test_a_watch_of_health_stays_open() -> None:
 async def test_a_watch_of_health_does_not_keep_a_server_from_stopping() -> None:
     async with running() as etcd, etcd.open("Health/Watch", HealthCheckRequest()) as stream:
         await stream.receive()
-        await etcd.server.drain(0.0)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(etcd.server.drain, 3600.0)  # the clock stands still, so this time never ends
+            await trio.testing.wait_all_tasks_blocked()
+            assert not nursery.child_tasks, "the server waits for the watch"
+        with pytest.raises(StatusError) as ended:
+            await stream.receive()
+        assert ended.value.code == Code.UNAVAILABLE

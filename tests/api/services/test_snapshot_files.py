@@ -14,7 +14,7 @@ from rusd.api.services.snapshot_files import SnapshotFiles
 from rusd.environment.memory import MemoryDisk
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import StateMachine
-from rusd.testing import FaultDisk
+from rusd.testing import FaultDisk, InlineThreads
 from tests.etcd_files.backend.conftest import load
 from tests.support.inprocess import Etcd, running
 from tests.support.scale import Scaled
@@ -119,9 +119,28 @@ async def test_a_slow_client_holds_back_no_compaction_and_gets_what_it_dropped()
 
 
 async def test_many_clients_take_turns() -> None:
+    class Reader:
+        writable = False
+
+        def __init__(self) -> None:
+            self.may_read = trio.Event()
+
+        async def send(self, _message: bytes) -> None:
+            served.add(self)
+            await self.may_read.wait()
+
+    served: set[Reader] = set()
+    readers = [Reader() for _ in range(8)]
     async with running() as etcd, trio.open_nursery() as nursery:
-        for _ in range(40):
-            nursery.start_soon(save, etcd)
+        # Without threads, no call is on its way when all tasks are blocked.
+        files = SnapshotFiles(etcd.server.components.context, threads=InlineThreads(), most_files=2)
+        for reader in readers:
+            nursery.start_soon(files.send, reader)
+            await trio.testing.wait_all_tasks_blocked()
+        for finished, reader in enumerate(readers):
+            assert served == set(readers[: finished + 2])
+            reader.may_read.set()
+            await trio.testing.wait_all_tasks_blocked()
 
 
 async def test_clients_that_do_not_read_can_not_fill_the_memory() -> None:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import random
 from collections.abc import AsyncGenerator
 from typing import Any
 
@@ -185,17 +186,21 @@ async def test_an_idle_connection_is_closed_in_the_end(running: Any) -> None:
     assert running.server.connections == 0
 
 
-async def test_a_large_answer_waits_for_its_reader(running: Any, serve: Any, network: Any) -> None:
-    async def large(_: HttpRequest) -> HttpResponse:
-        return HttpResponse(200, (), bytes(1_000_000))
+async def test_a_large_answer_waits_for_its_reader(serve: Any, network: Any) -> None:
+    body = random.Random(0).randbytes(1_000_000)
 
-    async with serve(None, large, transport=network) as running:
+    async def large(_: HttpRequest) -> HttpResponse:
+        return HttpResponse(200, (), body)
+
+    async with serve(None, large, transport=network, clock=ManualClock()) as running:
         channel = await running.connect()
-        channel.try_send(get(b"/"))
-        received = 0
-        while received < 1_000_000:
-            await channel.wait_readable()
-            received += len(channel.try_receive(65536) or b"")
+        received = await on(channel, get(b"/"))
+        assert len(received) < len(body), "the connection must be too small for the answer"
+        while piece := await on(channel, b""):
+            received += piece
+            await trio.testing.wait_all_tasks_blocked()
+            running.environment.clock.advance(ConnectionLimits().stall_timeout * 0.9)
+        assert received.partition(b"\r\n\r\n")[2] == body
         channel.close()
 
 
