@@ -70,11 +70,11 @@ def lock(address, name, lease):
     return {"key": key, "target": "CREATE", "result": "GREATER", "create_revision": 0}
 
 
-def watch(address, key, start=0):
+def watch(address, key, start=0, /, **more):
     """Yield the responses of a watch after its first one.  Raises EtcdError if the stream breaks."""
     connection = HTTPConnection(address.host, address.port)
     try:
-        request = {"create_request": {"key": encode(key), "start_revision": start}}
+        request = {"create_request": {"key": encode(key), "start_revision": start, **more}}
         connection.request("POST", "/v3/watch", json.dumps(request))
         with connection.getresponse() as lines:
             for line in map(json.loads, lines):

@@ -1,0 +1,188 @@
+"""Whole explorations that need a control run."""
+
+import itertools
+import random
+import string
+import threading
+import time
+from contextlib import suppress
+
+import pytest
+
+from rusd.explore import ExploreError, Finding, run_test
+from rusd.explore.findings.result import Result
+from rusd.explore.runs.judge import Episode
+from rusd.explore.schedules.schedule import Plan
+from tests.explore.programs import EtcdError, encode, get, grant, post, put, read, watch
+from tests.explore.test_verdicts import ERRORS, QUICK, follower, result_of, verdicts
+
+
+def pause(seconds):
+    """Sleep as the program under test does between its calls."""
+    threading.Event().wait(seconds)
+
+
+def rest(address):
+    list(watch(address, "nothing"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("goes_on", "expected"), [(False, [("no-recovery", False)]), (True, [])])
+def test_a_poller_must_go_on_after_an_error(goes_on, expected):
+    def serve(address):
+        while True:
+            try:
+                get(address, "k")
+            except EtcdError:
+                if not goes_on:
+                    rest(address)
+            pause(0.02)
+
+    result = result_of(services=[serve], faults="lost", runs=2, patience=0.4)
+    assert verdicts(result) == expected
+    assert all("--patience lengthens" in str(each) for each in result.findings)
+
+
+@pytest.mark.full
+def test_a_key_that_a_service_gives_up_by_itself_need_not_come_back():
+    def serve(address):
+        with suppress(EtcdError):
+            put(address, "lock", "", lease := grant(address))
+            for _ in range(30):
+                if "TTL" not in post(address, "lease/keepalive", ID=lease)["result"]:
+                    break
+                pause(0.02)
+            post(address, "lease/revoke", ID=lease)
+        rest(address)
+
+    assert verdicts(result_of(services=[serve], faults="expire", runs=3, patience=0.4)) == []
+
+
+@pytest.mark.full
+def test_a_watch_that_begins_late_meets_faults_and_its_token_says_how_long_to_observe():
+    def serve(address):
+        get(address, "config")
+        pause(1.5)
+        follower("sleep")(address)
+
+    options = QUICK | {"services": [serve], "faults": "break-watch", "patience": 0.6}
+    (finding,) = result_of(**options).failures
+    assert finding.headline == "a never watches k again"
+    with pytest.raises(Finding, match="a never watches k again"):
+        run_test(lambda etcd: etcd.explore(**options), replay=finding.replay)
+
+
+@pytest.mark.full
+def test_a_service_that_fails_later_without_a_fault_is_a_finding():
+    def serve(address):
+        get(address, "k")
+        pause(0.8)
+        raise RuntimeError("it is too old")
+
+    assert verdicts(result_of(services=[serve], faults="break-watch", patience=0.4)) == [("error", False)]
+
+
+@pytest.mark.full
+def test_a_suspicion_that_no_control_run_settles_is_no_pass():
+    lives = itertools.count()
+
+    def serve(address):
+        number = next(lives)
+        with suppress(EtcdError):
+            if number < 4:  # the first run, the short control run, the suspicion, and its repetition
+                list(watch(address, "k"))
+            else:
+                get(address, "k")
+                raise (OSError if number % 2 else AssertionError)
+        rest(address)
+
+    with pytest.raises(ExploreError, match="it is not clear whether a never watches k again"):
+        result_of(services=[serve], faults="break-watch", runs=2, patience=0.4)
+
+
+def test_random_names_are_masked_in_schedules_and_tokens():
+    def work(address):
+        put(address, "nodes/" + "".join(random.choices(string.ascii_lowercase[6:], k=8)), "up")
+
+    def test(etcd):
+        etcd.explore(work, faults="lost")
+        assert etcd.items(), "it is missing"
+
+    with pytest.raises(Finding) as caught:
+        run_test(test, remember=False)
+    with pytest.raises(Finding, match="it is missing"):
+        run_test(test, replay=caught.value.replay)
+
+
+@pytest.mark.full
+def test_a_lease_counts_down_for_a_program_that_looks_at_it():
+    def work(address):
+        lease = post(address, "lease/grant", TTL=600)["ID"]
+        time.sleep(1.1)
+        assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 599
+
+    assert verdicts(result_of(work, faults=[], patience=12)) == []
+
+
+@pytest.mark.full
+def test_a_lease_runs_out_without_a_fault():
+    def work(address):
+        put(address, "k", 1, post(address, "lease/grant", TTL=2)["ID"])
+        time.sleep(3)
+        assert get(address, "k") is None
+
+    assert verdicts(result_of(work, faults=[], patience=12)) == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_pinned", [True, False])
+def test_a_list_in_pages_must_be_read_at_one_revision(is_pinned):
+    def serve(address):
+        revision = read(address, "a")[1]
+        last = read(address, "b", revision=revision * is_pinned)[1]
+        request = {"key": encode("a"), "range_end": encode("c")}
+        list(watch(address, "a", (revision if is_pinned else last) + 1, **request))
+
+    result = result_of(services=[serve], values=["a", "b"], faults="bystander")
+    assert verdicts(result) == [("missed-events", False)] * (not is_pinned)
+
+
+@pytest.mark.full
+def test_a_call_without_a_timeout_is_a_warning():
+    def serve(address):
+        while True:
+            with suppress(*ERRORS):
+                get(address, "k")
+            pause(0.03)
+
+    assert verdicts(result_of(services=[serve], faults="outage", patience=0.8)) == [("no-timeout", True)]
+
+
+@pytest.mark.full
+def test_each_way_of_not_recovering_has_its_own_story():
+    result = result_of(services=[follower("sleep")], faults="break-watch,compact")
+    assert [each.faults for each in result.failures] == [["break-watch"], ["compact"]]
+
+
+@pytest.mark.parametrize(("undecided", "sign"), [(1, "✓"), (2, "?")])
+def test_a_row_whose_runs_mostly_had_no_verdict_is_not_passed(undecided, sign):
+    result, plan = Result(), Plan.from_token("a.range.1=lost")
+    result.allowed_faults = ["lost"]
+    for is_decided in (True, *[False] * undecided):
+        result.count_run(plan, [Episode(("lost",))], has_failed=False, is_decided=is_decided)
+    assert [row.sign for row in result.rows()] == [sign]
+
+
+@pytest.mark.full
+def test_each_fault_that_a_finding_needs_is_marked():
+    def serve(address):
+        with suppress(EtcdError):
+            list(watch(address, "k"))
+        with suppress(EtcdError):
+            get(address, "k")
+            follower("read")(address)
+        rest(address)
+
+    result = result_of(services=[serve], faults="lost,break-watch", depth=2)
+    assert [each.faults for each in result.failures] == [["break-watch", "lost"]]
+    assert [row.sign for row in result.rows()] == ["✗", "✗"]

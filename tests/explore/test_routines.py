@@ -1,0 +1,230 @@
+"""What a control run shows, and the rules that compare with it, on histories that are written by hand."""
+
+import pytest
+
+from rusd.api.services import errors
+from rusd.explore.findings.shrinking import shrink
+from rusd.explore.history import Start
+from rusd.explore.rules.claims import is_borne_out
+from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
+from rusd.explore.rules.mistakes import find_mistakes, missed_events, repeated_events
+from rusd.explore.rules.recovery import missing_routines
+from rusd.explore.rules.routines import routines_of
+from rusd.explore.runs.leases import LeaseTimers
+from rusd.explore.schedules.keys import pattern, use_masks, without_ids
+from rusd.explore.schedules.masks import Use, learn_masks
+from rusd.explore.schedules.schedule import Plan
+from tests.explore.histories import Play
+
+
+def control(seconds, each_second, services="a"):
+    """Return the routines after a run in which ``each_second`` gets the play and the second."""
+    play = Play(services, pace=0)
+    for second in range(seconds):
+        play.now = second
+        each_second(play, second)
+    return routines_of(play.history, seconds, patience=12)
+
+
+def poller(period, until=1000):
+    return lambda play, second: second % period or second > until or play.get("a", "k")
+
+
+def suspected(play, routines):
+    return [each.failure for each in missing_routines(play.history, routines) if each.failure]
+
+
+# -- activities
+
+
+@pytest.mark.parametrize(
+    ("period", "until", "expected"),
+    [(2, 66, "reads k at least every 2.0 s"), (60, 66, "every 60.0 s"), (2, 20, "repeats no call")],
+)
+def test_a_call_is_an_activity_if_it_keeps_coming(period, until, expected):
+    assert str(control(66, poller(period, until))["a"]).endswith(expected)
+
+
+def test_writes_that_count_in_their_keys_are_one_activity():
+    (activity,) = control(12, lambda play, second: play.put("a", f"log/{second}"))["a"].activities
+    assert (activity.verb, activity.pause) == ("write", 1)
+
+
+@pytest.mark.parametrize(("held", "is_kept"), [(range(8, 66), True), (range(20), False), ({0, 65}, False)])
+def test_a_key_is_kept_only_if_the_service_never_gives_it_up(held, is_kept):
+    def hold(play, second):
+        play.get("a", f"{'x' * second}")
+        play.hold("a", **{"lock": 7} if second in held else {})
+
+    assert [each.begin for each in control(66, hold)["a"].of("keep")] == [8] * is_kept
+
+
+# -- calls that must come back
+
+
+@pytest.mark.parametrize(("period", "fails", "expected"), [(2, False, 1), (30, False, 0), (30, True, 1)])
+def test_a_call_must_succeed_again_and_a_rare_one_only_if_it_has_failed(period, fails, expected):
+    routines, play = control(66, poller(period)), Play("a")
+    play.get("a", "k")
+    play.get("a", "k", fault="lost", error=errors.TIMEOUT()) if fails else play.strike("a", "break-watch")
+    suspicions = list(missing_routines(play.history, routines))
+    assert [each.failure.brief for each in suspicions] == ["never reads k again"] * expected
+    assert all(each.since >= 2 * period for each in suspicions)
+    play.get("a", "k")
+    assert not suspected(play, routines)
+
+
+def test_a_watch_may_take_the_place_of_polling():
+    play = Play("a")
+    play.strike("a", "outage")
+    play.hold("a", "k")
+    assert not suspected(play, control(12, poller(2)))
+
+
+def test_a_service_may_hand_its_work_to_another():
+    def work(play, second):
+        play.put("a", "work/a")
+        play.get("b", "leader")
+
+    routines, play = control(12, work, "ab"), Play("ab")
+    play.put("a", "work/a")
+    play.strike("a", "outage")
+    assert [each.brief for each in suspected(play, routines)] == ["never writes work/a again"]
+    play.put("b", "work/b")
+    assert not suspected(play, routines)
+
+
+def test_a_standby_that_still_waits_in_its_queue_only_warns():
+    first, second = "job/694d9a1b2c3d4e5f", "job/694d9a1b2c3d4e60"
+    play = Play("ab")
+    play.grant("b", 8)
+    play.renew("b", 8)
+    play.hold("a", **{first: 7})
+    play.hold("b", first, **{second: 8})
+    routines = routines_of(play.history)
+    play.expire("b", 8, second)
+    play.hold("b", first)
+    assert [each.is_warning for each in suspected(play, routines)] == [True]
+    play.hold("a")
+    assert [each.is_warning for each in suspected(play, routines) if "writes" in each.brief] == [False]
+
+
+@pytest.mark.parametrize(("later", "holds"), [(poller(2), True), (poller(2, 20), False), (poller(25), False)])
+def test_a_longer_control_run_must_still_have_the_activity_with_short_pauses(later, holds):
+    play = Play("a")
+    play.get("a", "k", fault="lost", error=errors.TIMEOUT())
+    (failure,) = suspected(play, control(12, poller(2)))
+    assert is_borne_out(failure, control(66, later)) == holds
+
+
+def test_a_gap_is_harmless_if_the_service_reads_all_keys_again_by_the_clock():
+    play = Play("a")
+    play.get("a", "k")
+    play.put("b", "k")
+    play.watch("a", "k")
+    short, long = control(12, poller(60)), control(66, poller(60))
+    (suspicion,) = missed_events(find_mistakes(play.history), short)
+    assert not is_borne_out(suspicion.failure, long)
+    assert not list(missed_events(find_mistakes(play.history), long))
+
+
+# -- warnings
+
+
+@pytest.mark.parametrize(("between", "warns"), [("", True), ("restart", False), ("put", False)])
+def test_an_event_must_not_reach_one_process_twice(between, warns):
+    play = Play("a")
+    play.put("b", "k")
+    play.event(play.watch("a", "k", 2), "k")
+    if between:
+        play.add(Start, "a") if between == "restart" else play.put("b", "k")
+    play.event(play.watch("a", "k", play.revision), "k")
+    assert len(list(repeated_events(find_mistakes(play.history)))) == warns
+
+
+def leaks(play, routines):
+    return [each.failure.brief for each in leaks_after_faults(play.history, routines) if each.failure]
+
+
+@pytest.mark.parametrize("renews_old", [True, False])
+def test_an_old_lease_leaks_only_if_it_is_still_renewed(renews_old):
+    play = Play("a")
+    play.grant("a", 7)
+    play.renew("a", 7)
+    routines = routines_of(play.history)
+    play.strike("a", "break-watch")
+    play.grant("a", 8)
+    play.renew("a", 8)
+    play.renew("a", 7 if renews_old else 8)
+    assert leaks(play, routines) == ["piles up leases"] * renews_old
+
+
+def test_a_second_watch_leaks_only_in_the_episode_that_has_added_it():
+    play = Play("a")
+    play.hold("a", "k")
+    routines = routines_of(play.history)
+    play.strike("a", "outage")
+    play.hold("a", "k", "k")
+    assert leaks(play, routines) == ["piles up watches of k"]
+    play.history.episode = len(play.history.records)
+    play.strike("a", "expire")
+    assert not leaks(play, routines)
+
+
+@pytest.mark.parametrize(("most", "warns"), [(100, True), (10, False)])
+def test_watches_can_pile_up_without_a_fault(most, warns):
+    play = Play("a", pace=1)
+    for number in range(60):
+        play.hold("a", *["k"] * min(number, most))
+    assert len(list(leaks_without_faults(play.history, play.now))) == warns
+
+
+# -- names, leases and schedules
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "key", "masked"),
+    [
+        ("nodes/web-ghijk", "nodes/web-lmnop", "nodes/web-qrs", "nodes/web-*"),
+        ("nodes/web-g7ijk", "nodes/web-lm2op", "nodes/web-qrstu", "nodes/web-*"),
+        ("nodes/ghijk", "nodes/lmnop", "nodes/config", "nodes/config"),
+        ("nodes/694d9a1b2c3d4e5f", "nodes/694d9a1b2c3d4e60", "nodes/leader", "nodes/leader"),
+        ("jobs/one", "locks/two", "jobs/three", "jobs/three"),
+        ("happy_turing/up", "sad_hopper/up", "calm_curie/up", "*_*/up"),
+    ],
+)
+def test_words_that_differ_between_two_starts_are_masked(one, other, key, masked):
+    runs = ([Use("a", "KV/Put", each.encode()) for each in (name, "nodes/config")] for name in (one, other))
+    use_masks(learn_masks(*runs))
+    try:
+        assert (pattern(key.encode()).decode(), without_ids(key)) == (masked, masked.replace("*", "ID"))
+    finally:
+        use_masks(())
+
+
+def test_a_lease_runs_out_only_in_the_time_in_which_its_owner_is_free():
+    play = Play("a")
+    timers = LeaseTimers(play.history)
+    for lease in (7, 8, 9):
+        play.grant("a", lease, ttl=2)
+    for tick in range(1, 7):
+        play.renew("a", 9, ttl=2)
+        timers.tick(tick / 2, [7, 9])
+    assert timers.due([7, 8, 9]) == [7]
+    play.strike("a", "outage")
+    assert timers.due([7]) == []
+
+
+def test_a_tour_keeps_only_the_faults_that_its_failure_needs():
+    faults = ["expire", "compact", *["outage"] * 18, "break-watch"]
+    tour = Plan.from_token(
+        ",".join(f"a.{f'after{i}.' * (i > 0)}idle.1={each}" for i, each in enumerate(faults))
+    )
+    tried = []
+
+    def still_fails(plan):
+        tried.append(plan)
+        return {"compact", "break-watch"} <= {each.fault for each in plan.departures}
+
+    assert shrink(tour, still_fails).token == "a.idle.1=compact,a.after1.idle.1=break-watch"
+    assert len(tried) < len(faults)
