@@ -92,8 +92,9 @@ class Family:
         killed = {}
         deadline = time.monotonic() + _END_SECONDS
         members = self._members(daemons)
-        if daemons and members:
-            killed = {pid: members[pid] for pid in members.keys() - self._members(daemons=False).keys()}
+        if daemons and members and (others := members.keys() - self._members(daemons=False).keys()):
+            # A process that has ended between the two looks is no daemon.
+            killed = {pid: name for pid, name in self._members(daemons).items() if pid in others}
         while members and self._send(signal.SIGKILL, daemons) and time.monotonic() < deadline:
             time.sleep(0.001)
         self._set_leader(0)  # the system may give its id to another process

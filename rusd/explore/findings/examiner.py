@@ -402,7 +402,8 @@ class Examiner:
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
         self._result.mark(failure, plan, outcome.trace, finding)
         self._show_routines()
-        self._listener.found(finding)
+        if finding not in self._result.accepted:
+            self._listener.found(finding)
         if options.first and finding in self._result.failures:
             raise StopSearchError
         return finding
