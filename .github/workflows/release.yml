@@ -1,0 +1,122 @@
+# Build the files of a release.  For a tag, publish them too.  See CONTRIBUTING.md, "Making a release".
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch: # a trial, which publishes nothing
+
+permissions:
+  contents: read
+
+jobs:
+  notes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: scripts/release-notes ${TAG:+"$TAG"} >notes.md
+        env:
+          TAG: ${{ github.event_name == 'push' && github.ref_name || '' }}
+      - uses: actions/upload-artifact@v6
+        with:
+          name: notes
+          path: notes.md
+
+  wheels:
+    needs: notes
+    strategy:
+      matrix:
+        system: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: scripts/wheels
+      - uses: actions/upload-artifact@v6
+        with:
+          name: wheels-${{ runner.arch }}
+          path: dist/*.whl
+          if-no-files-found: error
+
+  archive:
+    needs: notes
+    strategy:
+      matrix:
+        # An old system, because the archive needs a glibc that is at least as new as the one here (2.35).
+        system: [ubuntu-22.04, ubuntu-22.04-arm]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: scripts/release
+      - uses: actions/upload-artifact@v6
+        with:
+          name: archive-${{ runner.arch }}
+          path: dist/*.tar.gz
+          if-no-files-found: error
+      # Not the compiled wheel of scripts/release, because it does not say which glibc it needs.
+      - if: runner.arch == 'X64'
+        uses: actions/upload-artifact@v6
+        with:
+          name: wheels-pure
+          path: dist/*-none-any.whl
+          if-no-files-found: error
+
+  image:
+    needs: notes
+    strategy:
+      matrix:
+        system: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: scripts/image
+      - uses: actions/upload-artifact@v6
+        with:
+          name: image-${{ runner.arch }}
+          path: dist/*.tar.gz
+          if-no-files-found: error
+
+  github:
+    if: github.event_name == 'push'
+    needs: [wheels, archive, image]
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          merge-multiple: true
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md ./*.whl ./*.tar.gz
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
+
+  pypi:
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    needs: github
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          pattern: wheels-*
+          merge-multiple: true
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
