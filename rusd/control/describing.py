@@ -136,9 +136,11 @@ def _arguments(name: str, request: Any, values: bool, depth: int) -> str:  # noq
     match name:
         case "KV/Range" | "KV/RangeStream":
             at = f"at revision {request.revision}" if request.revision else ""
-            return _joined(" ", _keys(request), at, "(serializable)" if request.serializable else "")
+            only = "(keys only)" if request.keys_only and values else ""
+            return _joined(" ", _keys(request), at, only, "(serializable)" if request.serializable else "")
         case "KV/Put":
-            return _joined(" ", _pair(request.key, request.value, values), _with_lease(request.lease))
+            pair = _pair(request.key, request.value, values and not request.ignore_value)
+            return _joined(" ", pair, _with_lease(request.lease))
         case "KV/DeleteRange":
             return _keys(request)
         case "KV/Txn":
@@ -208,14 +210,20 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
         return f"{entry.cut_bytes} bytes"
     match entry.call:
         case "KV/Range":
-            return _found(response, values)
+            return _found(response, values, keys_only=entry.call is not None and entry.call.request.keys_only)
         case "KV/DeleteRange":
             return f"{_count(response.deleted)} deleted"
         case "KV/Txn" if entry.call is not None:
             branch = "succeeded" if response.succeeded else "comparison failed"
-            reads = [each.response_range for each in response.responses if each.HasField("response_range")]
-            found = _listed(reads, lambda read: _found(read, values))
-            return _joined(", ", branch if entry.call.request.compare else "", found)
+            request = entry.call.request
+            asked = request.success if response.succeeded else request.failure
+            reads = [
+                (answer.response_range, operation.request_range.keys_only)
+                for operation, answer in zip(asked, response.responses, strict=False)
+                if answer.HasField("response_range")
+            ]
+            found = _listed(reads, lambda read: _found(read[0], values, keys_only=read[1]))
+            return _joined(", ", branch if request.compare else "", found)
         case "Watch/Watch" if response.canceled:
             return f"refused: {response.cancel_reason}"
         case "Watch/Watch" if entry.call is not None:
@@ -236,9 +244,9 @@ def _result(entry: Entry, values: bool) -> str:  # noqa: PLR0911 - a table
     return ""
 
 
-def _found(response: Any, values: bool) -> str:
+def _found(response: Any, values: bool, *, keys_only: bool) -> str:
     if values and response.kvs:
-        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, values))
+        return _listed(response.kvs, lambda kv: _pair(kv.key, kv.value, not keys_only))
     return _count(len(response.kvs) or response.count)
 
 

@@ -189,3 +189,14 @@ SECRET = field(1, field(1, b"v1"), field(2, b"Secret")) + field(
 )
 def test_values_fit_into_a_line(value: bytes, shown: str) -> None:
     assert show_value(value) == shown
+
+
+def test_a_value_that_was_not_asked_for_is_not_shown_as_empty(target: Any, other: Client) -> None:
+    other.put(b"k", b"red")
+    other.get(b"k", keys_only=True)
+    reads = [{"request_range": {"key": b"k", "keys_only": only}} for only in (True, False)]
+    other.call("KV/Txn", rpc_pb2.TxnRequest(success=reads), rpc_pb2.TxnResponse)
+    other.call("KV/Put", rpc_pb2.PutRequest(key=b"k", ignore_value=True), rpc_pb2.PutResponse)
+    text = target.timeline.text(values=True)
+    assert "k (keys only) → k, revision" in text and "→ k, k = red, revision" in text
+    assert 'k = ""' not in text
