@@ -515,9 +515,9 @@ class Director:
             can_crash=party.actor.can_crash,
             has_leases=bool(self._steps.leases(party)),
             has_watches=kind is Kind.IDLE and bool(self._steps.server.faults.watches(party.name)),
-            has_logged_in=party.has_logged_in,
-            has_endpoints=party.has_endpoints,
-            requires_leader=party.requires_leader,
+            has_logged_in=party.usage.has_logged_in,
+            has_endpoints=party.usage.has_endpoints,
+            requires_leader=party.usage.requires_leader,
             last_read=self._steps.last_read(party) if offer else b"",
         )
         return faults.faults_for(target, self._script.faults)

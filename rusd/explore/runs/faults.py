@@ -363,7 +363,7 @@ class BadMember(Fault):
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
-        party.bad_endpoint = party.endpoint if offer is None else offer.held.entry.endpoint
+        party.bad_endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(doing, f"the member at its address {party.bad_endpoint + 1} has no leader from now on")
         _break_streams(party, steps, party.bad_endpoint, self.streams)
         if offer is not None:
@@ -473,7 +473,7 @@ def faults_for(target: Target, allowed: Collection[str]) -> tuple[str, ...]:
 
 
 def _stream_error(party: Party) -> StatusError:
-    return errors.NO_LEADER() if party.requires_leader else errors.STOPPED()
+    return errors.NO_LEADER() if party.usage.requires_leader else errors.STOPPED()
 
 
 def _break_streams(

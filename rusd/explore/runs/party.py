@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection, Hashable
 
 import attrs
@@ -17,6 +16,7 @@ from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
+from rusd.explore.runs.naming import MoveNames, Repetitions
 from rusd.explore.schedules import keys
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.rpc.grpc import StatusError
@@ -31,14 +31,6 @@ _EXPLORED_RENEWALS = 3
 
 _RENEWAL_SECONDS = 0.5
 """A renewal waits no longer for other actors, because its client would take the lease for lost."""
-
-_ROUTINE_FROM = 3
-
-_SPINS_FROM = 4
-"""An actor spins if it makes the same call so often without changing anything."""
-
-_YIELDS_EVERY, _SPINS_EVERY = 4, 32
-"""An actor may also poll with writes, for example by adding its key to a queue and deleting it again."""
 
 
 @attrs.define(eq=False)
@@ -58,6 +50,28 @@ class Offer:
         """What is equal for calls that an actor repeats."""
         call = self.held.call
         return str(call), call.access.reads, call.access.writes
+
+
+@attrs.define
+class Usage:
+    """How an actor uses etcd, as far as its calls have shown.  This says which faults can strike it."""
+
+    has_endpoints: bool
+    """Whether it has several addresses."""
+    has_connected: bool = False
+    """Whether it has made any call."""
+    has_logged_in: bool = False
+    requires_leader: bool = False
+    """Whether its watches have asked to be ended if their member has no leader."""
+    endpoint: int = 0
+    """The number of the address at which its last call came in."""
+
+    def note(self, held: HeldCall) -> None:
+        """Learn from a call that has come."""
+        self.has_connected, self.endpoint = True, held.entry.endpoint
+        self.has_logged_in |= held.call == "Auth/Authenticate"
+        if held.call == WATCH and held.entry.source is not None:
+            self.requires_leader = held.entry.source.header(b"hasleader") == b"true"
 
 
 class Party:
@@ -84,21 +98,16 @@ class Party:
         """Whether the last move has failed, so that the actor may sleep before it tries again."""
         self.has_repeated = False
         """Whether the last move was a call of its routine, without a fault."""
-        self.requires_leader = False
+        self.usage = Usage(has_endpoints="," in address.env["ETCDCTL_ENDPOINTS"])
+        self.repetitions = Repetitions()
         self.offers: list[Offer] = []
         self.late: list[Offer] = []
         self.unanswered: list[Entry] = []
         """Calls that were released and are not done."""
-        self.polled: set[Hashable] = set()
-        """The calls that it has made since a key last changed."""
         self.has_called = False
         """Whether it has made a call that is explored."""
-        self.has_connected = False
-        """Whether it has made any call."""
-        self.has_logged_in = False
-        self.has_endpoints = "," in address.env["ETCDCTL_ENDPOINTS"]
-        self.endpoint = 0
-        """The number of the address at which its last call came in."""
+        self.has_steps = False
+        """Whether any move of this actor was made."""
         self.bad_endpoint: int | None = None
         """The address at which all its calls fail."""
         self.loses_renewal = False
@@ -113,14 +122,14 @@ class Party:
         self._explored_keys = KeyRange.of_prefix(prefix)
         self._has_prefix = bool(prefix)
         self._observed: list[KeyRange] = []
-        self._stem = self.name  # of the names of moves
-        self._moved = False
-        self._counts: Counter[str] = Counter()  # for the names of moves
-        self._repeats: Counter[Hashable] = Counter()  # since the actor last changed a key or learned of one
-        self._made: Counter[Hashable] = Counter()
-        self._usual: set[Hashable] = set()  # the calls that were routine in an earlier episode
+        self._names = MoveNames(self.name)
 
     # -- what the actor does
+
+    @property
+    def has_connected(self) -> bool:
+        """Whether it has made any call."""
+        return self.usage.has_connected
 
     @property
     def awaited(self) -> list[KeyRange]:
@@ -142,12 +151,12 @@ class Party:
     def is_routine(self) -> bool:
         """Whether the actor only makes calls that it has made several times, as for a heartbeat."""
         has_news = self.late or (self.is_live and self.events.pending)
-        return not has_news and all(map(self._is_usual, self.offers))
+        return not has_news and all(self.repetitions.is_usual(each.signature) for each in self.offers)
 
     @property
     def has_new_call(self) -> bool:
         """Whether it has a call that it has not made since a key last changed."""
-        return any(offer.signature not in self.polled for offer in self.offers)
+        return any(self.repetitions.is_new(offer.signature) for offer in self.offers)
 
     @property
     def explored_waits(self) -> tuple[KeyRange, ...]:
@@ -165,11 +174,6 @@ class Party:
             if (source := held.entry.source) and not (source.cancelled or source.header(b"grpc-timeout"))
         ]
 
-    @property
-    def has_steps(self) -> bool:
-        """Whether any move of this actor was made."""
-        return bool(self._moved)
-
     def is_in_sleep(self) -> bool:
         """Return whether the actor is in a call of ``sleep``."""
         return self.actor.timed_sleep() is not None
@@ -181,10 +185,7 @@ class Party:
         for held in self._hold.calls:
             if held in known:
                 continue
-            self.has_connected, self.endpoint = True, held.entry.endpoint
-            self.has_logged_in |= held.call == "Auth/Authenticate"
-            if held.call == WATCH and held.entry.source is not None:
-                self.requires_leader = held.entry.source.header(b"hasleader") == b"true"
+            self.usage.note(held)
             if held.entry.endpoint == self.bad_endpoint and held.call.startswith(_NEED_LEADER):
                 self.refuse(held, errors.NO_LEADER(), "bad-member")
             elif held.call == RENEWAL and self.loses_renewal:
@@ -248,10 +249,10 @@ class Party:
         """
         for offer in list(self.offers):
             if offer.held.call == RENEWAL and not offer.name:
-                count = self._counts[label := keys.label(offer.held.call)] + 1
+                count = self._names.next_number(label := keys.label(offer.held.call))
                 is_alone = self.is_live and len(self.offers) == 1 and not self.awaited
                 is_alone &= trio.current_time() - offer.since < _RENEWAL_SECONDS
-                is_wanted = wanted is None or f"{self._stem}.{label}.{count}" in wanted
+                is_wanted = wanted is None or self._names.next(label) in wanted
                 if not (is_alone and is_wanted and count <= _EXPLORED_RENEWALS and "expire" in self._allowed):
                     self.offers.remove(offer)
                     self.background[offer.held.entry] = ""
@@ -271,31 +272,29 @@ class Party:
         moves += [Move(each.name, self.name, Kind.LATE) for each in self.late]
         if self.is_live and self.events.pending:
             faults = faults_for(self, None, Kind.EVENT)
-            moves.append(Move(self._next("event"), self.name, Kind.EVENT, faults, "an event"))
+            moves.append(Move(self._names.next("event"), self.name, Kind.EVENT, faults, "an event"))
         return moves
 
     def idle(self, faults: tuple[str, ...]) -> Move:
         """Return the move in which ``faults`` can strike a service that has nothing to do."""
-        return Move(f"{self._stem}.idle.1", self.name, Kind.IDLE, faults, "rest")
+        return Move(f"{self._names.stem}.idle.1", self.name, Kind.IDLE, faults, "rest")
 
     def begin_episode(self, number: int) -> None:
         """Count the moves from 1 again, so that their names don't depend on what came before."""
-        self._stem = f"{self.name}.after{number}"
-        self._usual |= {signature for signature, times in self._made.items() if times >= _ROUTINE_FROM}
-        for table in (self._counts, self._repeats, self._made, self.polled):
-            table.clear()
+        self._names.begin_episode(number)
+        self.repetitions.begin_episode()
         for offer in self.offers:
             offer.name, offer.kind = "", Kind.CALL
 
     def leases_end(self) -> Move:
         """Return the move in which :attr:`orphans` run out."""
-        return Move(self._next("leases"), self.name, Kind.LEASES_END)
+        return Move(self._names.next("leases"), self.name, Kind.LEASES_END)
 
     def begin(self, move: Move, fault: str) -> Offer | None:
         """Note that ``move`` is made, and return its call."""
         offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
-        self._moved = True
-        self.has_repeated = offer is not None and not fault and self._is_usual(offer)
+        self.has_steps = True
+        self.has_repeated = offer is not None and not fault and self.repetitions.is_usual(offer.signature)
         if fault or move.kind is Kind.EVENT:
             self.note_progress()
         if fault == "expire" or (move.kind is Kind.IDLE and not fault):  # the actor notices nothing
@@ -303,12 +302,12 @@ class Party:
                 offer.kind = Kind.CALL  # a renewal that is paused waits like any call
             return offer
         if offer is not None:
-            self.polled.add(offer.signature)
+            self.repetitions.note_move(offer.signature)
         elif move.kind is not Kind.IDLE:
-            self._counts["event" if move.kind is Kind.EVENT else "leases"] += 1
+            self._names.count("event" if move.kind is Kind.EVENT else "leases")
         if move.kind not in (Kind.LATE, Kind.LEASES_END):
             self.wake(
-                f"{move.name.removeprefix(self._stem)} {fault}",
+                f"{move.name.removeprefix(self._names.stem)} {fault}",
                 expects_retry=bool(fault) and FORMS[fault].fails_call,
             )
         return offer
@@ -321,7 +320,7 @@ class Party:
 
     def note_progress(self) -> None:
         """Note that the actor has a reason to repeat its calls."""
-        self._repeats.clear()
+        self.repetitions.note_progress()
 
     def release(self, held: HeldCall, fault: str = "", revision: int = 0) -> None:
         """Let a call go on.  It may fail with the ``fault`` "lost" or "applied", or read at ``revision``."""
@@ -341,9 +340,6 @@ class Party:
         self._hold.release()
         self.events.release()
 
-    def _is_usual(self, offer: Offer) -> bool:
-        return self._made[offer.signature] >= _ROUTINE_FROM or offer.signature in self._usual
-
     def _is_explored(self, call: SeenCall) -> bool:
         ranges = (*call.access.reads, *call.access.writes)
         return (
@@ -351,18 +347,8 @@ class Party:
         )
 
     def _name(self, offer: Offer) -> None:
-        label, signature = keys.label(offer.held.call), offer.signature
-        offer.name = self._next(label)
-        self._counts[label] += 1
-        offer.number, offer.text = self._counts[label], keys.describe(offer.held.call)
-        self._repeats[signature] += 1
-        self._made[signature] += 1
-        if offer.held.call == RENEWAL:
-            offer.kind = Kind.RENEWAL
-        elif self._repeats[signature] >= _SPINS_FROM or not self._made[signature] % _SPINS_EVERY:
-            offer.kind = Kind.SPIN
-        elif self._repeats[signature] > 1 or not self._made[signature] % _YIELDS_EVERY:
-            offer.kind = Kind.POLL
-
-    def _next(self, label: str) -> str:
-        return f"{self._stem}.{label}.{self._counts[label] + 1}"
+        call, label = offer.held.call, keys.label(offer.held.call)
+        offer.name, offer.number = self._names.next(label), self._names.next_number(label)
+        self._names.count(label)
+        kind = self.repetitions.count(offer.signature)
+        offer.text, offer.kind = keys.describe(call), Kind.RENEWAL if call == RENEWAL else kind

@@ -168,7 +168,7 @@ class Steps:
         changed = [KeyRange(change.key) for change in changes]
         doing.writes |= set(map(span, changed))
         for party in self.parties if changed else ():
-            party.polled.clear()
+            party.repetitions.note_change()
             if any(keys.overlaps(key) for keys in party.awaited for key in changed):
                 doing.writes.add(actor_span(party.name))
         if changed:
