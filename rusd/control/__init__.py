@@ -2,23 +2,25 @@
 
 ===========  ===================================================================
 faults       what a test has planned for a server's calls.  Start reading here
+plans        the errors, delays and holds that are planned
+gate         where each call is recorded, and meets outages and plans
 calls        a call with its client and its keys
 selection    which calls a fault is for
 arguments    checks of what a test gives
 addresses    addresses that give clients a name, with their ``connections``
-outages      times in which clients can't use the server
+outages      times in which clients can't use the server, with ``leaderless``
 logins       the tokens that clients have got, and users for tests
 holds        calls and events that stand still until their release
 handlers     the way of a unary call through its faults
 streams      the same for streams, and the events of watches
-timeline     the record of calls, events, leases and actions
+timeline     the record of calls, events, leases and actions, with its ``entries``
 describing   that record as text and as JSON, with ``values``
 errors       etcd's errors by their text
 methods      etcd's methods by their names
 clock        a clock for leases that can be moved
 server       everything else that can be done to a running server
 gofail       the HTTP interface of ``crash_points``, where a member dies or sleeps
-data         keys for the test itself, and checkpoints, with ``server_backend``
+data         keys for the test itself, and checkpoints, on a ``backend`` like ``server_backend``
 api          the HTTP API of ``--control``, with ``routes`` and ``requests``
 ===========  ===================================================================
 

@@ -195,6 +195,68 @@ class Addresses:
             self._own_port = None
 
 
+class AddressBook:
+    """The addresses of a server, ``own``, or those of all members of a cluster.
+
+    ``cluster`` is the book of the cluster in which the server is a member.
+    """
+
+    def __init__(self, own: Addresses, cluster: AddressBook | None = None) -> None:
+        self.own = own
+        self._cluster = cluster
+        self._members: list[Addresses] = []
+        if cluster is not None:
+            cluster._members.append(own)
+
+    @property
+    def names(self) -> set[str]:
+        """The names that have an address anywhere in the cluster."""
+        return {name for addresses in self._everywhere for name in addresses.names}
+
+    async def open(self, name: str, port: int, endpoints: int) -> list[str]:
+        """Give a client its addresses as :meth:`Addresses.open` does, and return all their URLs."""
+        if (port and len(self._servers) > 1) or (endpoints != 1 and len(self._everywhere) > 1):
+            raise ValueError(
+                "port and endpoints are for a single server; a cluster gives a free port at each member"
+            )
+        for addresses in self._servers:
+            await addresses.open(name, port, endpoints)
+        return [url for addresses in self._servers for url in addresses.urls(name)]
+
+    def close(self, name: str) -> None:
+        """Free the ports of the client ``name``."""
+        for addresses in self._servers:
+            addresses.close(name)
+
+    def url_for(self, client: str, url: str, endpoint: int = 0) -> str:
+        """Return the URL at which ``client`` reaches the member that has ``url``."""
+        for addresses in self._everywhere:
+            url = addresses.replace(url, client, endpoint)
+        return url
+
+    def apply_outages(self) -> None:
+        """Close, cut and silence what the outages say."""
+        for addresses in self._servers:
+            addresses.apply_outages()
+
+    async def listen_again(self) -> None:
+        """Listen at all addresses that are not refused.  Raises :class:`ValueError`."""
+        try:
+            with trio.CancelScope(shield=True):  # or clients would stay refused after the outage
+                for addresses in self._servers:
+                    await addresses.listen()
+        except OSError as error:
+            raise ValueError(f"cannot accept connections again: {error}") from error
+
+    @property
+    def _servers(self) -> list[Addresses]:
+        return self._members or [self.own]
+
+    @property
+    def _everywhere(self) -> list[Addresses]:
+        return (self._cluster or self)._servers
+
+
 def _check(name: object, port: object, endpoints: object) -> None:
     if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or not name.isprintable():
         raise ValueError(

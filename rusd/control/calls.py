@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import deque
 from collections.abc import Iterator
 from typing import Any, Literal
 
@@ -114,6 +115,37 @@ class SeenCall(str):
         if self._access is None:
             self._access = _access(self, self.request)
         return self._access
+
+
+class CallLog:
+    """The latest ``most`` calls, or fewer if their requests have more than ``most_bytes`` together."""
+
+    def __init__(self, most: int, most_bytes: int) -> None:
+        self._most = most
+        self._most_bytes = most_bytes
+        self._calls: deque[SeenCall] = deque()
+        self._sizes: deque[int] = deque()  # of the requests when they came, because handlers change them
+        self._bytes = 0
+
+    @property
+    def calls(self) -> list[SeenCall]:
+        """The calls, in order.  Any thread may ask."""
+        return list(self._calls)
+
+    def add(self, call: SeenCall, size: int) -> None:
+        """Append a call whose request has ``size`` bytes."""
+        self._calls.append(call)
+        self._sizes.append(size)
+        self._bytes += size
+        while len(self._calls) > self._most or self._bytes > self._most_bytes:
+            self._calls.popleft()
+            self._bytes -= self._sizes.popleft()
+
+    def clear(self) -> None:
+        """Forget all calls."""
+        self._calls.clear()
+        self._sizes.clear()
+        self._bytes = 0
 
 
 def _access(name: str, request: Any) -> Access:  # noqa: PLR0911 - one for each kind of request

@@ -15,7 +15,7 @@ from rusd.control.methods import WATCH
 from rusd.control.values import show_value
 
 if TYPE_CHECKING:
-    from rusd.control.timeline import Entry
+    from rusd.control.entries import Entry
 
 LISTED = 16
 """So many comparisons, operations, keys or events of one message are shown."""

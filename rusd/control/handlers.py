@@ -21,7 +21,7 @@ from rusd.store.state.proposal import AnyRequest
 
 
 class Plan(Protocol):
-    """What the handlers need of :class:`~rusd.control.faults.Faults`."""
+    """What the handlers need of :class:`~rusd.control.gate.Gate`."""
 
     timeline: Timeline
     logins: Logins
@@ -40,6 +40,9 @@ class Plan(Protocol):
 
     def url_for(self, client: str, url: str, endpoint: int = 0) -> str:
         """Return the URL at which ``client`` reaches the member that has ``url``."""
+
+    def status_for(self, entry: Entry, answer: bytes) -> bytes:
+        """Return the server's status as the client of ``entry`` sees it."""
 
 
 class Unary:
@@ -152,6 +155,8 @@ class Unary:
                 answer = await self._ask(call, request)
             if self._lists_members(entry):
                 answer = self._with_own_addresses(entry.client, answer)
+            elif self._name == "Maintenance/Status":
+                answer = self._plan.status_for(entry, answer)
             elif self._name == "Auth/Authenticate":
                 self._plan.logins.add(entry.client, answer)
             self._timeline.answer(entry, answer)

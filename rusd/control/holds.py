@@ -7,7 +7,7 @@ up.  For this reason a held call runs in a task of the server, and not in one of
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 import trio
@@ -18,9 +18,6 @@ from rusd.control.methods import QUEUEING, is_stream
 from rusd.control.selection import Selection
 from rusd.control.timeline import Entry, Timeline
 from rusd.rpc.grpc import PendingAnswer, StatusError
-
-if TYPE_CHECKING:
-    from rusd.control.streams import FaultyWatchStream
 
 WAIT_SECONDS = 10.0
 """How long a test waits for a call or an event by default, and at most for a released call."""
@@ -228,6 +225,16 @@ class Hold:
         return str(self._selection)
 
 
+class EventKeeper(Protocol):
+    """A stream of watches, which keeps the responses that are held."""
+
+    def waiting_for(self, hold: EventHold) -> list[int]:
+        """Return the number of events in each response that waits for ``hold``."""
+
+    def deliver(self, hold: EventHold, most: int) -> int:
+        """Send ``most`` responses in spite of ``hold``, and all that need not wait.  Return their number."""
+
+
 class EventHold:
     """Holds the events of ``selection`` in the watch ``streams``, which keep them."""
 
@@ -237,7 +244,7 @@ class EventHold:
         selection: Selection,
         timeline: Timeline,
         on_release: Callable[[EventHold], None],
-        streams: Callable[[], Iterable[FaultyWatchStream]],
+        streams: Callable[[], Iterable[EventKeeper]],
     ) -> None:
         self.id = number
         self.selection = selection

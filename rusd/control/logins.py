@@ -5,19 +5,16 @@ from __future__ import annotations
 import base64
 import secrets
 from collections import OrderedDict
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.control.arguments import WrongTypeError
+from rusd.control.backend import Backend
 from rusd.control.calls import show
 from rusd.store.auth.passwords import LOWEST_COST
 from rusd.store.auth.store import ROOT
-
-if TYPE_CHECKING:
-    from rusd.control.data import Backend
 
 _LONGEST_PASSWORD_BYTES = 72  # bcrypt's limit
 

@@ -11,7 +11,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import Context, errors
 from rusd.api.services.lease import LeaseService
 from rusd.base.steps import Turn
-from rusd.control.data import Item, TooLargeError
+from rusd.control.backend import Item, TooLargeError
 from rusd.member.peers.context import LARGE_REQUEST_BYTES
 from rusd.member.replica import LeaderChangedError
 from rusd.member.replica.future import Future

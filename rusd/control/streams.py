@@ -22,6 +22,7 @@ from rusd.control.calls import KeyRange
 from rusd.control.connections import origin_of
 from rusd.control.handlers import Plan, detached
 from rusd.control.holds import Effect, EventHold, HeldCall
+from rusd.control.leaderless import requires_leader
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.control.selection import Selection
 from rusd.control.timeline import Entry
@@ -74,6 +75,11 @@ class FaultyStream:
     def is_open(self) -> bool:
         """Whether neither :meth:`end` nor the client has ended the stream."""
         return self._error is None and not self._call.cancelled
+
+    @property
+    def requires_leader(self) -> bool:
+        """Whether the client wants the stream to end if its member has no leader."""
+        return requires_leader(self._call)
 
     def end(self, error: StatusError) -> None:
         """End the stream with ``error``."""
@@ -450,3 +456,34 @@ class FaultyWatchStream(FaultyStream):
         if self.writable:
             for callback in self._callbacks:
                 callback()
+
+
+class OpenStreams:
+    """The streams of a server, or of all members of a cluster.  A member's are in its ``cluster`` too."""
+
+    def __init__(self, cluster: OpenStreams | None = None) -> None:
+        self._streams: dict[FaultyStream, None] = {}
+        self._lists = [self._streams] if cluster is None else [self._streams, cluster._streams]
+
+    async def serve(self, stream: FaultyStream) -> None:
+        """Serve ``stream``, and list it meanwhile."""
+        for streams in self._lists:
+            streams[stream] = None
+        try:
+            await stream.serve()
+        finally:
+            for streams in self._lists:
+                del streams[stream]
+
+    def selected(self, selection: Selection, endpoint: int | None = None) -> list[FaultyStream]:
+        """Return the open streams of the selected methods and client, at one ``endpoint`` or at all."""
+        return [
+            stream
+            for stream in list(self._streams)
+            if stream.is_open and stream.name in selection.methods
+            if selection.client in (None, stream.client) and endpoint in (None, stream.endpoint)
+        ]
+
+    def of_watches(self) -> list[FaultyWatchStream]:
+        """Return the streams of watches, also those that are ending."""
+        return [stream for stream in list(self._streams) if isinstance(stream, FaultyWatchStream)]

@@ -139,7 +139,7 @@ def test_a_silent_server_keeps_connections_and_answers_afterwards(target, other)
 
 
 def test_wrong_outages_are_refused(target):
-    with pytest.raises(ValueError, match="'refused' or 'no leader' or 'silent', not 'down'"):
+    with pytest.raises(ValueError, match="'refused' or 'no leader' or 'silent' or 'cut off', not 'down'"):
         target.outage("down")
     with pytest.raises(ValueError, match="no client has the name 'typo'"):
         target.outage(client="typo")

@@ -1,0 +1,107 @@
+"""One line of a timeline: a call with its outcome, an event, the end of a lease, or an action."""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import attrs
+import trio
+from google.protobuf.message import DecodeError
+
+from rusd.control.calls import SeenCall
+from rusd.control.methods import response_type
+from rusd.rpc.grpc import Call, StatusError
+from rusd.store.mvcc.nesting import parse
+
+
+@attrs.define(eq=False)
+class Entry:
+    """One line of a timeline.  ``time`` is in seconds since the timeline began.
+
+    ``client``    the name of the client that has called, has got the event, or was granted the lease
+    ``endpoint``  at which of the client's addresses the call came in, from 0; for an event, its watch
+    ``member``    the name of the member, in a cluster
+    ``call``      the call; for an event, the request that has created the watch
+    ``text``      what the test did, for an action
+    ``error``     what the client was told, or what etcd answered to a client that had left
+    ``applied``   whether the server has carried the call out without an error
+    ``faults``    what the call or the event has met
+    ``is_done``   whether nothing more will happen to the call
+    ``is_waiting`` whether a call waits for a lock or in an election.  A proxy can't know that.
+    ``is_proxied`` whether the call goes through the proxy
+    ``cut_bytes`` the size of a response that is too large to be kept whole, or 0
+    """
+
+    kind: Literal["call", "event", "lease", "action"]
+    client: str = ""
+    member: str = ""
+    call: SeenCall | None = None
+    text: str = ""
+    lease: int = 0
+    error: StatusError | None = None
+    applied: bool = False
+    faults: list[str] = attrs.Factory(list)
+    is_done: bool = True
+    is_waiting: bool = False
+    is_proxied: bool = False
+    cut_bytes: int = 0
+    number: int = 0
+    time: float = 0.0
+    size: int = attrs.field(default=0, repr=False)
+    payload: bytes | None = attrs.field(default=None, repr=False)
+    source: Call | None = attrs.field(default=None, repr=False)  # until the call is done
+    endpoint: int = attrs.field(default=0, kw_only=True)
+    _gave_up: bool = False
+    _revision: int = 0
+    _settled: trio.Event | None = attrs.field(default=None, repr=False)
+
+    @property
+    def response(self) -> Any:
+        """etcd's protobuf message with the answer or the events, or None if there is none."""
+        if self.call is None or self.payload is None:
+            return None
+        kind = response_type(self.call)
+        try:
+            return parse(kind, self.payload)
+        except DecodeError:
+            return kind()
+
+    @property
+    def revision(self) -> int:
+        """The revision of the answer, of the last event, or after the end of the lease.  0 if unknown."""
+        response = self.response
+        if self.kind == "event" and response.events:
+            return self._revision or int(response.events[-1].kv.mod_revision)
+        header = getattr(getattr(response, "range_response", response), "header", None)
+        return self._revision if header is None else int(header.revision)
+
+    @property
+    def gave_up(self) -> bool:
+        """Whether the client has left before the call was done."""
+        source = self.source
+        return self._gave_up if source is None else source.cancelled
+
+    def finish(self) -> None:
+        """Note that nothing more will happen to the call."""
+        self._gave_up, self.source = self.gave_up, None
+        self.is_done = True
+        self.set_waiting(False)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the call is done or waits for a lock."""
+        return self.is_done or self.is_waiting
+
+    def set_waiting(self, is_waiting: bool) -> None:
+        """Note whether the call waits in the queue of a lock or an election."""
+        self.is_waiting = is_waiting
+        if self._settled is not None and self.is_settled:
+            self._settled.set()
+            self._settled = None
+
+    async def wait_settled(self) -> None:
+        """Wait until :attr:`is_settled`.  Unlike :meth:`Timeline.changed`, other calls don't wake this."""
+        if not self.is_settled:
+            if self._settled is None:
+                self._settled = trio.Event()
+            await self._settled.wait()

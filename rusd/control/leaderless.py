@@ -1,0 +1,64 @@
+"""What a member without a leader answers.  Sans-IO.
+
+``tests/differential/test_faults.py`` compares this with a real cluster that has lost its majority.
+"""
+
+from __future__ import annotations
+
+from etcdpb import rpc_pb2
+from rusd.api.services import errors
+from rusd.control.calls import SeenCall
+from rusd.control.methods import RENEWAL, WATCH
+from rusd.rpc.grpc import Call, Code, StatusError
+
+TIMEOUT_SECONDS = 7.0
+"""How long etcd waits for a leader with its default election timeout."""
+
+_LOCAL = frozenset((
+    WATCH, "Lease/LeaseLeases", "Maintenance/Status", "Maintenance/Hash", "Maintenance/HashKV",
+    "Maintenance/Snapshot", "Maintenance/Defragment", "Health/Check", "Health/List", "Health/Watch",
+))  # fmt: skip
+
+
+def requires_leader(call: Call | None) -> bool:
+    """Return whether a client wants an error at once if its member has no leader."""
+    return call is not None and call.header(b"hasleader") == b"true"
+
+
+def is_local(call: SeenCall) -> bool:
+    """Return whether a member answers ``call`` from its own state, without asking a leader."""
+    match call:
+        case "KV/Range" | "KV/RangeStream":
+            return bool(call.request.serializable)
+        case "KV/Txn":
+            operations = (*call.request.success, *call.request.failure)
+            return all(each.request_range.serializable for each in operations)
+        case "Cluster/MemberList":
+            return not call.request.linearizable
+    return call in _LOCAL
+
+
+def is_read(call: SeenCall) -> bool:
+    """Return whether a call that is not local asks the leader for its commit index, and proposes nothing."""
+    if call == "KV/Txn":  # etcd proposes a nested transaction, even if it only reads
+        return all(each.HasField("request_range") for each in (*call.request.success, *call.request.failure))
+    return call in ("KV/Range", "KV/RangeStream", "Cluster/MemberList", "Auth/Authenticate")
+
+
+def timeout_of(call: SeenCall) -> StatusError:
+    """Return the error with which a call that is not local ends after :data:`TIMEOUT_SECONDS`."""
+    if call in (RENEWAL, "Lease/LeaseTimeToLive"):
+        return errors.NO_LEADER()
+    if call == "Election/Observe":  # its stream ends as if all were well
+        return StatusError(Code.OK, "")
+    if call == "Election/Leader":  # this service passes errors on without their codes
+        return StatusError(Code.UNKNOWN, errors.TIMEOUT.text)
+    return errors.TIMEOUT() if is_read(call) else errors.TIMEOUT_LEADERLESS()
+
+
+def status_without_leader(answer: bytes) -> bytes:
+    """Return the ``answer`` to ``Maintenance/Status`` as a member without a leader gives it."""
+    status = rpc_pb2.StatusResponse.FromString(answer)
+    status.leader = 0
+    status.errors.insert(0, errors.NO_LEADER.text)
+    return status.SerializeToString()
