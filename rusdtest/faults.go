@@ -86,6 +86,7 @@ const (
 	Refused  = "refused"   // connections are closed, and new ones are refused
 	NoLeader = "no leader" // streams end and calls fail with this error
 	Silent   = "silent"    // connections stay open, but nothing answers; the calls are carried out afterwards
+	CutOff   = "cut off"   // the member has no leader: it answers serializable reads, and other calls time out
 )
 
 // An Outage keeps clients from using the server until it is ended, at the latest when the test ends.

@@ -190,10 +190,11 @@ class Faulty:
 
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
         """Make the server unavailable to ``client``, or to all clients, until the end of a ``with`` block.
-        ``kind`` is "refused", "no leader" or "silent" (docs/testing.md#the-server-is-unavailable).
+        ``kind`` is "refused", "no leader", "cut off" or "silent" (docs/testing.md#the-server-is-unavailable).
 
         "refused"    connections are closed, and new ones are refused
         "no leader"  streams end and calls fail with this error
+        "cut off"    the member has no leader: it answers serializable reads, and other calls time out
         "silent"     connections stay open, but nothing answers.  The calls are carried out afterwards
 
         Leases get older meanwhile, and the test's own methods such as ``put`` and ``advance`` work.
