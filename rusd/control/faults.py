@@ -317,6 +317,10 @@ class Faults:
         """End an outage unless it has ended.  Return when clients can connect, and held calls are done."""
         await self._outages.end(outage)
 
+    def lift_outage(self, outage: Outage) -> None:
+        """End an outage that has refused no connection, without waiting for its calls."""
+        self._outages.lift(outage)
+
     def refuse_connections(self, client: str | None = None) -> None:
         """Close the connections of ``client``, and refuse new ones until :meth:`accept_connections`.
 

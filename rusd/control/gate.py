@@ -61,7 +61,7 @@ class Delays:
 
 @attrs.define(kw_only=True, eq=False)
 class Gate:
-    """Lets the calls of the server ``member`` meet the ``outages`` and then the ``plans``, in their order.
+    """Lets the calls of the server ``member`` meet the ``outages`` and the ``plans``, in their order.
 
     Each call gets into all ``logs``.  Each stream of watches holds about ``most_event_bytes`` at most.
     """
@@ -133,12 +133,13 @@ class Gate:
         met: dict[Kind, Fault] = {}
         outages = self.outages.at(origin)
         for outage in outages:  # they come first, so that the planned errors are left for later calls
-            if outage.hold is not None:
-                met.setdefault("hold", Fault(_ALL_CALLS, None, hold=outage.hold))
-            elif outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
-                met.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0]))
+            if outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
+                met.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0], outage=outage))
         for plans in self.plans:
             plans.take(seen, met)
+        for outage in outages:  # a planned hold comes first, because it may last longer
+            if outage.hold is not None:
+                met.setdefault("hold", Fault(_ALL_CALLS, None, hold=outage.hold, outage=outage))
         return entry, effect_of(entry, met) if met or outages else None
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
@@ -197,5 +198,5 @@ class Gate:
             self.timeline.notify()
 
     def _event_holds(self, origin: Origin) -> list[EventHold]:
-        holds = [outage.events for outage in self.outages.at(origin) if outage.events is not None]
-        return holds + [hold for plans in self.plans for hold in plans.event_holds]
+        planned = [hold for plans in self.plans for hold in plans.event_holds]
+        return planned + [outage.events for outage in self.outages.at(origin) if outage.events is not None]

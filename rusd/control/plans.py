@@ -11,6 +11,7 @@ from rusd.api.services import errors
 from rusd.control.arguments import checked_count
 from rusd.control.calls import SeenCall
 from rusd.control.holds import Effect, EventHold, Hold, describe_failure
+from rusd.control.outages import Outage
 from rusd.control.selection import Selection
 from rusd.control.streams import OpenStreams
 from rusd.control.timeline import Entry, Timeline
@@ -25,7 +26,7 @@ class Fault:
 
     ``left`` is how many calls it still meets, or ``None`` for any number.  With ``applied``, a call fails
     only after it was carried out.  With ``unanswered``, it is carried out too, and its client waits for an
-    answer that never comes.
+    answer that never comes.  A fault that belongs to an ``outage`` is made for each call that meets it.
     """
 
     selection: Selection
@@ -37,6 +38,7 @@ class Fault:
     hold: Hold | None = None
     skipped: int = 0
     met: int = 0
+    outage: Outage | None = None
 
     @property
     def kind(self) -> Kind:
