@@ -2,6 +2,7 @@
 
 import pytest
 
+from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.history import Start
@@ -140,6 +141,25 @@ def test_an_event_must_not_reach_one_process_twice(between, warns):
         play.add(Start, "a") if between == "restart" else play.put("b", "k")
     play.event(play.watch("a", "k", play.revision), "k")
     assert len(list(repeated_events(find_mistakes(play.history)))) == warns
+
+
+@pytest.mark.parametrize(("key", "pause", "expected"), [("n", 0.1, 1), ("n", 2, 0), ("bills/{}", 2, 1)])
+def test_the_next_turn_of_periodic_work_is_no_repetition(key, pause, expected):
+    routines = control(12, lambda play, second: second % 2 or play.put("a", key.format(second)))
+    play = Play("a", pace=pause)
+    play.put("a", key.format(0), fault="applied", error=errors.TIMEOUT())
+    play.put("a", key.format(0))
+    assert len(find_mistakes(play.history, routines)) == expected
+
+
+@pytest.mark.parametrize(("lease", "rules"), [(8, ["unfenced-write"]), (0, [])])
+def test_a_former_owner_must_not_delete_the_lock_of_the_next(lease, rules):
+    play = Play()
+    play.expire("a", 7, "lock")
+    deletion = play.change("a", "lock", is_deletion=True, lease=lease)
+    request, response = rpc_pb2.DeleteRangeRequest(key=b"lock"), rpc_pb2.DeleteRangeResponse()
+    play.call("a", "KV/DeleteRange", request, response, changes=deletion)
+    assert [each.rule for each in find_mistakes(play.history)] == rules
 
 
 def leaks(play, routines):

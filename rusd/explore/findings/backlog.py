@@ -75,6 +75,7 @@ class Backlog:
                 self._suspects[key].jobs.append(job)
             elif not may_overlap(failure):  # it is examined while nothing else runs
                 yield from self._take_running()
+                self._examiner.control.is_pending(None)
                 yield job
             elif self._start is not None and len(self._suspects) < self._most:
                 running = self._examiner.confirmation.begin(case, failure, self._start)

@@ -56,9 +56,15 @@ class Case(NamedTuple):
 
 
 class Confirmation:
-    """Makes the further runs for failures.  It also learns in :attr:`mode` how long the search must wait."""
+    """Makes the further runs for failures.  It also learns in :attr:`mode` how long the search must wait.
 
-    def __init__(self, play: Play, control: Control, note: Callable[[str], None]) -> None:
+    ``has_failed`` returns whether the search has found a bug.
+    """
+
+    def __init__(
+        self, play: Play, control: Control, note: Callable[[str], None], has_failed: Callable[[], bool]
+    ) -> None:
+        self._has_failed = has_failed
         self._mode = Mode(settles=True)
         self._play = play
         self._control = control
@@ -142,8 +148,13 @@ class Confirmation:
         return running
 
     def is_too_late(self, plan: Plan) -> bool:
-        """Return whether the time of the search is up, and no run is under way that confirms ``plan``."""
-        return plan not in self._begun and time.monotonic() >= self._mode.deadline
+        """Return whether ``plan`` gets no further run, because the time is up and the search has failed."""
+        is_begun = (self._simplified[plan].plan if plan in self._simplified else plan) in self._begun
+        return not is_begun and self._is_over
+
+    @property
+    def _is_over(self) -> bool:
+        return self._has_failed() and time.monotonic() >= self._mode.deadline
 
     def _take_begun(self, plan: Plan) -> Outcome | None:
         """Return what has come of the run from :meth:`begin`, unless the search may have disturbed it."""
@@ -160,7 +171,7 @@ class Confirmation:
             verdicts = list(map(self._control.bears_out, found))
             if all(verdicts):
                 return outcome
-            if None in verdicts:
+            if None in verdicts or self._is_over:
                 break
             outcome = again()
         doubt = f"{UNSETTLED} {found[0].headline}, because the runs without faults differ or end early"

@@ -33,7 +33,7 @@ _MARGIN = 1.2
 class Running(Protocol):
     """A run that is made in the background."""
 
-    def wait(self, seconds: float) -> bool:
+    def wait(self, seconds: float | None) -> bool:
         """Return whether the run has ended, as soon as it has, or after so many seconds."""
 
     def outcome(self) -> Outcome:
@@ -83,7 +83,7 @@ class Control:
         if self.seconds < self.long_seconds and not self._is_broken:
             self._running = start(Plan(), self._mode(self.long_seconds))
 
-    def is_pending(self, seconds: float = 0.0) -> bool:
+    def is_pending(self, seconds: float | None = 0.0) -> bool:
         """Return whether the long run is still under way after so many seconds.  Else take its result."""
         if self._running is not None and self._running.wait(seconds):
             self._take_running()

@@ -67,6 +67,11 @@ class _Verdict:
     """Whether the doubt is only that a suspicion has not come again in a run with the same faults."""
 
 
+def _too_late(outcome: Outcome) -> _Verdict:
+    assert outcome.failure is not None
+    return _Verdict(outcome, doubt=f"{TIME_IS_UP} before it was clear whether {outcome.failure.headline}")
+
+
 class Examiner:
     """Adds to ``result``.  ``command`` returns what repeats a schedule, for its token."""
 
@@ -80,7 +85,7 @@ class Examiner:
         has_etcd: bool,
     ) -> None:
         self.control = Control(play, listener.show, options.patience)
-        self.confirmation = Confirmation(play, self.control, listener.show)
+        self.confirmation = Confirmation(play, self.control, listener.show, lambda: bool(result.failures))
         self._result = result
         self._options = options
         self._play = play
@@ -241,6 +246,8 @@ class Examiner:
         assert suspected is not None
         if known := self._result.find(suspected, plan, outcome.hints - self._usual_hints):
             return self._examine_duplicate(case, known)
+        if outcome.is_suspicion and confirmation.is_too_late(plan):
+            return _too_late(outcome)
         self._listener.show(f"{origin.removesuffix(' of the search')} has failed; making sure")
         if (passing := confirmation.with_leases_by_clock(case)) is not None:
             return _Verdict(passing)
@@ -297,10 +304,8 @@ class Examiner:
         assert failure is not None
         if self._result.lacks_mark(failure, plan) and not outcome.is_disturbed:
             if outcome.is_suspicion:
-                if self.confirmation.is_too_late(plan) and not known.is_warning:
-                    return _Verdict(
-                        outcome, doubt=f"{TIME_IS_UP} before it was clear whether {failure.headline}"
-                    )
+                if self.confirmation.is_too_late(plan):
+                    return _too_late(outcome)
                 again = self.confirmation.rerun(case, failure)
                 if again.failure is None or not again.fails:
                     return _Verdict(again, doubt=again.doubt)
@@ -354,7 +359,7 @@ class Examiner:
             )
             if failure.details and not self.confirmation.is_stable(mistake, outcome, again):
                 self._doubted.add(failure.signature)
-                if known or outcome.has_check:
+                if known or outcome.has_check or mistake.is_idempotent:
                     continue
                 failure = attrs.evolve(failure, details=(), is_warning=True)
             if mistake.rule in again.hints:

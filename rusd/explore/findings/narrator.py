@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import attrs
 
@@ -18,6 +18,7 @@ from rusd.explore.findings.story import Line
 from rusd.explore.history import Call, End, Event, History, Incident, Output, Record, Wait
 from rusd.explore.rules.mistakes import find_mistakes
 from rusd.explore.rules.retries import is_hopeless
+from rusd.explore.rules.routines import Routine
 
 _OUTPUT_CHARACTERS = 300
 _VALUE_CHARACTERS = 48
@@ -27,10 +28,10 @@ _WORD = re.compile(r"[^\s,;]+(… \(\d+ bytes\))?")
 _SIZE = re.compile(r"… \(\d+ bytes\)")
 
 
-def narrate(history: History) -> list[Line]:
+def narrate(history: History, routines: Mapping[str, Routine] = {}) -> list[Line]:
     """Return the story of a run.  The random ids of leases are L1, L2 and so on, also inside keys."""
     hints = defaultdict(list)
-    for mistake in find_mistakes(history):
+    for mistake in find_mistakes(history, routines):
         hints[mistake.index].append(mistake)
     leases = _lease_names(history)
     ids = re.compile("|".join(sorted(leases, key=len, reverse=True)) or "(?!)")

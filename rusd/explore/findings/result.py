@@ -212,7 +212,8 @@ class Result:
                 for kind in [FORMS[step.fault].name]
             ]
             condition = f"{' and '.join(conditions)} then, " if conditions else ""
-            text = printable(f"{failure.kind}: {condition}{failure.brief or failure.headline}")
+            brief = failure.brief if failure.brief and len(self.routines) == 1 else failure.headline
+            text = printable(f"{failure.kind}: {condition}{brief}")
             told = [KINDS[kind].title for kind in _kinds(Plan.from_token(finding.replay))]
             if told[:1] != [KINDS[kinds[0]].title]:
                 text += (
@@ -225,7 +226,6 @@ class Result:
                 marks[failure.signature] = finding.is_warning or is_accepted, text
             for kind in kinds[1:]:  # the finding needs these too
                 if KINDS[kind].title != KINDS[kinds[0]].title:
-                    brief = failure.brief or failure.headline
                     later = f'{failure.kind}: after "{KINDS[kinds[0]].title}", {brief}'
                     mark = finding.is_warning or is_accepted, printable(later) + " (accepted)" * is_accepted
                     self._tallies[kind].marks.setdefault(failure.signature, mark)

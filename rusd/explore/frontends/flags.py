@@ -185,8 +185,8 @@ def make_parser() -> Parser:
     add(
         "--jobs",
         metavar="N",
-        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: one, and "
-        "beside it those that confirm a suspicion, if the services have no port and write no file)",
+        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: one, or a "
+        "few for services that have no port and write no file)",
     )
     add("--prefix", default="", help="explore only the calls for keys that begin with PREFIX")
     add(

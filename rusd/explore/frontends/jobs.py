@@ -32,6 +32,7 @@ _LOAD = 0.75
 """The share of the cores to use.  On a machine that is too busy, clients would time out."""
 _MOST_PER_CORE = 4
 _MOST_JOBS = 32
+_MOST_UNASKED = 4
 _MEMORY = 0.9
 _LOST_WORKER = "a worker of --jobs has ended in the middle of a run"
 
@@ -65,9 +66,10 @@ class Jobs:
     """``count`` children that call ``play``, for the duration of a ``with`` block.
 
     With a ``count`` of 0, there are as many as keep the cores busy, which are more if the runs mostly sleep.
+    With None, there are a few, as far as the cores are idle.
     """
 
-    def __init__(self, play: Play, count: int) -> None:
+    def __init__(self, play: Play, count: int | None) -> None:
         self._play = play
         self._count = count
         self._seconds = self._cpu_seconds = 0.0  # of the latest runs
@@ -82,6 +84,9 @@ class Jobs:
             return self._count
         cores = usable_cores()
         share = self._cpu_seconds / self._seconds if self._seconds else 1.0
+        if self._count is None:
+            idle = max(0.0, cores * _LOAD - os.getloadavg()[0])
+            return min(1 + int(idle / max(share, 0.01)), _MOST_UNASKED)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
     def measure(self, outcome: Outcome) -> None:

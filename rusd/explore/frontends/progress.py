@@ -67,7 +67,7 @@ class Progress:
             else f"The first run took {first.seconds:.0f} s."
         )
         if budget is not None and (seconds > budget or first.has_services):
-            text += f" The search will take at most {duration(budget)}; --duration sets that."
+            text += f" The search will stop after {duration(budget)}; --duration sets that."
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
         options = first.options

@@ -100,10 +100,10 @@ def conduct(
 ) -> Result:
     """Make all runs, ``jobs`` at a time or with 0 as many as fit, and write the ``report``.
 
-    With None, the search makes one run at a time.  It confirms suspicions meanwhile if the programs allow it.
+    With None, several runs are made at once only for services that allow it.
     """
     first = play(*exploration.beginning)
-    with Jobs(play, 1 if jobs is None else jobs) as workers:
+    with Jobs(play, 1 if jobs is None and not first.is_survey else jobs) as workers:
         workers.measure(first)
         is_alone = not first.is_self_contained if jobs is None else jobs == 1
         result = exploration.finish(first, play, None if is_alone else workers)

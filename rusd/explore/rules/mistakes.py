@@ -19,7 +19,7 @@ from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
 from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
 from rusd.explore.rules.failure import Claim, Failure, Suspicion
-from rusd.explore.rules.routines import Routine
+from rusd.explore.rules.routines import Routine, name_of
 from rusd.explore.schedules.keys import pattern, without_ids
 
 _MOST_AHEAD = 100
@@ -49,9 +49,9 @@ class Mistake:
         return without_ids(show(self.keys[0]))
 
 
-def find_mistakes(history: History) -> list[Mistake]:
+def find_mistakes(history: History, routines: Mapping[str, Routine] = {}) -> list[Mistake]:
     """Return the mistakes of a run, in order."""
-    return MistakeReader(history).find()
+    return MistakeReader(history, routines).find()
 
 
 def missed_events(mistakes: Iterable[Mistake], routines: Mapping[str, Routine] = {}) -> Iterator[Suspicion]:
@@ -162,7 +162,8 @@ class _Gap:
 class MistakeReader:
     """Follows ``history`` while it grows, and reads each record once."""
 
-    def __init__(self, history: History) -> None:
+    def __init__(self, history: History, routines: Mapping[str, Routine] = {}) -> None:
+        self._routines = routines
         self._history = history
         self._read = 0  # so many records
         self._actors: defaultdict[str, _Actor] = defaultdict(_Actor)
@@ -307,7 +308,11 @@ class MistakeReader:
             self._mistakes.append(Mistake(rule, name, text, keys, index, record.at, **more))
 
         is_fenced = any(each.contains(key) for each in compared for key in life.lost_keys)
-        is_cleanup = all(change.is_deletion for change in record.changes)
+        # If a key that it has lost has a lease again, that is another client's.
+        is_cleanup = all(
+            change.is_deletion and not (change.lease and change.key in life.lost_keys)
+            for change in record.changes
+        )
         if life.lost_keys and not is_fenced and not is_cleanup:
             note("unfenced-write", f"{name} writes after its lease has ended")
         target = frozenset(map(pattern, keys))
@@ -318,7 +323,7 @@ class MistakeReader:
             if is_same_target and last_index > life.failed_at.get(id(record.call), index):
                 note("late-write", f"this write had failed for {name}, and replaces a later one")
                 return
-        elif last is not None and _is_repetition(last, record, life):
+        elif last is not None and _is_repetition(last, record, life) and not self._is_new_work(last, record):
             is_idempotent = is_same_target and _values(last) == _values(record)
             note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
             return
@@ -331,6 +336,14 @@ class MistakeReader:
                 text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"
                 note("lost-update", text, (key,), victim=other.actor)
                 return
+
+    def _is_new_work(self, last: Call, record: Call) -> bool:
+        """Return whether a write takes a lock again or comes by the clock, and so is no retry of ``last``."""
+        if any(each.lease and self._last.get(each.key, each).is_deletion for each in last.changes):
+            return True
+        writes = {each.name: each for each in self._routines.get(record.actor, Routine()).of("write")}
+        usual = [writes.get(name_of("write", KeyRange(change.key))) for change in record.changes]
+        return all(each and not each.has_new_keys and record.at - last.at >= each.pause / 4 for each in usual)
 
 
 def _index(found: Mistake | _Gap) -> int:

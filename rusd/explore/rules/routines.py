@@ -44,6 +44,8 @@ class Activity:
     """Whether it comes often enough that each run can wait for it."""
     may_expire: bool = False
     """Whether this is a key that the service neither renews nor writes again."""
+    has_new_keys: bool = False
+    """Whether each of these writes is for another key, as for the entries of a log."""
     calls: frozenset[tuple[str, bytes | None]] = frozenset()
     """The method and the first key of its calls."""
 
@@ -205,10 +207,12 @@ class _Life:
     def _periodic_calls(self) -> Iterator[Activity]:
         made: defaultdict[Name, list[Call]] = defaultdict(list)
         examples: dict[Name, tuple[Verb, KeyRange]] = {}
+        keys_of: defaultdict[Name, set[KeyRange]] = defaultdict(set)
         for call in self._calls:
             for verb, keys in done_by(call) if call.is_answered else ():
                 made[name := name_of(verb, keys)].append(call)
                 examples.setdefault(name, (verb, keys))
+                keys_of[name].add(keys)
         for name, calls in made.items():
             if (pause := self._pause([call.at for call in calls])) is not None:
                 yield Activity(
@@ -216,6 +220,7 @@ class _Life:
                     begin=calls[0].at - self._start,
                     pause=pause,
                     is_frequent=len(calls) >= _FREQUENT_FROM and pause <= self._patience / 2,
+                    has_new_keys=name[0] == "write" and len(keys_of[name]) >= len(calls),
                     calls=frozenset(
                         (str(each.call), first_key(each.call)) for each in calls[:_MOST_EXAMPLES]
                     ),

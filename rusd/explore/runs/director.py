@@ -546,7 +546,10 @@ class Director:
         self._lasting.append(doing)
         victims = tuple(self._parties) if faults.CLASSES[fault].is_global else (party.name,)
         self._steps.history.add(Strike(party.name, now, fault, victims, move.kind is Kind.IDLE))
-        await faults.CLASSES[fault].begin(doing, self._steps, self._script.limits.fault)
+        patience = self._script.limits.fault
+        if fault == "outage.silent":  # it takes half of this, and each periodic call is to wait for that long
+            patience += 2 * max((each for each in self._periodic.values() if each <= patience), default=0.0)
+        await faults.CLASSES[fault].begin(doing, self._steps, patience)
         self._quiet.note_progress()
 
     def _begin_episode(self) -> None:

@@ -106,7 +106,7 @@ class Judge:
         self.mistakes: list[Mistake] = []
         """The mistakes of the last episode that was closed."""
         self._history = history
-        self._reader = MistakeReader(history)
+        self._reader = MistakeReader(history, reference.routines)
         self._reference = reference
         self._waits = waits
         self._allowed = allowed
@@ -216,6 +216,10 @@ class Judge:
             for each in suspicions
             if each.failure is None or each.failure.signature not in self._warnings
         ]
+        if any(each.failure and _is_two_leaders(each.failure) for each in suspicions):  # it says more
+            suspicions = [
+                each for each in suspicions if not each.failure or each.failure.kind != "no-recovery"
+            ]
         if self.waits_for is not None and self.waits_for.failure is not None:
             self.longest_wait = max(self.longest_wait, now - self.waits_for.since)
         self.waits_for = None
@@ -258,6 +262,10 @@ class Judge:
             self._warnings.setdefault(failure.signature, failure)
         else:
             self.failure = self.failure or failure
+
+
+def _is_two_leaders(failure: Failure) -> bool:
+    return failure.kind == "two-leaders" and not failure.is_warning
 
 
 def _has_ended(history: History, suspicion: Suspicion) -> bool:

@@ -344,7 +344,7 @@ class Trial:
             options,
             director.trace,
             judge.failure,
-            narrate(history) if mode.tells else (),
+            narrate(history, reference.routines) if mode.tells else (),
             seen.timers,
             has_departed=director.has_departed,
             is_disturbed=seen.is_disturbed,
