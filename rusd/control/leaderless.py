@@ -8,7 +8,7 @@ from __future__ import annotations
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.control.calls import SeenCall
-from rusd.control.methods import RENEWAL, WATCH
+from rusd.control.methods import LOGIN, RENEWAL, WATCH
 from rusd.rpc.grpc import Call, Code, StatusError
 
 TIMEOUT_SECONDS = 7.0
@@ -42,7 +42,7 @@ def is_read(call: SeenCall) -> bool:
     """Return whether a call that is not local asks the leader for its commit index, and proposes nothing."""
     if call == "KV/Txn":  # etcd proposes a nested transaction, even if it only reads
         return all(each.HasField("request_range") for each in (*call.request.success, *call.request.failure))
-    return call in ("KV/Range", "KV/RangeStream", "Cluster/MemberList", "Auth/Authenticate")
+    return call in ("KV/Range", "KV/RangeStream", "Election/Leader", "Cluster/MemberList", LOGIN)
 
 
 def timeout_of(call: SeenCall) -> StatusError:
@@ -51,9 +51,13 @@ def timeout_of(call: SeenCall) -> StatusError:
         return errors.NO_LEADER()
     if call == "Election/Observe":  # its stream ends as if all were well
         return StatusError(Code.OK, "")
-    if call == "Election/Leader":  # this service passes errors on without their codes
-        return StatusError(Code.UNKNOWN, errors.TIMEOUT.text)
-    return errors.TIMEOUT() if is_read(call) else errors.TIMEOUT_LEADERLESS()
+    return as_told(call, errors.TIMEOUT() if is_read(call) else errors.TIMEOUT_LEADERLESS())
+
+
+def as_told(call: SeenCall, error: StatusError) -> StatusError:
+    """Return ``error`` as the client of ``call`` gets it.  Locks and elections lose the codes of errors."""
+    loses_code = call.startswith(("Lock/", "Election/")) and error.code is Code.UNAVAILABLE
+    return StatusError(Code.UNKNOWN, error.message) if loses_code else error
 
 
 def status_without_leader(answer: bytes) -> bytes:

@@ -20,6 +20,7 @@ METHODS: Mapping[str, MethodDescriptor] = {
 
 WATCH = "Watch/Watch"
 RENEWAL = "Lease/LeaseKeepAlive"
+LOGIN = "Auth/Authenticate"
 
 QUEUEING = frozenset(("Lock/Lock", "Election/Campaign"))
 """The methods whose one answer may wait for other clients."""

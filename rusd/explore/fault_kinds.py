@@ -41,8 +41,20 @@ _TIMES_OUT = "a call times out"
 _NO_WATCH = "it watches nothing"
 
 _ROWS = (
-    FaultKind("lost", _TIMES_OUT, "it only watches", "error"),
-    FaultKind("applied", _TIMES_OUT, "it writes nothing", "error"),
+    FaultKind(
+        "lost",
+        _TIMES_OUT,
+        "it only watches",
+        "error",
+        variants=("leader-changed", "no-leader", "overloaded", "stopped"),
+    ),
+    FaultKind(
+        "applied",
+        _TIMES_OUT,
+        "it writes nothing",
+        "error",
+        variants=("deadline", "leader-failed", "connection-lost", "stopped"),
+    ),
     FaultKind("late", _TIMES_OUT, "it writes nothing", "error"),
     FaultKind("expire", "its lease expires", "it has no lease", pauses=True, ends_leases=True),
     FaultKind("break-watch", "its watch breaks", _NO_WATCH, pauses=True, ends_watches=True),
@@ -79,7 +91,6 @@ _ROWS = (
         "bad-member",
         "its member keeps failing",
         "it has one address (see --endpoints)",
-        variants=("partitioned",),
         is_slow=True,
         ends_watches=True,
         ends_leases=True,
@@ -89,6 +100,13 @@ _ROWS = (
         "another client writes",
         "it makes no call",
         variants=("rewrite",),
+        is_default=False,
+        fails_call=False,
+    ),
+    FaultKind(
+        "delete",
+        "another client deletes a key",
+        "it watches no key that exists (see --setup)",
         is_default=False,
         fails_call=False,
     ),
@@ -112,3 +130,9 @@ FORMS = {
     form: row for row in _ROWS for form in (row.name, *(f"{row.name}.{variant}" for variant in row.variants))
 }
 """The kind of each fault that a token can name."""
+
+OTHER_ERRORS = frozenset(form for form, row in FORMS.items() if row.title == _TIMES_OUT and form != row.name)
+"""The forms that differ from their kind only in the error that the client gets."""
+
+FORMER_NAMES = {"bad-member.partitioned": "bad-member"}
+"""The faults that the tokens of earlier releases can name, with their names of today."""

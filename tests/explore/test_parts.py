@@ -161,13 +161,16 @@ def test_each_fault_has_a_row_and_a_class():
         (Target(Kind.CALL, PUT), "lost applied late"),
         (Target(Kind.SPIN, PUT), ""),
         (Target(Kind.CALL, STALE_GET, has_logged_in=True), "lost stale token"),
-        (Target(Kind.CALL, WATCH, can_crash=True), "break-watch compact crash bystander bystander.rewrite"),
+        (
+            Target(Kind.CALL, WATCH, can_crash=True),
+            "break-watch compact crash bystander bystander.rewrite delete",
+        ),
         (Target(Kind.RENEWAL, RENEW, is_first=True, can_crash=True, has_leases=True), "expire"),
         (Target(Kind.CALL, PUT, is_first=True, has_endpoints=True), "lost applied late outage bad-member"),
         (Target(Kind.EVENT), "break-watch compact"),
         (Target(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
         (Target(Kind.IDLE, has_leases=True, has_logged_in=True), "expire outage.long break-renewals token"),
-        (Target(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite"),
+        (Target(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite delete"),
         (Target(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
     ],
 )
@@ -175,12 +178,27 @@ def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
     assert faults_for(target, KINDS) == tuple(faults.split())
 
 
-@pytest.mark.parametrize("requires_leader", [False, True])
-def test_only_a_watch_that_needs_no_leader_stays_open_on_a_member_without_one(requires_leader):
-    target = Target(
-        Kind.IDLE, has_watches=True, has_leases=True, has_endpoints=True, requires_leader=requires_leader
-    )
-    assert ("bad-member.partitioned" in faults_for(target, ["bad-member"])) != requires_leader
+@pytest.mark.parametrize(
+    ("call", "requires_leader", "faults"),
+    [
+        (
+            SeenCall("KV/Range", rpc_pb2.RangeRequest(key=b"k")),
+            False,
+            "lost lost.leader-changed lost.stopped",
+        ),
+        (STALE_GET, False, "lost"),
+        (STALE_GET, True, "lost lost.no-leader"),
+        (
+            PUT,
+            False,
+            "lost lost.overloaded applied applied.deadline "
+            "applied.leader-failed applied.connection-lost applied.stopped",
+        ),
+    ],
+)
+def test_a_call_gets_the_errors_that_etcd_has_for_it(call, requires_leader, faults):
+    target = Target(Kind.CALL, call, is_first_of_kind=True, requires_leader=requires_leader)
+    assert faults_for(target, ["lost", "applied"]) == tuple(faults.split())
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")

@@ -236,7 +236,7 @@ def test_a_key_with_an_id_that_an_earlier_fault_has_deleted_excuses_no_watch():
     assert lacks(play, a=waiter) == [("never watches queue/ID again", False)]
 
 
-@pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member.partitioned", 1), ("outage", 0)])
+@pytest.mark.parametrize(("fault", "waits"), [("token", 1), ("bad-member", 1), ("outage", 0)])
 def test_a_fault_for_renewals_waits_for_the_first_one(fault, waits):
     play = Play("a")
     play.grant("a", 7)

@@ -2,12 +2,14 @@
 
 import re
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
 
+from etcdpb import rpc_pb2
+from rusd.control import SeenCall
 from rusd.explore import ExploreError, Finding, run_test
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
@@ -16,6 +18,7 @@ from rusd.explore.findings.report import write_report
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import conduct, player
+from rusd.explore.schedules.keys import label
 from rusd.explore.schedules.schedule import Plan
 from rusd.testing.ports import free_port
 from tests.explore.programs import (
@@ -174,18 +177,95 @@ def test_a_careful_service_bears_the_faults_that_last(fault):
     assert (verdicts(result), [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
-def test_an_outage_tells_a_watch_of_the_leader_only_if_it_has_asked_for_one():
-    seen = set()
+@pytest.mark.parametrize("fault", ["outage", "bad-member", "bad-member.partitioned"])
+def test_a_member_without_a_leader_keeps_a_watch_and_answers_what_it_knows(fault):
+    runs, ends = [], []
 
+    def follow(address):
+        try:
+            list(watch(address, "k"))
+        except EtcdError as error:
+            ends.append(str(error))
+
+    def probe(address):
+        runs.append(seen := set())
+        for name, path, body in (
+            ("write", "kv/put", {"key": "cA=="}),
+            ("old read", "kv/range", {"key": "aw==", "serializable": True}),
+            ("read", "kv/range", {"key": "aw=="}),
+            ("status", "maintenance/status", {}),
+        ):
+            try:
+                seen.add((name, *post(address, path, **body).get("errors", ())))
+            except EtcdError as error:
+                seen.add((name, str(error)))
+
+    def test(etcd):
+        etcd.explore(probe, services=[follow], endpoints=3, patience=2)
+        assert ends == []
+
+    token = f"a.{label(SeenCall('KV/Put', rpc_pb2.PutRequest(key=b'p')))}.1={fault}"
+    run_test(test, replay=token)
+    assert {
+        ("write", "context deadline exceeded"),
+        ("old read",),
+        ("read", "etcdserver: request timed out"),
+        ("status", "etcdserver: no leader"),
+    } in runs
+
+
+def test_an_error_that_is_not_the_usual_timeout_can_hide_a_write():
+    def add(address):
+        while True:
+            try:
+                return increment(address)
+            except EtcdError as error:
+                if "timed out" in str(error):
+                    return None
+
+    def test(etcd):
+        etcd.put("n", "0")
+        etcd.explore(add, faults="applied")
+        assert etcd.get("n") == b"1"
+
+    with pytest.raises(Finding, match=r"=applied\.deadline"):
+        run_test(test)
+
+
+@pytest.mark.full
+def test_a_login_can_time_out():
     def serve(address):
         while True:
             try:
-                list(watch(address, "k"))
-            except ERRORS as error:
-                seen.add(str(error))
+                answer = post(address, "auth/authenticate", name=address.user, password=address.password)
+            except EtcdError as error:
+                raise NameError("log2") from error
+            post(address, "kv/range", answer["token"], key="aw==")
+            threading.Event().wait(0.02)
 
-    result_of(services=[serve], faults="outage", runs=2, allow="missed-events")
-    assert "etcdserver: server stopped" in seen and "etcdserver: no leader" not in seen
+    result = result_of(services=[serve], faults="lost", auth=True, first=True)
+    assert [finding.replay for finding in result.failures] == ["a.authenticate.1=lost"]
+
+
+@pytest.mark.parametrize("heeds_deletions", [False, True])
+def test_a_cache_must_forget_a_key_that_another_client_deletes(heeds_deletions):
+    def test(etcd):
+        cache = set()
+
+        def serve(address):
+            for response in watch(address, "k", 1):
+                for event in response.get("events", ()):
+                    if event.get("type") != "DELETE":
+                        cache.add("k")
+                    elif heeds_deletions:
+                        cache.clear()
+
+        etcd.put("k", "0")
+        etcd.explore(services=[serve], faults="delete", **QUICK)
+        assert bool(cache) == (etcd.get("k") is not None)
+
+    with nullcontext() if heeds_deletions else pytest.raises(Finding, match="which deletes k"):
+        run_test(test)
 
 
 @pytest.mark.full

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import attrs
 
 from rusd.base.printable import printable
-from rusd.explore.fault_kinds import FORMS, KINDS
+from rusd.explore.fault_kinds import FORMS, KINDS, OTHER_ERRORS
 from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.story import OWN_WORDS, Finding, Line
@@ -172,7 +172,8 @@ class Result:
             tally = self._tallies[kind]
             tally.undecided += not is_decided
             tally.failed += is_decided and has_failed
-            tally.passed += is_decided and not has_failed
+            is_same_place = bool(tally.passed) and any(each.fault in OTHER_ERRORS for each in plan.departures)
+            tally.passed += is_decided and not has_failed and not is_same_place
             if is_decided and not has_failed and len(hits) == 1:
                 tally.has_restarts |= any(episode.has_restarts for episode in episodes)
                 times = [tally.slowest, *(episode.recovery_seconds for episode in episodes)]

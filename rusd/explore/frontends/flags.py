@@ -170,7 +170,8 @@ def make_parser() -> Parser:
         "--faults",
         metavar="NAMES",
         help="names with commas between them, or all, default or none. The default is "
-        f"{', '.join(FAULTS)}, and also bystander if there is no --check. all adds bystander and restore",
+        f"{', '.join(FAULTS)}, and also bystander if there is no --check. all adds "
+        "bystander, delete and restore",
     )
     offer(faults, lambda: ["all", "default", "none", *KINDS])
     add("--runs", metavar="N", type=int, default=RUNS, help="make at most N runs (default: %(default)s)")

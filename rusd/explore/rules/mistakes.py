@@ -356,7 +356,7 @@ def _revision(change: Change) -> int:
 
 def _is_repetition(last: Call, record: Call, life: _Actor) -> bool:
     """Return whether ``record`` does again what ``last`` has done, although that was reported as failed."""
-    if not (last.fault == "applied" or last.is_late) or _shape(last) != _shape(record):
+    if not (last.fault.startswith("applied") or last.is_late) or _shape(last) != _shape(record):
         return False
     keys = {change.key for change in record.changes}
     if keys != {change.key for change in last.changes}:  # such as a job that is queued again with a new id

@@ -27,7 +27,7 @@ from rusd.explore.schedules.keys import label, label_of, pattern
 
 EXITS = " exits"
 
-_FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member.partitioned")
+_FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member")
 """These have nothing to hit before the first renewal, so a run waits for it."""
 
 _SUSPICIOUS_EXITS = 3

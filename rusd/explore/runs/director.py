@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 import attrs
 import trio
 
+from rusd.control.leaderless import requires_leader
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.history import End, Start, Strike, Wait
 from rusd.explore.programs.functions import Ending
@@ -517,7 +518,8 @@ class Director:
             has_watches=kind is Kind.IDLE and bool(self._steps.server.faults.watches(party.name)),
             has_logged_in=party.usage.has_logged_in,
             has_endpoints=party.usage.has_endpoints,
-            requires_leader=party.usage.requires_leader,
+            requires_leader=offer is not None and requires_leader(offer.held.entry.source),
+            is_first_of_kind=offer is not None and offer.is_first_of_kind,
             last_read=self._steps.last_read(party) if offer else b"",
         )
         return faults.faults_for(target, self._script.faults)

@@ -1,21 +1,23 @@
 """The faults: where each of them applies, how it begins, and how it ends.
 
-A fault is something that a correct etcd, or its network, can do to a client.  The exception is ``bystander``,
-which stands for other clients.  Each class has a row in :mod:`rusd.explore.fault_kinds`.
+A fault is something that a correct etcd, or its network, can do to a client.  The exceptions stand for other
+clients: ``bystander`` and ``delete``.  Each class has a row in :mod:`rusd.explore.fault_kinds`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 import attrs
 import trio
 
 from rusd.api.services import errors
+from rusd.control import leaderless, outages
 from rusd.control.calls import KeyRange, SeenCall, show
 from rusd.control.describing import describe_request
-from rusd.control.methods import QUEUEING, RENEWAL, WATCH
+from rusd.control.holds import HeldCall
+from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import Call, Rewind, Unanswered
@@ -26,8 +28,9 @@ from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
 from rusd.rpc.grpc import StatusError
 
-_STREAMS = (WATCH, RENEWAL, OBSERVE)
 _LOOK_SECONDS = 0.02
+_WATCHER_SECONDS = 0.25
+"""An actor that has only waited for events during so much of an outage has not noticed it."""
 
 
 @attrs.frozen
@@ -36,8 +39,9 @@ class Target:
 
     ``is_first`` says that the actor makes such a call for the first time, and for an idle service that it is
     the first of the services.  With ``is_opening``, the actor has made no move yet.  With
-    ``requires_leader``, its watches have asked to be ended if their member has no leader.
-    ``last_read`` is a key that it has read with its call before.
+    ``requires_leader``, the call has asked for an error if its member has no leader.
+    ``last_read`` is a key that it has read with its call before.  ``is_first_of_kind`` holds for its first
+    read, its first write and its first other call.
     """
 
     kind: Kind
@@ -52,6 +56,7 @@ class Target:
     has_endpoints: bool = False
     requires_leader: bool = False
     last_read: bytes = b""
+    is_first_of_kind: bool = False
 
     @property
     def reads_on(self) -> bool:
@@ -93,24 +98,56 @@ class Fault:
         """End a fault that lasts until the services are at rest again."""
 
 
-class Lost(Fault):
+@attrs.frozen
+class Failing(Fault):
+    """A call fails with ``error``.  etcd has that error for all calls, or for those that ``is_for`` accepts.
+
+    A program usually treats the errors of all its reads alike, and those of all its writes.  So an error
+    other than the timeout strikes only the first of each.
+    """
+
+    error: Callable[[], StatusError] = errors.TIMEOUT
+    is_for: Callable[[Target], bool] | None = None
+
+    def applies(self, target: Target) -> bool:
+        return self.is_for is None or (target.is_first_of_kind and self.is_for(target))
+
+    def _told(self, doing: Doing) -> StatusError:
+        assert doing.offer is not None
+        return leaderless.as_told(doing.offer.held.call, self.error())
+
+
+class Lost(Failing):
     """A call fails before it is carried out."""
 
     def applies(self, target: Target) -> bool:
-        return target.is_request
+        return target.is_request and super().applies(target)
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
-        doing.party.release(steps.take_call(doing).held, "lost")
+        doing.party.release(steps.take_call(doing).held, self._told(doing))
 
 
-class Applied(Fault):
+class Applied(Failing):
     """A write fails after it was carried out."""
 
     def applies(self, target: Target) -> bool:
-        return target.is_write or target.call == "Lease/LeaseGrant"
+        return (target.is_write or target.call == "Lease/LeaseGrant") and super().applies(target)
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
-        await steps.carry_out(doing, "applied")
+        await steps.carry_out(doing, self._told(doing))
+
+
+def _asks_leader(target: Target) -> bool:
+    call = target.call
+    return call is not None and leaderless.is_read(call) and not leaderless.is_local(call)
+
+
+def _is_proposed(target: Target) -> bool:
+    return target.is_write or target.call in ("Lease/LeaseGrant", "KV/Compact")
+
+
+def _needs_leader(target: Target) -> bool:
+    return target.requires_leader or target.call == "Lease/LeaseTimeToLive"
 
 
 class Late(Fault):
@@ -121,7 +158,7 @@ class Late(Fault):
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
         offer = steps.take_call(doing)
-        offer.held.fail_now(errors.TIMEOUT())
+        offer.held.fail_now(leaderless.as_told(offer.held.call, errors.TIMEOUT()))
         doing.party.late.append(attrs.evolve(offer, name=f"{offer.name}.late"))
 
 
@@ -213,9 +250,13 @@ class Crash(Fault):
 
 
 class Outage(Fault):
-    """etcd has no leader for a while: all streams end, and all calls fail.  No move is made meanwhile."""
+    """etcd has no leader for a while.  No move is made meanwhile.
+
+    A call that would time out fails at once, because the outage is shorter than etcd's timeout.
+    """
 
     is_global = True
+    kind = outages.CUT_OFF
     what = "has no leader"
     share = 0.25
     """How long it lasts, as a share of the patience."""
@@ -227,6 +268,7 @@ class Outage(Fault):
         doing.writes.add(EVERYTHING)
         began, first_record = trio.current_time(), len(steps.history.records)
         steps.tell(doing, f"etcd {self.what}", is_outside=True)
+        begun = {party: steps.server.faults.begin_outage(self.kind, party.name) for party in steps.parties}
         try:
             await self._go_down(doing, steps)
             seconds, waiting = patience * self.share, dict[Entry, float]()
@@ -236,21 +278,22 @@ class Outage(Fault):
                 waiting = {each: waiting.get(each, now) for each in held if is_early or each in waiting}
                 for party in steps.parties:
                     party.take_withdrawn()
-                    self._meet(party)
+                    self._meet(party, begun[party])
                 await trio.lowlevel.checkpoint()
                 with trio.move_on_after(_LOOK_SECONDS):
                     await steps.server.faults.timeline.changed()
                 for party in steps.parties:
                     steps.take_answers(party)
                 steps.flush()
-                if _has_shown_enough(steps, first_record):
+                if _has_shown_enough(steps, first_record, trio.current_time() - began):
                     break
             for entry, since in waiting.items():
                 if entry.call is not None and not entry.gave_up and now - since > seconds / 4:
                     steps.history.add(Unanswered(entry.client, now, entry.call, now - since))
         finally:
             with trio.CancelScope(shield=True):
-                await self._come_back(steps)
+                for outage in begun.values():
+                    await steps.server.faults.end_outage(outage)
         steps.tell(doing, "etcd is back", is_outside=True)
         for party in steps.parties:
             party.take_withdrawn()
@@ -261,13 +304,14 @@ class Outage(Fault):
 
     async def _go_down(self, doing: Doing, steps: Steps) -> None:
         for party in steps.parties:
-            _break_streams(party, steps)
+            _note_ended_streams(party, steps)
 
-    def _meet(self, party: Party) -> None:
-        party.refuse_calls(errors.NO_LEADER(), "outage")
+    def _meet(self, party: Party, outage: outages.Outage) -> None:
+        def error_of(held: HeldCall) -> StatusError | None:
+            refusal = outage.refusal(held.entry)
+            return None if refusal is None else refusal[0]
 
-    async def _come_back(self, steps: Steps) -> None:
-        pass
+        party.meet_outage(error_of)
 
 
 class IdleOutage(Outage):
@@ -280,32 +324,28 @@ class IdleOutage(Outage):
 class RefusedOutage(IdleOutage):
     """etcd is down for a while: its connections are closed, and new ones are refused."""
 
+    kind = outages.REFUSED
     what = "is down, and refuses connections"
 
-    async def _go_down(self, doing: Doing, steps: Steps) -> None:
-        for party in steps.parties:
-            steps.server.faults.refuse_connections(party.name)
-            party.stop_observing()
-
-    async def _come_back(self, steps: Steps) -> None:
-        await steps.server.faults.accept_connections()
+    def _meet(self, party: Party, outage: outages.Outage) -> None:
+        party.meet_outage(lambda _held: errors.STOPPED())
 
 
 class SilentOutage(IdleOutage):
     """etcd answers nothing for a while, although the connections stay open."""
 
+    kind = outages.SILENT
     what = "stops answering"
     share = 0.5  # longer than the timeout of 5 s that many clients have
 
-    async def _go_down(self, doing: Doing, steps: Steps) -> None:
-        pass
-
-    def _meet(self, party: Party) -> None:
+    def _meet(self, party: Party, outage: outages.Outage) -> None:
         party.hold_calls()
 
 
 class LongOutage(IdleOutage):
-    """An outage during which all leases expire."""
+    """An outage during which leases expire.  That needs a leader, so only the clients' member has none."""
+
+    what = "has a leader, but the member in use is cut off from it"
 
     def applies(self, target: Target) -> bool:
         return target.is_idle and target.has_leases
@@ -354,37 +394,30 @@ class Token(Fault):
 class BadMember(Fault):
     """The member that an actor uses has no leader from now on.  Its other addresses work."""
 
-    streams: tuple[str, ...] = _STREAMS
-    """The streams that end."""
-
     def applies(self, target: Target) -> bool:
         is_new = target.is_idle or (target.is_first and target.call is not None and target.call != RENEWAL)
         return target.has_endpoints and target.is_live and is_new
 
     async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
-        party.bad_endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
-        steps.tell(doing, f"the member at its address {party.bad_endpoint + 1} has no leader from now on")
-        _break_streams(party, steps, party.bad_endpoint, self.streams)
-        if offer is not None:
-            party.offers.remove(offer)
-            party.refuse(offer.held, errors.NO_LEADER(), "bad-member")
+        endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
+        steps.tell(doing, f"the member at its address {endpoint + 1} has no leader from now on")
+        outage = party.bad_member = steps.server.faults.begin_outage(
+            outages.CUT_OFF, party.name, endpoint=endpoint
+        )
+        # Events still arrive, as from a member that reaches the others now and then.  Otherwise each wait for
+        # a lock would hang, because this fault has no end.
+        outage.events = None
+        _note_ended_streams(party, steps)
+        for each in list(party.offers):
+            if refusal := outage.refusal(each.held.entry):
+                party.offers.remove(each)
+                party.refuse(each.held, refusal[0], "bad-member")
+        if offer in party.offers:
+            await steps.make(doing)
 
     def end(self, party: Party) -> None:
-        party.bad_endpoint = None
-
-
-class PartitionedMember(BadMember):
-    """The same, but the watches stay open, because they have not asked for a leader.
-
-    So the service learns of the fault only from the renewals of its leases.
-    """
-
-    streams = (RENEWAL,)
-
-    def applies(self, target: Target) -> bool:
-        has_both = target.has_watches and target.has_leases
-        return target.is_idle and has_both and not target.requires_leader and super().applies(target)
+        party.end_bad_member()
 
 
 class Bystander(Fault):
@@ -414,6 +447,24 @@ class Rewrite(Fault):
         await steps.make(doing)
 
 
+class Delete(Fault):
+    """Another client deletes a key that the actor watches, unless the lease of an actor holds it."""
+
+    def applies(self, target: Target) -> bool:
+        return target.call == WATCH or (target.is_idle and target.has_watches)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        doing.writes.add(EVERYTHING)
+        watched = doing.party.explored_waits if doing.offer is None else doing.offer.held.call.access.reads
+        found = await steps.ledger.read(watched)
+        if keys := [key for key, stored in found.items() if not steps.ledger.is_kept(stored)]:
+            key = min(keys, key=lambda key: found[key].revision)
+            changes = await steps.ledger.delete(key, found[key], steps.server.faults.watches())
+            steps.tell(doing, "another client makes a call", changes, is_outside=True)
+        doing.label = ""
+        await steps.make(doing)
+
+
 class Restore(Fault):
     """etcd is restored from a backup of the beginning of the run, so its revision goes back."""
 
@@ -427,7 +478,7 @@ class Restore(Fault):
         leases = [lease for party in steps.parties for lease in steps.leases(party)]
         watched = doing.party.explored_waits
         for party in steps.parties:
-            party.refuse_calls(errors.STOPPED(), "outage")
+            party.meet_outage(lambda _held: errors.STOPPED())
             party.stop_observing()
         revision = await steps.server.restore()
         steps.history.add(Rewind(doing.party.name, trio.current_time(), revision))
@@ -442,7 +493,15 @@ class Restore(Fault):
 
 CLASSES: dict[str, Fault] = {
     "lost": Lost(),
+    "lost.leader-changed": Lost(errors.LEADER_CHANGED, _asks_leader),
+    "lost.no-leader": Lost(errors.NO_LEADER, _needs_leader),
+    "lost.overloaded": Lost(errors.TOO_MANY_REQUESTS, _is_proposed),
+    "lost.stopped": Lost(errors.STOPPED, _asks_leader),
     "applied": Applied(),
+    "applied.deadline": Applied(errors.TIMEOUT_LEADERLESS, _is_proposed),
+    "applied.leader-failed": Applied(errors.TIMEOUT_LEADER_FAILED, _is_proposed),
+    "applied.connection-lost": Applied(errors.TIMEOUT_CONNECTION_LOST, _is_proposed),
+    "applied.stopped": Applied(errors.STOPPED, _is_proposed),
     "late": Late(),
     "expire": Expire(),
     "break-watch": BreakWatch(),
@@ -456,9 +515,9 @@ CLASSES: dict[str, Fault] = {
     "break-renewals": BreakRenewals(),
     "token": Token(),
     "bad-member": BadMember(),
-    "bad-member.partitioned": PartitionedMember(),
     "bystander": Bystander(),
     "bystander.rewrite": Rewrite(),
+    "delete": Delete(),
     "restore": Restore(),
 }
 
@@ -467,6 +526,8 @@ def faults_for(target: Target, allowed: Collection[str]) -> tuple[str, ...]:
     """Return those faults of the ``allowed`` kinds that can strike a move."""
     if target.kind is Kind.SPIN:  # they were tried on the earlier repetitions
         return ()
+    if target.call == LOGIN:  # the other faults are tried on the call that follows
+        return ("lost",) if "lost" in allowed else ()
     return tuple(
         name for name, fault in CLASSES.items() if FORMS[name].name in allowed and fault.applies(target)
     )
@@ -476,23 +537,21 @@ def _stream_error(party: Party) -> StatusError:
     return errors.NO_LEADER() if party.usage.requires_leader else errors.STOPPED()
 
 
-def _break_streams(
-    party: Party, steps: Steps, endpoint: int | None = None, methods: Collection[str] = _STREAMS
-) -> None:
-    for method in methods:
-        error = _stream_error(party) if method == WATCH else errors.NO_LEADER()
-        is_broken = steps.server.faults.break_streams(method, error, client=party.name, endpoint=endpoint)
-        if is_broken and method == OBSERVE:
-            party.stop_observing()
+def _note_ended_streams(party: Party, steps: Steps) -> None:
+    if not steps.server.faults.open_streams(OBSERVE, party.name):
+        party.stop_observing()
 
 
-def _has_shown_enough(steps: Steps, first_record: int) -> bool:
-    """Return whether a longer outage would show nothing new, because each actor has ended or hammers."""
+def _has_shown_enough(steps: Steps, first_record: int, seconds: float) -> bool:
+    """Return whether a longer outage would show nothing new: each actor has ended, hammers, or only waits."""
     if steps.history.services:
         return False
-    failures = Counter(record.actor for record in steps.history.of(Call, first_record))
+    failures = Counter(record.actor for record in steps.history.of(Call, first_record) if record.met)
     return all(
-        party.actor.ending is not None or failures[party.name] >= FAST_REPEATS for party in steps.parties
+        party.actor.ending is not None
+        or failures[party.name] >= FAST_REPEATS
+        or (seconds > _WATCHER_SECONDS and not failures[party.name] and bool(party.awaited))
+        for party in steps.parties
     )
 
 

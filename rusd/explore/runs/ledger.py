@@ -104,6 +104,18 @@ class Ledger:
         await self.backend.change([rpc_pb2.PutRequest(key=key, value=old.value, lease=old.lease)])
         return self.note_changes("", {key: old}, await self.read([KeyRange(key)]), 0)
 
+    async def delete(self, key: bytes, old: Stored, watched: Sequence[KeyRange]) -> list[Change]:
+        """Delete a key, as a bystander."""
+        if not self.revision:  # only a put tells the revision
+            await self.write_unrelated(watched)
+        delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
+        await self.backend.change([rpc_pb2.TxnRequest(success=[delete])])
+        return self.note_changes("", {key: old}, {}, 0)
+
+    def is_kept(self, stored: Stored) -> bool:
+        """Return whether a key belongs to the lease of an actor."""
+        return stored.lease in self._owners
+
     def rewind(self, backend: Backend) -> None:
         """Follow a server that was restored to the beginning of the run."""
         self.backend = backend

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable
+from typing import NamedTuple
 
 import attrs
 import trio
@@ -11,7 +12,9 @@ from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.methods import QUEUEING, RENEWAL, WATCH
+from rusd.control.leaderless import requires_leader
+from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
+from rusd.control.outages import Outage
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.options import Options
@@ -24,7 +27,6 @@ from rusd.rpc.grpc import StatusError
 OBSERVE = "Election/Observe"
 
 _EXPLORED_SERVICES = ("KV/", "Lease/", "Lock/", "Election/")
-_NEED_LEADER = (*_EXPLORED_SERVICES, "Watch/")
 
 _EXPLORED_RENEWALS = 3
 """Later renewals come by the clock, so their number differs from run to run."""
@@ -44,12 +46,24 @@ class Offer:
     kind: Kind = Kind.CALL
     number: int = 0
     """How many calls with this method and key its actor has made in this episode, including this one."""
+    is_first_of_kind: bool = False
+    """Whether this is the first read, the first write, or the first other call in this episode."""
 
     @property
     def signature(self) -> Hashable:
         """What is equal for calls that an actor repeats."""
         call = self.held.call
         return str(call), call.access.reads, call.access.writes
+
+
+class Aside(NamedTuple):
+    """A call that went on without a move.  ``met`` is the lasting fault that has failed it.
+
+    With ``is_explored``, it would have been a move outside an outage.
+    """
+
+    met: str = ""
+    is_explored: bool = False
 
 
 @attrs.define
@@ -69,9 +83,9 @@ class Usage:
     def note(self, held: HeldCall) -> None:
         """Learn from a call that has come."""
         self.has_connected, self.endpoint = True, held.entry.endpoint
-        self.has_logged_in |= held.call == "Auth/Authenticate"
-        if held.call == WATCH and held.entry.source is not None:
-            self.requires_leader = held.entry.source.header(b"hasleader") == b"true"
+        self.has_logged_in |= held.call == LOGIN
+        if held.call == WATCH:
+            self.requires_leader = requires_leader(held.entry.source)
 
 
 class Party:
@@ -108,12 +122,12 @@ class Party:
         """Whether it has made a call that is explored."""
         self.has_steps = False
         """Whether any move of this actor was made."""
-        self.bad_endpoint: int | None = None
-        """The address at which all its calls fail."""
+        self.bad_member: Outage | None = None
+        """The outage at one of its addresses."""
         self.loses_renewal = False
         """Whether its next renewal fails."""
-        self.background: dict[Entry, str] = {}
-        """Those of :attr:`unanswered` that were no move, each with the lasting fault that has failed it."""
+        self.background: dict[Entry, Aside] = {}
+        """Those of :attr:`unanswered` that were no move."""
         prefix = options.prefix.encode() if isinstance(options.prefix, str) else options.prefix
         self.events = faults.hold_events(prefix=prefix, client=self.name)
         self._hold = faults.hold("*", times=None, client=self.name)
@@ -186,8 +200,8 @@ class Party:
             if held in known:
                 continue
             self.usage.note(held)
-            if held.entry.endpoint == self.bad_endpoint and held.call.startswith(_NEED_LEADER):
-                self.refuse(held, errors.NO_LEADER(), "bad-member")
+            if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
+                self.refuse(held, refusal[0], "bad-member")
             elif held.call == RENEWAL and self.loses_renewal:
                 self.loses_renewal = False
                 self.refuse(held, errors.NO_LEADER(), "break-renewals")
@@ -195,19 +209,31 @@ class Party:
                 new.append(Offer(held, trio.current_time()))
             else:
                 passed.append(held.call)
-                self.background[held.entry] = ""
+                self.background[held.entry] = Aside()
                 self.release(held)
         self.offers += new
-        self.has_called |= bool(new)
+        self.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
 
-    def refuse_calls(self, error: StatusError, fault: str) -> None:
-        """Fail all calls that stand still because of a lasting ``fault``, except those that are late."""
+    def meet_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
+        """Fail or serve all calls that stand still, except those that are late."""
         late = {offer.held for offer in self.late}
         self.offers.clear()
         for held in self._hold.calls:
-            if held not in late:
-                self.refuse(held, error, fault)
+            if held in late:
+                continue
+            self.usage.note(held)
+            if (error := error_of(held)) is not None:
+                self.refuse(held, error, "outage")
+            else:
+                self.background[held.entry] = Aside(is_explored=self._is_explored(held.call))
+                self.release(held)
+
+    def end_bad_member(self) -> None:
+        """Let the member that had no leader find one."""
+        if self.bad_member is not None:
+            self._faults.lift_outage(self.bad_member)
+        self.bad_member = None
 
     def hold_calls(self) -> None:
         """Keep all calls standing still.  Forget those whose clients have given up meanwhile."""
@@ -217,12 +243,8 @@ class Party:
 
     def refuse(self, held: HeldCall, error: StatusError, fault: str) -> None:
         """Fail a call because of a lasting ``fault``."""
-        source = held.entry.source
-        if held.call == WATCH and source is not None and source.header(b"hasleader") != b"true":
-            error = errors.STOPPED()  # etcd says "no leader" only to a watch that has asked for one
-        held.release(error=error)
-        self.unanswered.append(held.entry)
-        self.background[held.entry] = fault
+        self.release(held, error)
+        self.background[held.entry] = Aside(fault)
 
     def stop_observing(self) -> None:
         """Note that the streams of elections have ended."""
@@ -255,7 +277,7 @@ class Party:
                 is_wanted = wanted is None or self._names.next(label) in wanted
                 if not (is_alone and is_wanted and count <= _EXPLORED_RENEWALS and "expire" in self._allowed):
                     self.offers.remove(offer)
-                    self.background[offer.held.entry] = ""
+                    self.background[offer.held.entry] = Aside()
                     self.release(offer.held)
 
     # -- moves
@@ -293,7 +315,7 @@ class Party:
     def begin(self, move: Move, fault: str) -> Offer | None:
         """Note that ``move`` is made, and return its call."""
         offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
-        self.has_steps = True
+        self.has_steps |= offer is None or offer.held.call != LOGIN
         self.has_repeated = offer is not None and not fault and self.repetitions.is_usual(offer.signature)
         if fault or move.kind is Kind.EVENT:
             self.note_progress()
@@ -322,10 +344,11 @@ class Party:
         """Note that the actor has a reason to repeat its calls."""
         self.repetitions.note_progress()
 
-    def release(self, held: HeldCall, fault: str = "", revision: int = 0) -> None:
-        """Let a call go on.  It may fail with the ``fault`` "lost" or "applied", or read at ``revision``."""
-        error = errors.TIMEOUT() if fault in ("lost", "applied") else None
-        held.release(error=error, applied=fault == "applied", revision=revision)
+    def release(
+        self, held: HeldCall, error: StatusError | None = None, *, applied: bool = False, revision: int = 0
+    ) -> None:
+        """Let a call go on.  It may fail with ``error`` although ``applied``, or read at ``revision``."""
+        held.release(error=error, applied=applied, revision=revision)
         self.unanswered.append(held.entry)
         if held.call == OBSERVE and error is None:
             self._observed += held.call.access.reads
@@ -337,10 +360,13 @@ class Party:
 
     def let_go(self) -> None:
         """Hold nothing any more."""
+        self.end_bad_member()
         self._hold.release()
         self.events.release()
 
     def _is_explored(self, call: SeenCall) -> bool:
+        if call == LOGIN:  # an actor whose login fails gives up as after any other call
+            return self.is_service and "lost" in self._allowed
         ranges = (*call.access.reads, *call.access.writes)
         return (
             any(map(self._explored_keys.overlaps, ranges)) if ranges else call.startswith(_EXPLORED_SERVICES)
@@ -350,5 +376,8 @@ class Party:
         call, label = offer.held.call, keys.label(offer.held.call)
         offer.name, offer.number = self._names.next(label), self._names.next_number(label)
         self._names.count(label)
+        if call not in (WATCH, RENEWAL, LOGIN):
+            offer.is_first_of_kind = self._names.next_number(group := f"any {call.access.kind}") == 1
+            self._names.count(group)
         kind = self.repetitions.count(offer.signature)
-        offer.text, offer.kind = keys.describe(call), Kind.RENEWAL if call == RENEWAL else kind
+        offer.text, offer.kind = keys.describe(call), Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind

@@ -18,6 +18,7 @@ from rusd.explore.runs.party import Offer, Party
 from rusd.explore.schedules.equivalence import Span, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move
+from rusd.rpc.grpc import StatusError
 
 _RECENT = 50
 """So many records back, a call still counts as the one before the next."""
@@ -113,15 +114,15 @@ class Steps:
         doing.entry = offer.held.entry
         return offer
 
-    async def carry_out(self, doing: Doing, fault: str = "", revision: int = 0) -> None:
-        """Let the call of a step go on.  It may meet the ``fault`` "applied", or read at ``revision``."""
+    async def carry_out(self, doing: Doing, error: StatusError | None = None, revision: int = 0) -> None:
+        """Let the call of a step go on.  It may fail afterwards with ``error``, or read at ``revision``."""
         held = self.take_call(doing).held
         reads, writes = self.ledger.footprint(held.call)
         doing.reads |= reads
         doing.writes |= writes
         doing.scope = [ALL_KEYS] if held.call == "Lease/LeaseRevoke" else held.call.access.writes
         doing.before = await self.ledger.read(doing.scope)
-        doing.party.release(held, fault, revision)
+        doing.party.release(held, error, applied=error is not None, revision=revision)
 
     async def end_leases(self, doing: Doing, leases: Sequence[int], text: str) -> None:
         """Let leases expire."""
@@ -182,23 +183,18 @@ class Steps:
         queued = []
         for entry in party.take_answered():
             self.ledger.note_call(entry)
-            met = party.background.pop(entry, None)
-            if met is None and entry.call in QUEUEING and entry is not current:
+            aside = party.background.pop(entry, None)
+            if aside is None and entry.call in QUEUEING and entry is not current:
                 queued.append(entry)
-            elif met is None or not (met or entry.error or entry.call == RENEWAL):
+            elif aside is None or not (
+                aside.met or aside.is_explored or entry.error or entry.call == RENEWAL
+            ):
                 continue
+            met, is_background = ("", False) if aside is None else (aside.met, not aside.is_explored)
             label = met if met == "break-renewals" else ""
             frozen, now = self.history.frozen(entry), trio.current_time()
             self.later(
-                Call(
-                    party.name,
-                    now,
-                    frozen,
-                    entry.revision,
-                    label,
-                    is_background=met is not None,
-                    met=met or "",
-                )
+                Call(party.name, now, frozen, entry.revision, label, is_background=is_background, met=met)
             )
         return queued
 

@@ -19,7 +19,7 @@ from enum import IntEnum
 import attrs
 
 from rusd.explore.fault_kinds import FAULTS as FAULTS  # noqa: PLC0414 - its path in earlier releases
-from rusd.explore.fault_kinds import FORMS
+from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS
 
 _ON = ".on"
 _MORE_POLLS = 12
@@ -32,7 +32,7 @@ _EPISODE = re.compile(r"([a-z]+)\.(?:after(\d+)\.)?")
 class Kind(IntEnum):
     """The kinds of moves.  Of the moves of one actor, the default is the one that is listed first."""
 
-    RENEWAL = 0  # of a lease; it is not reordered
+    RENEWAL = 0  # of a lease or a login; it is not reordered
     CALL = 1
     EVENT = 2  # a watcher gets its next response
     LATE = 3  # a write arrives that has already failed for its client
@@ -78,13 +78,20 @@ class Departure:
         """Whether this is a fault that lasts, or after which a service must come to rest again."""
         return self.is_at_rest or bool(self.fault and FORMS[self.fault].is_slow)
 
+    @property
+    def is_costly(self) -> bool:
+        """Whether this is a slow fault, or one of the many that only vary an error."""
+        return self.is_slow or self.fault in OTHER_ERRORS
+
     def may_follow(self, before: Sequence[Departure]) -> bool:
         """Return whether a search adds this departure to those ``before`` it.
 
-        Slow faults would use up the time.  So they come first in their run, and only the calls of the
+        Costly faults would use up the time.  So they come first in their run, and only the calls of the
         recovery of an idle service are explored after them.
         """
-        return not before or (not self.is_slow and (before[0].is_at_rest or not before[0].is_slow))
+        if before and before[0].is_at_rest:
+            return not self.is_slow
+        return not before or not (self.is_costly or before[0].is_costly)
 
     def shifted(self, episodes: int) -> Departure:
         """Return the same departure, so many episodes later."""
@@ -127,8 +134,8 @@ class Plan:
                 timers.append((at, int(timer[2]) / 1000))
             elif seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
                 observed = int(seconds[1])
-            elif _MOVE_NAME.fullmatch(at) and (to in FORMS or _MOVE_NAME.fullmatch(to)):
-                departures.append(Departure(at, to))
+            elif _MOVE_NAME.fullmatch(at) and (to in FORMS or to in FORMER_NAMES or _MOVE_NAME.fullmatch(to)):
+                departures.append(Departure(at, FORMER_NAMES.get(to, to)))
             else:
                 raise ValueError(
                     f"{token!r} is no schedule to replay; copy it from the last line of a finding, "
