@@ -15,7 +15,7 @@ from pathlib import Path
 from setuptools import find_packages, setup
 from setuptools.command.build_ext import build_ext
 
-COMPILER = ["mypy==2.4.1", "sortedcontainers-stubs", "types-protobuf", "types-PyYAML"]
+COMPILER = ["mypy==2.4.1", "sortedcontainers-stubs", "types-protobuf", "types-psutil", "types-PyYAML"]
 
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
 """Let C functions call each other directly, and not through the dynamic linker's table.
@@ -82,7 +82,8 @@ if os.environ.get("RUSD_COMPILE") == "1":
     # pip installs these before it builds.  The compiler reads the types of the libraries that rusd uses.
     configuration = ConfigParser()
     configuration.read("setup.cfg")
-    options["setup_requires"] = [*configuration["options"]["install_requires"].split(), *COMPILER]
+    libraries = configuration["options"]["install_requires"].strip().splitlines()
+    options["setup_requires"] = [*libraries, *COMPILER]
     if "bdist_wheel" in sys.argv:  # an editable installation always runs the source
         from mypyc.build import mypycify
 

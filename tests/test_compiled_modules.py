@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import ast
 import re
+import runpy
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from configparser import ConfigParser
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -33,6 +36,21 @@ def compiled_modules() -> set[Path]:
 def test_compiled_modules_follow_the_rules() -> None:
     paths = sorted(compiled_modules())
     assert [f"{path}:{fault}" for path in paths for fault in faults(path.read_text())] == []
+
+
+def test_the_compiler_gets_all_libraries_and_their_types(monkeypatch: pytest.MonkeyPatch) -> None:
+    setuptools = MagicMock()
+    monkeypatch.setitem(sys.modules, "setuptools", setuptools)
+    monkeypatch.setitem(sys.modules, "setuptools.command.build_ext", MagicMock(build_ext=object))
+    monkeypatch.setenv("RUSD_COMPILE", "1")
+    monkeypatch.chdir(ROOT)
+    runpy.run_path("setup.py")
+    configuration = ConfigParser()
+    configuration.read("setup.cfg")
+    libraries = configuration["options"]["install_requires"].strip().splitlines()
+    tools = configuration["options.extras_require"]["dev"].splitlines()
+    types = [tool for tool in tools if re.search(r"^mypy|^types-|-stubs$", tool)]
+    assert sorted(setuptools.setup.call_args.kwargs["setup_requires"]) == sorted([*libraries, *types])
 
 
 def test_classes_with_subclasses_in_python_allow_them() -> None:
