@@ -5,11 +5,11 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.findings.shrinking import shrink
-from rusd.explore.history import Start
+from rusd.explore.history import Incident, Start
 from rusd.explore.rules.claims import is_borne_out
 from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import find_mistakes, missed_events, repeated_events
-from rusd.explore.rules.recovery import missing_routines
+from rusd.explore.rules.recovery import disturbed_at, missing_routines
 from rusd.explore.rules.routines import routines_of
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.schedules.keys import pattern, use_masks, without_ids
@@ -75,6 +75,14 @@ def test_a_call_must_succeed_again_and_a_rare_one_only_if_it_has_failed(period, 
     assert not suspected(play, routines)
 
 
+def test_a_lease_without_keys_that_runs_out_does_not_lengthen_the_wait():
+    play = Play("a", pace=10)
+    play.strike("a", "lost")
+    struck_at = play.now
+    play.add(Incident, "a", "lets a lease run out", leases=[7])
+    assert disturbed_at(play.history) == struck_at
+
+
 def test_a_watch_may_take_the_place_of_polling():
     play = Play("a")
     play.strike("a", "outage")
@@ -132,13 +140,17 @@ def test_a_gap_is_harmless_if_the_service_reads_all_keys_again_by_the_clock():
 # -- warnings
 
 
-@pytest.mark.parametrize(("between", "warns"), [("", True), ("restart", False), ("put", False)])
+@pytest.mark.parametrize(
+    ("between", "warns"), [("", True), ("restart", False), ("put", False), ("get", False)]
+)
 def test_an_event_must_not_reach_one_process_twice(between, warns):
     play = Play("a")
     play.put("b", "k")
     play.event(play.watch("a", "k", 2), "k")
-    if between:
-        play.add(Start, "a") if between == "restart" else play.put("b", "k")
+    if between == "restart":
+        play.add(Start, "a")
+    elif between:
+        play.get("a", "k") if between == "get" else play.put("b", "k")
     play.event(play.watch("a", "k", play.revision), "k")
     assert len(list(repeated_events(find_mistakes(play.history)))) == warns
 

@@ -292,7 +292,9 @@ class Examiner:
         A service may recover only once, so the faults before the last one may matter.
         """
         confirmation = self.confirmation
-        if tour is None or (whole := confirmation.hurried(tour, failure)) is None:
+        if tour is None or confirmation.is_too_late(tour):
+            return None
+        if (whole := confirmation.hurried(tour, failure)) is None:
             return None
         smallest = confirmation.shrink(whole, failure)
         return Case(smallest.plan, confirmation.rerun(smallest, failure))

@@ -212,6 +212,7 @@ class MistakeReader:
             life.lost_keys.clear()
         if record.is_answered and not (call == "KV/Range" and call.request.count_only):
             for keys in call.access.reads:
+                life.events.pop(keys, None)  # it starts over, so it expects old events
                 life.known.add(keys, (call == "KV/Range" and call.request.revision) or record.revision)
 
     def _read_event(self, index: int, record: Event) -> None:

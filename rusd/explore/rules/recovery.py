@@ -284,6 +284,8 @@ def disturbed_at(history: History) -> float:
     for record in history.records[history.episode :]:
         if isinstance(record, Strike):
             at, has_expired = record.at, False
+        elif isinstance(record, Incident) and record.leases and not (record.fault or record.changes):
+            continue  # a lease without keys has run out
         elif isinstance(record, Incident) and not (has_expired and record.leases):
             at, has_expired = record.at, has_expired or bool(record.leases and not record.fault)
     return at
