@@ -78,4 +78,4 @@ def test_a_command_shows_its_bug_also_on_a_real_etcd(program, tmp_path):
     )
     assert done.returncode == 1, done.stdout + done.stderr
     assert f"Rule {rule}:" in done.stdout
-    assert "It fails on a real etcd too." in done.stdout
+    assert "The same happens on a real etcd, behind a proxy that " in done.stdout

@@ -84,7 +84,7 @@ def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project)
 def test_with_a_real_etcd_the_search_runs_on_rusd_and_the_finding_on_etcd(project):
     path = etcd_binary()
     run = run_pytest(project, "-k", "test_bad", f"--etcd-binary={path}")
-    assert "It fails on a real etcd too." in run.output, run.output
+    assert "The same happens on a real etcd, behind a proxy that " in run.output, run.output
 
 
 def test_a_wrong_token_is_refused_before_any_test(project):
