@@ -91,6 +91,7 @@ _ROWS = (
         "bad-member",
         "its member keeps failing",
         "it has one address (see --endpoints)",
+        variants=("stuck",),
         is_slow=True,
         ends_watches=True,
         ends_leases=True,

@@ -166,7 +166,10 @@ def test_each_fault_has_a_row_and_a_class():
             "break-watch compact crash bystander bystander.rewrite delete",
         ),
         (Target(Kind.RENEWAL, RENEW, is_first=True, can_crash=True, has_leases=True), "expire"),
-        (Target(Kind.CALL, PUT, is_first=True, has_endpoints=True), "lost applied late outage bad-member"),
+        (
+            Target(Kind.CALL, PUT, is_first=True, has_endpoints=True),
+            "lost applied late outage bad-member bad-member.stuck",
+        ),
         (Target(Kind.EVENT), "break-watch compact"),
         (Target(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
         (Target(Kind.IDLE, has_leases=True, has_logged_in=True), "expire outage.long break-renewals token"),

@@ -294,6 +294,21 @@ def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
     assert verdicts(result_of(write, faults="bad-member", endpoints=3, first=True)) == expected
 
 
+@pytest.mark.full
+def test_a_client_must_also_leave_a_member_whose_requests_time_out():
+    def write(address):
+        urls = list(address.urls)
+        while True:
+            address.port = int(urls[0].rpartition(":")[2])
+            try:
+                return put(address, "k", 1)
+            except EtcdError as error:
+                urls = urls["timed out" not in str(error) :]
+
+    (finding,) = result_of(write, faults="bad-member", endpoints=3).findings
+    assert (finding.kind, finding.replay.partition("=")[2]) == ("endless-retry", "bad-member.stuck")
+
+
 @pytest.mark.parametrize(("logs_in_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_client_must_log_in_again(logs_in_again, expected):
     def write(address):

@@ -111,7 +111,8 @@ def _hopeless(record: Call | Event) -> _Hopeless | None:
     if call == WATCH and entry.applied:
         error = entry.response.cancel_reason
     if record.met == "bad-member":
-        return _Hopeless("member", "member", f"sends {describe(call)} to the member that fails")
+        place = f"member for {call}" if call in (WATCH, RENEWAL) else "member"  # as for logins, below
+        return _Hopeless("member", place, f"sends {describe(call)} to the member that fails")
     if any(text in error for text in _OLD_LOGIN):
         # Libraries log in again in one place for all requests, but for each kind of stream in another.
         place = f"login for {call}" if call in (WATCH, RENEWAL) else "login"

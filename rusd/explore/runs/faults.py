@@ -22,7 +22,7 @@ from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import Call, Rewind, Unanswered
 from rusd.explore.rules.retries import FAST_REPEATS
-from rusd.explore.runs.party import OBSERVE, Party
+from rusd.explore.runs.party import OBSERVE, Party, needs_log
 from rusd.explore.runs.steps import Doing, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
@@ -420,6 +420,21 @@ class BadMember(Fault):
         party.end_bad_member()
 
 
+class StuckMember(BadMember):
+    """The member that an actor uses knows a leader, but applies nothing from now on."""
+
+    def applies(self, target: Target) -> bool:
+        return target.call is not None and needs_log(target.call) and super().applies(target)
+
+    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+        party, offer = doing.party, doing.offer
+        assert offer is not None
+        party.stuck_endpoint = offer.held.entry.endpoint
+        steps.tell(doing, f"the member at its address {party.stuck_endpoint + 1} is stuck from now on")
+        party.offers.remove(offer)
+        party.refuse(offer.held, leaderless.as_told(offer.held.call, errors.TIMEOUT()), "bad-member")
+
+
 class Bystander(Fault):
     """Another client writes an unrelated key, so that the revisions differ."""
 
@@ -515,6 +530,7 @@ CLASSES: dict[str, Fault] = {
     "break-renewals": BreakRenewals(),
     "token": Token(),
     "bad-member": BadMember(),
+    "bad-member.stuck": StuckMember(),
     "bystander": Bystander(),
     "bystander.rewrite": Rewrite(),
     "delete": Delete(),

@@ -12,7 +12,7 @@ from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.leaderless import requires_leader
+from rusd.control.leaderless import as_told, is_local, requires_leader
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.outages import Outage
 from rusd.control.timeline import Entry
@@ -88,6 +88,11 @@ class Usage:
             self.requires_leader = requires_leader(held.entry.source)
 
 
+def needs_log(call: SeenCall) -> bool:
+    """Return whether a member must apply its log before it can answer ``call``."""
+    return call.startswith(("KV/", "Lock/", "Lease/LeaseGrant", "Lease/LeaseRevoke")) and not is_local(call)
+
+
 class Party:
     """Holds the calls and events of ``actor``.  All methods must be called in the server's event loop."""
 
@@ -124,6 +129,8 @@ class Party:
         """Whether any move of this actor was made."""
         self.bad_member: Outage | None = None
         """The outage at one of its addresses."""
+        self.stuck_endpoint: int | None = None
+        """The address at which all calls time out that need the member's log."""
         self.loses_renewal = False
         """Whether its next renewal fails."""
         self.background: dict[Entry, Aside] = {}
@@ -202,6 +209,8 @@ class Party:
             self.usage.note(held)
             if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
                 self.refuse(held, refusal[0], "bad-member")
+            elif held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
+                self.refuse(held, as_told(held.call, errors.TIMEOUT()), "bad-member")
             elif held.call == RENEWAL and self.loses_renewal:
                 self.loses_renewal = False
                 self.refuse(held, errors.NO_LEADER(), "break-renewals")
@@ -230,10 +239,10 @@ class Party:
                 self.release(held)
 
     def end_bad_member(self) -> None:
-        """Let the member that had no leader find one."""
+        """Let the member that has kept failing work again."""
         if self.bad_member is not None:
             self._faults.lift_outage(self.bad_member)
-        self.bad_member = None
+        self.bad_member = self.stuck_endpoint = None
 
     def hold_calls(self) -> None:
         """Keep all calls standing still.  Forget those whose clients have given up meanwhile."""

@@ -192,7 +192,8 @@ class Survey:
         rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
         if before and novelties[0] in self._missed:  # the calls of a start are more likely to come again
             rank = max(rank, 1)
-        is_rare = not last.fault or last.is_costly or bool(before and not before[0].is_at_rest)
+        is_costly = last.is_costly and not (last.is_slow and rank == 0)  # unless it was not tried at rest
+        is_rare = not last.fault or is_costly or bool(before and not before[0].is_at_rest)
         is_rare |= _strike(last) in self._failing  # it would only show the same bug again
         is_rare |= (*before, last.at) in self._unreached
         return 1 + rank + is_rare * len(novelties)
