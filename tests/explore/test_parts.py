@@ -194,7 +194,7 @@ def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
         (
             PUT,
             False,
-            "lost lost.overloaded applied applied.deadline "
+            "lost lost.overloaded lost.deadline applied "
             "applied.leader-failed applied.connection-lost applied.stopped",
         ),
     ],

@@ -91,7 +91,7 @@ def test_a_run_tells_how_each_actor_has_ended(processes):
     def test(etcd):
         runs.append(etcd.explore(lambda address: write(address) or 7, faults=["lost"], processes=processes))
 
-    assert str(explore(test)) == "all 3 schedules with up to 2 faults or changes of order"
+    assert str(explore(test)) == "all 4 schedules with up to 2 faults or changes of order"
     assert [(run.gave_up, run.results, run.faults) for run in runs[:2]] == [
         ([], {"a": 7}, []),
         (["a"], {}, ["lost"]),
@@ -207,15 +207,19 @@ def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
         assert next(runs) != 1
 
     assert str(explore(test)).startswith(
-        "3 schedules with up to 2 faults or changes of order; 1 run gave no verdict (not conf"
+        "4 schedules with up to 2 faults or changes of order; 1 run gave no verdict (not conf"
     )
 
 
 def test_runs_in_which_the_program_does_not_repeat_itself_are_shown():
     keys = ("x" + "/x" * number for number in itertools.count())
     coverage = explore(lambda etcd: etcd.explore(lambda a: put(a, next(keys), 1), faults=["lost"], depth=1))
-    assert str(coverage).endswith('a did not come to "put x", so in 2 runs the program did not repeat itself')
-    assert [token.partition("=")[2] for token, _ in coverage.undecided] == ["lost", "lost.overloaded"]
+    assert str(coverage).endswith('a did not come to "put x", so in 3 runs the program did not repeat itself')
+    assert [token.partition("=")[2] for token, _ in coverage.undecided] == [
+        "lost",
+        "lost.overloaded",
+        "lost.deadline",
+    ]
     assert coverage.untested == ("lost",)
 
 
@@ -249,7 +253,7 @@ def test_calls_outside_the_prefix_are_not_explored():
         put(address, "other", 1)
         put(address, "mine/k", 1)
 
-    assert explore(lambda etcd: etcd.explore(work, prefix="mine/", faults=["lost"], depth=1)).runs == 3
+    assert explore(lambda etcd: etcd.explore(work, prefix="mine/", faults=["lost"], depth=1)).runs == 4
 
 
 def mirror(rereads):
@@ -435,7 +439,7 @@ def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, mo
         with pytest.raises(Finding) as caught:
             run_test(counter(retrying_increment))
         origins.append(caught.value.origin)
-    assert origins == ["run 9 of the search; 1 fault", "remembered from the last time; 1 fault"]
+    assert origins == ["run 10 of the search; 1 fault", "remembered from the last time; 1 fault"]
     assert run_test(counter(retrying_increment, faults=[], depth=1)).complete
     assert os.listdir(".rusd-explore") == [".gitignore"]
 

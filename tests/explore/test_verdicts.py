@@ -228,7 +228,7 @@ def test_an_error_that_is_not_the_usual_timeout_can_hide_a_write():
         etcd.explore(add, faults="applied")
         assert etcd.get("n") == b"1"
 
-    with pytest.raises(Finding, match=r"=applied\.deadline"):
+    with pytest.raises(Finding, match=r"=applied\.stopped"):
         run_test(test)
 
 

@@ -511,9 +511,11 @@ CLASSES: dict[str, Fault] = {
     "lost.leader-changed": Lost(errors.LEADER_CHANGED, _asks_leader),
     "lost.no-leader": Lost(errors.NO_LEADER, _needs_leader),
     "lost.overloaded": Lost(errors.TOO_MANY_REQUESTS, _is_proposed),
+    # Not for a write that was applied: etcd's client for Go repeats any call after this error, unseen by
+    # the program, so every program in Go would get the same finding.
+    "lost.deadline": Lost(errors.TIMEOUT_LEADERLESS, _is_proposed),
     "lost.stopped": Lost(errors.STOPPED, _asks_leader),
     "applied": Applied(),
-    "applied.deadline": Applied(errors.TIMEOUT_LEADERLESS, _is_proposed),
     "applied.leader-failed": Applied(errors.TIMEOUT_LEADER_FAILED, _is_proposed),
     "applied.connection-lost": Applied(errors.TIMEOUT_CONNECTION_LOST, _is_proposed),
     "applied.stopped": Applied(errors.STOPPED, _is_proposed),
