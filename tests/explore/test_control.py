@@ -6,13 +6,17 @@ import string
 import threading
 import time
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
 
 from rusd.explore import ExploreError, Finding, run_test
+from rusd.explore.findings.control import Control
 from rusd.explore.findings.result import Result
-from rusd.explore.runs.judge import Episode
+from rusd.explore.rules.failure import Failure
+from rusd.explore.runs.judge import Episode, Reference
 from rusd.explore.schedules.schedule import Plan
+from tests.explore.histories import routine
 from tests.explore.programs import EtcdError, encode, get, grant, post, put, read, watch
 from tests.explore.test_verdicts import ERRORS, QUICK, follower, result_of, verdicts
 
@@ -186,3 +190,21 @@ def test_each_fault_that_a_finding_needs_is_marked():
     result = result_of(services=[serve], faults="lost,break-watch", depth=2)
     assert [each.faults for each in result.failures] == [["break-watch", "lost"]]
     assert [row.sign for row in result.rows()] == ["✗", "✗"]
+
+
+def test_a_search_that_ends_before_the_verdict_on_its_first_fault_has_judged_nothing():
+    result = Result()
+    result.routines, result.offered_faults, result.coverage.stopped_by = {"a": ""}, {"lost"}, "the time"
+    assert result.has_judged_no_fault
+
+
+def test_a_control_run_that_fails_in_the_background_is_repeated():
+    def play(plan, mode):
+        return SimpleNamespace(fails=True, failure=Failure("error", ""), overrun="", reference=Reference())
+
+    control = Control(play, lambda text: None, patience=12)
+    control.reference = Reference({"a": routine(watch="k")})
+    control.start(lambda plan, mode: SimpleNamespace(wait=lambda _: True, outcome=lambda: play(plan, mode)))
+    assert (control.is_pending(), control.is_in_doubt) == (False, True)
+    assert not control.observe(control.long_seconds)
+    assert (control.last.failure.kind, control.is_in_doubt) == ("error", False)

@@ -8,14 +8,15 @@ from rusd.explore.findings.shrinking import shrink
 from rusd.explore.history import Incident, Start
 from rusd.explore.rules.claims import is_borne_out
 from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
-from rusd.explore.rules.mistakes import find_mistakes, missed_events, repeated_events
+from rusd.explore.rules.mistakes import find_mistakes, missed_events, repeated_events, reread_pause
 from rusd.explore.rules.recovery import disturbed_at, missing_routines
 from rusd.explore.rules.routines import routines_of
+from rusd.explore.runs.judge import Judge, Reference, Waits
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.schedules.keys import pattern, use_masks, without_ids
 from rusd.explore.schedules.masks import Use, learn_masks
 from rusd.explore.schedules.schedule import Plan
-from tests.explore.histories import Play
+from tests.explore.histories import Play, keys, routine
 
 
 def control(seconds, each_second, services="a"):
@@ -137,6 +138,24 @@ def test_a_gap_is_harmless_if_the_service_reads_all_keys_again_by_the_clock():
     assert not list(missed_events(find_mistakes(play.history), long))
 
 
+def test_counting_the_keys_is_no_new_read_of_them():
+    def count(play, _):
+        play.call("a", "KV/Range", rpc_pb2.RangeRequest(key=b"k", count_only=True), rpc_pb2.RangeResponse())
+
+    assert reread_pause(control(12, count)["a"], keys("k")) == 0
+
+
+def test_a_mere_wait_does_not_hide_an_open_suspicion():
+    routines = {"a": routine(keep="leader", writes=frozenset([b"work"])), "b": routine(watch="leader")}
+    play = Play("ab")
+    judge = Judge(play.history, Reference(routines), Waits(45, 12, 12, 45))
+    play.grant("a", 7)
+    play.hold("b", "leader")
+    play.expire("a", 7, "leader")
+    assert judge.review(play.now, is_at_rest=True)
+    assert judge.waits_for.failure.brief == "never writes leader again"
+
+
 # -- warnings
 
 
@@ -189,6 +208,17 @@ def test_an_old_lease_leaks_only_if_it_is_still_renewed(renews_old):
     play.renew("a", 8)
     play.renew("a", 7 if renews_old else 8)
     assert leaks(play, routines) == ["piles up leases"] * renews_old
+
+
+def test_leases_that_keep_coming_do_not_put_off_the_verdict():
+    play = Play("a", pace=1)
+    play.grant("a", 7)
+    play.renew("a", 7)
+    routines = routines_of(play.history)
+    play.strike("a", "break-watch")
+    for lease in range(8, 108):
+        play.grant("a", lease)
+    assert all(each.since < 30 for each in leaks_after_faults(play.history, routines))
 
 
 def test_a_second_watch_leaks_only_in_the_episode_that_has_added_it():

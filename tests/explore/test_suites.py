@@ -45,3 +45,7 @@ def test_the_log_of_another_program_names_no_test():
     assert not failed_tests(
         ["ERROR: connect (refused)", "● etcd.service", "  1) retry", "AssertionError: no"]
     )
+
+
+def test_a_line_of_a_log_is_no_failed_test():
+    assert failed_tests(["ERROR worker::etcd: put failed", "assertion failed: a == b"]) == ()

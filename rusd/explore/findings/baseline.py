@@ -83,7 +83,9 @@ def subject_of(failure: Failure) -> str:
     return " ".join(printable(text).split())
 
 
-def entry_of(failure: Failure, cause: Collection[str]) -> str:
+def entry_of(failure: Failure, cause: Collection[str], errors: Collection[str] = ()) -> str:
     """Return the line for a failure.  It names the ``cause`` of a failed check, as there may be two."""
-    why = f" [{', '.join(sorted(cause))}]" if cause and failure.kind in OWN_WORDS else ""
+    if failure.kind not in OWN_WORDS:  # of the ``errors`` of a service, these have code of their own
+        cause = {"compact", "token", "restore"} & {*errors} if failure.kind == "no-recovery" else ()
+    why = f" [{', '.join(sorted(cause))}]" if cause else ""
     return f"{failure.kind}: {subject_of(failure) or 'it fails'}{why}"

@@ -166,12 +166,12 @@ class Confirmation:
 
     def controlled(self, outcome: Outcome, again: Callable[[], Outcome]) -> Outcome:
         """Return a run whose findings a control run bears out.  If that knows better, play ``again``."""
-        for _ in range(TRIES):
+        for tries_left in reversed(range(TRIES)):
             found = [each for each in (outcome.failure, *outcome.warnings) if each is not None]
             verdicts = list(map(self._control.bears_out, found))
             if all(verdicts):
                 return outcome
-            if None in verdicts or self._is_over:
+            if None in verdicts or self._is_over or not tries_left:
                 break
             outcome = again()
         doubt = f"{UNSETTLED} {found[0].headline}, because the runs without faults differ or end early"

@@ -54,6 +54,8 @@ class Control:
         """How long a control run must be to show all activities, if the first one is too short for that."""
         self.last: Outcome | None = None
         """The latest control run, if its own failure or warnings have not been reported yet."""
+        self.is_in_doubt = False
+        """Whether the run in the background has failed, and was not repeated alone yet."""
         self._play = play
         self._note = note
         self._running: Running | None = None
@@ -95,6 +97,7 @@ class Control:
             self._take_running()
         if self.seconds < seconds and not self._is_broken:
             self._note(f"observing the services for {seconds:.0f} s without faults")
+            self.is_in_doubt = False
             outcome = self._play(Plan(), self._mode(seconds))
             if not _has_lasted(outcome):
                 again = self._play(Plan(), attrs.evolve(self._mode(seconds), tells=True))
@@ -134,8 +137,9 @@ class Control:
             return
         with contextlib.suppress(ExploreError):
             outcome = running.outcome()
-            later = outcome.reference.routines if outcome.reference and _has_lasted(outcome) else {}
-            if all(
+            self.is_in_doubt = outcome.failure is not None and not _has_lasted(outcome)
+            later = outcome.reference.routines if outcome.reference else {}
+            if _has_lasted(outcome) and all(
                 name in later and later[name].has_tried(routine)
                 for name, routine in self.reference.routines.items()
             ):

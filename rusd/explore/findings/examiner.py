@@ -219,6 +219,8 @@ class Examiner:
             result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
         if verdict.doubt.startswith(UNSETTLED):
             result.unsettled.append(printable(verdict.doubt))
+        elif verdict.doubt and not verdict.is_minor and outcome.failure and may_overlap(outcome.failure):
+            result.unsettled.append(printable(f"{UNSETTLED} {outcome.failure.headline}: {verdict.doubt}"))
         if verdict.doubt and outcome.failure is not None:
             coverage.doubt = coverage.doubt or printable(outcome.failure.headline)
         self._record(plan, verdict, search)
@@ -329,7 +331,7 @@ class Examiner:
                 if not outcome.lines or warning.kind == "no-timeout":
                     again = self.confirmation.shrink(case, warning)
                     again = Case(again.plan, self.confirmation.rerun(again, warning))
-                if again.outcome.fails and warning.claims and not self.control.agrees_with(warning):
+                if again.outcome.fails and again is not case and warning.kind != "no-timeout":
                     return self._examine_failure(again, None, origin)
                 if not shows(again.outcome, warning) and warning.kind in _RULES_WITH_MEMORY:
                     again = self._with_earlier_faults(tour, warning) or again

@@ -288,7 +288,8 @@ class Exploration:
         """Use the time that is left to look for activities that begin late.  Return whether it was used."""
         control = examiner.control
         seconds = 0.0 if control.is_pending() else control.long_seconds
-        if self.result.failures or first.failure or not self._has_room(first, examiner, seconds):
+        has_reason = control.is_in_doubt or self._has_room(first, examiner, seconds)
+        if self.result.failures or first.failure or not has_reason:
             return False
         if control.seconds >= control.long_seconds:
             return False

@@ -119,7 +119,8 @@ class Result:
     @property
     def has_judged_no_fault(self) -> bool:
         """Whether faults were caused, but no run with one has a verdict."""
-        return self._has_caused_faults and not any(
+        is_cut = bool(self.routines and self.offered_faults) and self.coverage.stopped_by == "the time"
+        return (self._has_caused_faults or is_cut) and not any(
             each.passed or each.failed for each in self._tallies.values()
         )
 
@@ -152,7 +153,7 @@ class Result:
         is_proven = not failures[0].is_warning
         self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
         cause = hints or _families(plan)
-        subject, entry = subject_of(failures[0]), entry_of(failures[0], cause)
+        subject, entry = subject_of(failures[0]), entry_of(failures[0], cause, _errors(plan))
         self._known.append(_Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry))
 
     # -- the kinds of faults

@@ -10,6 +10,7 @@ from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL
 from rusd.explore.history import Call, History, Holding, Record, Start, Strike
 from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.recovery import disturbed_at
 from rusd.explore.rules.routines import Routine, listed, live_leases, ttls_of
 
 _PILE = 5
@@ -33,14 +34,17 @@ def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Ite
                 yield Suspicion(
                     _leak_of_watches(name, keys, number), min(at, strike.at + _LONGEST_WAIT_SECONDS)
                 )
-        leases, usual = _leases(life), max(len(_leases(before)), routine.most_leases)
-        if routine.renews and len(leases) > usual:
-            calls = [each for each in life if isinstance(each, Call)]
+        calls = [each for each in life if isinstance(each, Call)]
+        ttls = ttls_of(calls)
+        kept_ttls = {ttls.get(lease) for lease in _renewed(life, 0.0)}  # other leases are meant to run out
+        leases, old = ({each for each in _leases(part) if ttls[each] in kept_ttls} for part in (life, before))
+        if len(leases) > (usual := max(len(old), routine.most_leases)):
             granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
+            granted_at = min(granted_at, disturbed_at(history) + 2 * _LONGEST_WAIT_SECONDS)
             if len(renewed := _renewed(life, granted_at) & leases) > usual:
                 yield Suspicion(_leak_of_leases(name, len(renewed)), granted_at)
             else:
-                ttl = max(ttls_of(calls)[lease] for lease in leases)
+                ttl = max(ttls[lease] for lease in leases)
                 yield Suspicion(None, granted_at + min(ttl / 2, _LONGEST_WAIT_SECONDS))
 
 

@@ -73,7 +73,8 @@ def missed_events(mistakes: Iterable[Mistake], routines: Mapping[str, Routine] =
 
 def reread_pause(routine: Routine, keys: KeyRange) -> float:
     """Return after how many seconds a service reads ``keys`` again by the clock, or 0 if it never does."""
-    return min((each.pause for each in routine.of("read") if each.keys.overlaps(keys)), default=0.0)
+    reads = [each for each in routine.of("read") if each.keys.overlaps(keys) and not each.only_counts]
+    return min((each.pause for each in reads), default=0.0)
 
 
 def repeated_events(mistakes: Iterable[Mistake]) -> Iterator[Failure]:

@@ -44,6 +44,8 @@ class Activity:
     """Whether it comes often enough that each run can wait for it."""
     may_expire: bool = False
     """Whether this is a key that the service neither renews nor writes again."""
+    only_counts: bool = False
+    """Whether these reads ask only for the number of keys."""
     has_new_keys: bool = False
     """Whether each of these writes is for another key, as for the entries of a log."""
     calls: frozenset[tuple[str, bytes | None]] = frozenset()
@@ -220,6 +222,7 @@ class _Life:
                     begin=calls[0].at - self._start,
                     pause=pause,
                     is_frequent=len(calls) >= _FREQUENT_FROM and pause <= self._patience / 2,
+                    only_counts=all(getattr(each.call.request, "count_only", False) for each in calls),
                     has_new_keys=name[0] == "write" and len(keys_of[name]) >= len(calls),
                     calls=frozenset(
                         (str(each.call), first_key(each.call)) for each in calls[:_MOST_EXAMPLES]

@@ -32,7 +32,7 @@ class _Runner:
 _RUNNERS = {
     "go test": _Runner(r"\s*--- FAIL: (\S+) \(", r"\s*--- |=== |(FAIL|ok|PASS)\b"),
     "pytest": _Runner(r"_+ (?:ERROR at \w+ of )?(\S*[^\s_].*?) _+$", r"===", r"=+ (FAILURES|ERRORS) =+$"),
-    "pytest --tb=no": _Runner(r"(?:FAILED|ERROR) \S+?::(\S+)", r""),
+    "pytest --tb=no": _Runner(r"(?:FAILED|ERROR) \S+?\.py::(\S+)", r""),
     "unittest": _Runner(r"(?:FAIL|ERROR): (\w+) \(", r"={70}|Ran \d+ test", r"Ran \d+ tests? in "),
     "cargo test": _Runner(r"---- (\S+) stdout ----", r"failures:"),
     "TAP, as of bats and node": _Runner(

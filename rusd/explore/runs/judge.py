@@ -225,7 +225,8 @@ class Judge:
         self.waits_for = None
         for suspicion in suspicions:
             if min(now, suspicion.last) < suspicion.since + self._seconds_for(suspicion):
-                self.waits_for = self.waits_for or suspicion
+                if self.waits_for is None or (self.waits_for.failure is None and suspicion.failure):
+                    self.waits_for = suspicion
             elif (failure := suspicion.failure) is not None:
                 # An endless retry explains why the same service doesn't recover.
                 first = next(
