@@ -101,13 +101,14 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
     commands = re.findall(r"^    (rusd explore (?:.*\\\n)*.*)", page, re.MULTILINE)
     gateway = "unset ETCDCTL_ENDPOINTS; exec etcdctl --endpoints $2 watch --prefix svc/"
     explore(f"echo '{gateway}' >gateway; chmod +x gateway")
-    table = explore(f"{commands.pop(0)} --faults break-watch,expire --depth 1")
+    table = explore(f"{commands.pop(0)} --faults break-watch,expire --depth 1 --patience 2")
     assert table.returncode == 0, table
-    assert set(fenced("docs/explore.md", "console")[0].splitlines()[:2]) <= set(table.stdout.splitlines())
+    shown = fenced("docs/explore.md", "console")[0].replace("66 s", "11 s")  # for this patience
+    assert set(shown.splitlines()[:2]) <= set(table.stdout.splitlines())
     assert "✓ its watch breaks" in table.stdout
-    first, second = map(explore, commands)
+    first, second = (explore(command) for command in commands if "--check" in command)
     assert (first.returncode, second.returncode) == (1, 1), (first, second)
-    for line in fenced("docs/explore.md", "text")[0].splitlines():
+    for line in fenced("docs/explore.md", "text")[-1].splitlines():
         assert line.removesuffix(", …") in second.stdout, second.stdout
 
 

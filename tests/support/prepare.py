@@ -44,7 +44,7 @@ NODE_PACKAGES = ROOT / "examples" / "testing" / "node"
 def _requirements_of_rusd() -> list[str]:
     setup = ConfigParser()
     setup.read(ROOT / "setup.cfg")
-    return setup["options"]["install_requires"].split()
+    return setup["options"]["install_requires"].strip().splitlines()
 
 
 RUSD = _requirements_of_rusd()
