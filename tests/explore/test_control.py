@@ -208,3 +208,18 @@ def test_a_control_run_that_fails_in_the_background_is_repeated():
     assert (control.is_pending(), control.is_in_doubt) == (False, True)
     assert not control.observe(control.long_seconds)
     assert (control.last.failure.kind, control.is_in_doubt) == ("error", False)
+
+
+@pytest.mark.full
+def test_an_earlier_token_with_two_faults_at_a_service_replays():
+    def serve(address):
+        with suppress(EtcdError):
+            list(watch(address, "k"))
+        with suppress(EtcdError):
+            get(address, "n")
+            follower("read")(address)
+        rest(address)
+
+    token = "a.idle.1=break-watch,a.after1.range.3d2.1=lost"
+    with pytest.raises(Finding, match="a never watches k again"):
+        run_test(lambda etcd: etcd.explore(services=[serve], patience=0.2), replay=token)
