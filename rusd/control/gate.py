@@ -131,16 +131,18 @@ class Gate:
         for log in self.logs:
             log.add(seen, size)
         met: dict[Kind, Fault] = {}
-        outages = self.outages.at(origin)
-        for outage in outages:  # they come first, so that the planned errors are left for later calls
-            if outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
-                met.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0], outage=outage))
-        for plans in self.plans:
-            plans.take(seen, met)
-        for outage in outages:  # a planned hold comes first, because it may last longer
-            if outage.hold is not None:
-                met.setdefault("hold", Fault(_ALL_CALLS, None, hold=outage.hold, outage=outage))
-        return entry, effect_of(entry, met) if met or outages else None
+        levels = self.outages.by_level(origin)
+        for plans, outages in zip(self.plans, levels, strict=True):
+            for outage in outages:  # they come first, so that the planned errors are left for later calls
+                if outage.kind != CUT_OFF and (refusal := outage.refusal(entry)):
+                    met.setdefault("failure", Fault(_ALL_CALLS, None, error=refusal[0], outage=outage))
+            silences = (
+                Fault(_ALL_CALLS, None, hold=each.hold, outage=each)
+                for each in outages
+                if each.hold is not None
+            )
+            plans.take(seen, met, next(silences, None))
+        return entry, effect_of(entry, met) if met or any(levels) else None
 
     async def suffer(self, effect: Effect, entry: Entry | None = None) -> None:
         """Wait as long as ``effect`` says, and raise its error unless the call is to be carried out.

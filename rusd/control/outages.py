@@ -110,8 +110,12 @@ class Outages:
 
     def at(self, origin: Origin) -> list[Outage]:
         """Return the outages at an address, those of the cluster first."""
+        return [outage for level in self.by_level(origin) for outage in level]
+
+    def by_level(self, origin: Origin) -> list[list[Outage]]:
+        """Return the same in two lists for a member: those of its cluster, and its own."""
         own = [outage for outage in self.current.values() if outage.covers(origin)]
-        return own if self._cluster is None else self._cluster.at(origin) + own
+        return [own] if self._cluster is None else [self._cluster.at(origin), own]
 
     def begin(self, kind: str, selection: Selection, endpoint: int | None = None) -> Outage:
         """Begin an outage for the client of ``selection``.  Raises :class:`ValueError`."""

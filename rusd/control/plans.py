@@ -122,9 +122,14 @@ class Plans:
         self._faults.clear()
         return [entry for hold in holds if isinstance(hold, Hold) for entry in hold.released]
 
-    def take(self, call: SeenCall, met: dict[Kind, Fault]) -> None:
-        """Add the faults that ``call`` meets to ``met``.  Each fault counts the calls to skip by itself."""
+    def take(self, call: SeenCall, met: dict[Kind, Fault], silence: Fault | None = None) -> None:
+        """Add the faults that ``call`` meets to ``met``.  Each fault counts the calls to skip by itself.
+
+        The hold of a ``silence`` goes before the holds that were planned during it.
+        """
         for fault in [fault for fault in self._faults if fault.selection.matches(call)]:
+            if silence and silence.outage and fault.hold is not None and silence.outage.id < fault.hold.id:
+                met.setdefault("hold", silence)
             if fault.skipped < fault.selection.skip:
                 fault.skipped += 1
             elif met.setdefault(fault.kind, fault) is fault:
@@ -133,6 +138,8 @@ class Plans:
                     fault.left -= 1
                     if not fault.left:
                         self._faults.remove(fault)
+        if silence is not None:
+            met.setdefault("hold", silence)
 
     def _end_hold(self, hold: Hold | EventHold) -> None:
         self._note(f"release {hold}")

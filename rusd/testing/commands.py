@@ -1,7 +1,7 @@
 """Starts the commands of users for ``rusd run``, ``explore`` and ``chaos``, and ends all that they start.
 
-A command gets a session of its own.  A daemon leaves that session and loses its parent, so the processes of
-a command also inherit a mark, by which they are found.
+A command gets a session of its own, except that of ``rusd run``.  A daemon leaves that session and loses its
+parent, so the processes of a command also inherit a mark, by which they are found.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class Family:
             _guards.add(self._guard)
 
     def adopt(self, pid: int) -> None:
-        """Take note of the process that was started.  It leads a session."""
+        """Take note of the process that was started."""
         self._first = pid
         processes.set_mark(pid, self._mark)
         self._set_leader(pid)

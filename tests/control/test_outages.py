@@ -138,6 +138,21 @@ def test_a_silent_server_keeps_connections_and_answers_afterwards(target, other)
         assert plain.getresponse().status == 200
 
 
+def test_a_hold_that_is_planned_during_a_silence_is_left_for_a_later_call(target):
+    with Client(target.address_for("worker").endpoint) as client:
+        client.put(b"first", b"")
+        with target.outage("silent", client="worker"):
+            hold = target.hold("KV/DeleteRange")
+            request = rpc_pb2.DeleteRangeRequest(key=b"first")
+            delete = client.begin("KV/DeleteRange", request, rpc_pb2.DeleteRangeResponse)
+            assert in_loop(
+                target, target.timeline.wait_until, lambda: "KV/DeleteRange" in target.calls, SECONDS
+            )
+            assert not hold.calls
+        assert delete.result().deleted == 1
+        hold.release()
+
+
 def test_wrong_outages_are_refused(target):
     with pytest.raises(ValueError, match="'refused' or 'no leader' or 'silent' or 'cut off', not 'down'"):
         target.outage("down")

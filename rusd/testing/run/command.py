@@ -83,10 +83,12 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
     if options.setup:
         _set_up(job, options.setup, variables)
         if options.verbose:
-            job.keeper.take_calls(0)
+            job.take_calls(0)
     status = job.run(options.command, variables)
-    if status and options.verbose:
-        _show_calls(job.keeper.take_calls(SHOWN_LINES), status)
+    if status > 0 or (status and options.verbose):
+        calls = job.take_calls(SHOWN_LINES)  # this also reports a server that has died
+        if options.verbose:
+            _show_calls(calls, status)
     return status
 
 
@@ -99,6 +101,7 @@ def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
         if job.interruption:
             raise RunError("", -job.interruption)
         if status:
+            job.take_calls(0)
             output.seek(0)
             lines = output.read().decode(errors="replace").splitlines()[-SHOWN_LINES:]
             raise RunError("\n  ".join([f"--setup has failed with {describe_status(status)}", *lines]))

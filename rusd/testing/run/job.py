@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from rusd.testing.commands import Family
-from rusd.testing.run.keeper import Keeper
+from rusd.testing.run.keeper import ANSWER_SECONDS, Keeper
 from rusd.testing.run.signals import ENDING, Signals, describe_status, stop_by
 
 FAILED, NOT_EXECUTABLE, NOT_FOUND = 125, 126, 127
@@ -76,12 +76,24 @@ class Job:
                 self._notice_children(process.pid)
             elif number:
                 self._pass_on(number, is_for_group, process.pid)
-            else:
-                self._report_death(line.receive() or {})
+            elif "calls" not in (message := line.receive() or {}):  # else it is an answer that came too late
+                self._report_death(message)
         self._is_running = False
         self._family.forget_leader()
         process.returncode = self._statuses.pop(process.pid)
         return process.returncode
+
+    def take_calls(self, most: int) -> list[str] | None:
+        """Return a line for each of the last calls since this was last called, or None without an answer.
+
+        Raises :class:`RunError` if the server has died, which a command may have noticed first.
+        """
+        if not self._has_server:
+            return []
+        self.keeper.line.send(calls=most)
+        if (message := self.keeper.line.receive(ANSWER_SECONDS)) is None or "error" in message:
+            self._report_death(message or {})
+        return message.get("calls")
 
     def close(self) -> None:
         """End what the commands have left running, and then the server.  Another Ctrl-C ends the waiting."""
@@ -145,7 +157,8 @@ class Job:
         """Wait until the processes of the commands have ended.  Return whether some are left."""
         deadline = time.monotonic() + seconds
         while self._family.send(0):
-            if time.monotonic() > deadline or self._signals.wait(seconds=POLL_SECONDS)[0] in ENDING:
+            number = self._signals.wait(seconds=POLL_SECONDS)[0]
+            if time.monotonic() > deadline or (number in ENDING and number not in self._signals.ignored):
                 return True
             self._notice_children()
         return False

@@ -71,11 +71,6 @@ class Keeper:
             self.pid = signals.fork(work)
         self.line = Line(ours)
 
-    def take_calls(self, most: int) -> list[str] | None:
-        """Return a line for each of the last calls since this was last called, or None without an answer."""
-        self.line.send(calls=most)
-        return (self.line.receive(ANSWER_SECONDS) or {}).get("calls")
-
     def close(self) -> None:
         """End the keeper.  Its data is in memory, so nothing has to be saved."""
         end_child(self.pid)
@@ -94,13 +89,13 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, family: Family)
     while (message := line.receive(CHECK_SECONDS if cluster else None)) is not None:
         if "pid" in message:
             family.adopt(message["pid"])
+        elif cluster and (reason := cluster.find_death()):
+            line.send(error=f"the server has died: {reason}")
+            cluster = None
         elif cluster and "calls" in message:
             lines = cluster.timeline.text(last=message["calls"], since=last_number).splitlines()
             last_number = cluster.timeline.last_number
             line.send(calls=lines)
-        elif cluster and (reason := cluster.find_death()):
-            line.send(error=f"the server has died: {reason}")
-            cluster = None
     family.kill()
     shutil.rmtree(folder, ignore_errors=True)
 

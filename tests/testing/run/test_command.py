@@ -212,6 +212,18 @@ def test_a_port_in_use_is_not_shared(run) -> None:
     assert re.fullmatch(f"rusd run: .* port {port} is in use; .*\n", errors)
 
 
+def test_the_death_of_the_server_is_told_although_the_command_has_failed_first(start) -> None:
+    with start("--", "sh", "-c", "echo ready; read line; exit 1") as process:
+        assert process.stdout.readline() == "ready\n"
+        (keeper,) = (pid for pid in descendants(process.pid) if os.getpgid(pid) == pid)
+        os.kill(keeper, signal.SIGSTOP)
+        before = descendants(process.pid)
+        process.stdin.close()
+        eventually(lambda: len(descendants(process.pid)) < len(before))
+        os.kill(keeper, signal.SIGKILL)
+        assert process.stderr.read().startswith("rusd run: the server has died with signal 9")
+
+
 def test_the_death_of_the_server_ends_the_command(start) -> None:
     with start("--", "sh", "-c", "echo ready; exec sleep 600") as process:
         assert process.stdout.readline() == "ready\n"
