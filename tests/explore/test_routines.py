@@ -1,5 +1,7 @@
 """What a control run shows, and the rules that compare with it, on histories that are written by hand."""
 
+import itertools
+
 import pytest
 
 from etcdpb import rpc_pb2
@@ -14,7 +16,7 @@ from rusd.explore.rules.routines import routines_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.schedules.keys import pattern, use_masks, without_ids
-from rusd.explore.schedules.masks import Use, learn_masks
+from rusd.explore.schedules.masks import MOST_USES, Use, learn_masks
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.histories import Play, keys, routine
 
@@ -59,6 +61,20 @@ def test_a_key_is_kept_only_if_the_service_never_gives_it_up(held, is_kept):
         play.hold("a", **{"lock": 7} if second in held else {})
 
     assert [each.begin for each in control(66, hold)["a"].of("keep")] == [8] * is_kept
+
+
+@pytest.mark.parametrize("period", [1, 7])
+def test_the_entries_of_a_log_are_not_kept_however_often_they_come(period):
+    def serve(play, second):
+        if not second:
+            play.grant("a", 7)
+            play.grant("a", 8, ttl=3600)
+        play.renew("a", 7)
+        if not second % period:
+            play.put("a", key := f"events/{second:04}", lease=8)
+            play.hold("a", member=7, **{key: 8})
+
+    assert control(12, serve)["a"].keys == (b"member",)
 
 
 # -- calls that must come back
@@ -262,6 +278,11 @@ def test_words_that_differ_between_two_starts_are_masked(one, other, key, masked
         assert (pattern(key.encode()).decode(), without_ids(key)) == (masked, masked.replace("*", "ID"))
     finally:
         use_masks(())
+
+
+def test_keys_that_come_in_another_order_are_not_masked():
+    uses = [Use("a", "KV/Put", b"roles/" + bytes(word)) for word in itertools.product(b"ghijklm", repeat=4)]
+    assert learn_masks(uses[:MOST_USES], (uses[:300][::-1] + uses[400:])[:MOST_USES]) == ()
 
 
 def test_a_lease_runs_out_only_in_the_time_in_which_its_owner_is_free():

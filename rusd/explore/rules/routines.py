@@ -154,7 +154,7 @@ class _Life:
         for holding in self._holdings:
             most_watches |= Counter(holding.awaits)
         return Routine(
-            (*self._watches(), *self._kept_keys({each.name for each in calls}), *calls),
+            (*self._watches(), *self._kept_keys({each.name: each for each in calls}), *calls),
             self._now - self._start,
             bool(self._renewals),
             max((each for each in pauses if each <= self._patience / 2), default=None),
@@ -194,14 +194,23 @@ class _Life:
             if len(times) % 2 or self._now - times[-1] < 1.5 * pause:
                 yield Activity("watch", keys, times[0] - self._start, pause, pause <= self._patience / 2)
 
-    def _kept_keys(self, periodic: set[Name]) -> list[Activity]:
+    def _kept_keys(self, periodic: Mapping[Name, Activity]) -> list[Activity]:
         """Return the keys that the service has had without a break.  Its writes stand for the others."""
         ttls, kept, logs = ttls_of(self._calls), list[Activity](), list[Activity]()
         for keys, times in self._spans("keep"):
             if len(times) == 1 or (len(times) % 2 and not self._patience):
                 lease = self._holdings[-1].keys[keys.key]
-                may_expire = lease not in self._renewals and name_of("write", keys) not in periodic
-                is_log = may_expire and ttls.get(lease, 0) > 2 * LONGEST_NOTICE_SECONDS
+                is_long, write = (
+                    ttls.get(lease, 0) > 2 * LONGEST_NOTICE_SECONDS,
+                    periodic.get(name_of("write", keys)),
+                )
+                is_rewritten = write is not None and (write.is_frequent or not is_long)
+                may_expire = lease not in self._renewals and not is_rewritten
+                is_log = (
+                    is_long
+                    and lease not in self._renewals
+                    and (may_expire or bool(write and write.has_new_keys))
+                )
                 activity = Activity("keep", keys, times[0] - self._start, may_expire=may_expire)
                 (logs if is_log else kept).append(activity)
         return kept or logs  # no run can last until the first renewal of these, so they count only alone

@@ -24,12 +24,10 @@ from rusd.explore.rules.recovery import keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
 from rusd.explore.rules.routines import Routine, done_by, have_own_routines, name_of, routines_of
 from rusd.explore.schedules.keys import pattern
-from rusd.explore.schedules.masks import Use
+from rusd.explore.schedules.masks import MOST_USES, Use
 
 _SECONDS_PER_RECORD = 1e-4
 """The rules read the whole history, so a long one is reviewed less often."""
-
-_MOST_USES = 200
 
 _START_SECONDS = 1.0
 """By so much a start may take longer than in the control run, besides a share of that time."""
@@ -56,7 +54,7 @@ class Reference:
             for call in calls
             for keys in (*call.call.access.reads, *call.call.access.writes)
         )
-        return cls(routines_of(history, now, patience), frozenset(deleted), tuple(uses)[:_MOST_USES])
+        return cls(routines_of(history, now, patience), frozenset(deleted), tuple(uses)[:MOST_USES])
 
 
 @attrs.frozen

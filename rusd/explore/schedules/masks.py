@@ -9,6 +9,9 @@ from typing import NamedTuple
 
 from rusd.explore.schedules.keys import RANDOM, Masks
 
+MOST_USES = 2000
+"""So many keys of a run are kept."""
+
 _WORDS = re.compile(rb"([a-zA-Z0-9*]+)")
 
 
@@ -25,6 +28,8 @@ def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
 
     The ``longer`` run may have further keys, but if it lacks one of the ``shorter``, that has changed.
     """
+    if len(longer) >= MOST_USES:  # its list is cut, so only the early keys of the other must be in it
+        shorter = shorter[: MOST_USES // 10]
     both = {each.key for each in shorter} & {each.key for each in longer}
     stable = [_split(key) for key in both]
     changed: defaultdict[tuple[str, str], list[bytes]] = defaultdict(list)
@@ -32,9 +37,11 @@ def learn_masks(shorter: Sequence[Use], longer: Sequence[Use]) -> Masks:
         changed[use.actor, use.method] += [use.key] * (use.key not in both)
     masks: list[bytes] = []
     for use in shorter:
+        if use.key in both:
+            continue
         words = _split(use.key)
         alike = [key for key in changed[use.actor, use.method] if _split(key)[::2] == words[::2]]
-        if alike and use.key not in both:
+        if alike:
             other = min(alike, key=lambda key: sum(map(bytes.__ne__, words, _split(key))))
             masks += _masks_for(use.key, other, stable)
     return tuple(dict.fromkeys(masks))

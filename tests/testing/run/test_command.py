@@ -219,9 +219,10 @@ def test_the_death_of_the_server_is_told_although_the_command_has_failed_first(s
         os.kill(keeper, signal.SIGSTOP)
         before = descendants(process.pid)
         process.stdin.close()
-        eventually(lambda: len(descendants(process.pid)) < len(before))
+        eventually(lambda: len(descendants(process.pid)) < len(before), "the end of the command")
         os.kill(keeper, signal.SIGKILL)
         assert process.stderr.read().startswith("rusd run: the server has died with signal 9")
+        assert process.wait(DEADLINE) == 125
 
 
 def test_the_death_of_the_server_ends_the_command(start) -> None:
