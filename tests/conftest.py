@@ -20,6 +20,8 @@ FULL_FOLDERS = tuple(
 # interrupt.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children would inherit that
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # Otherwise, a program that a test starts beside an open channel of grpcio sometimes crashes before it runs:
 # https://github.com/grpc/grpc/issues/43055
