@@ -137,3 +137,6 @@ OTHER_ERRORS = frozenset(form for form, row in FORMS.items() if row.title == _TI
 
 FORMER_NAMES = {"bad-member.partitioned": "bad-member"}
 """The faults that the tokens of earlier releases can name, with their names of today."""
+
+REWRITE = "bystander.rewrite"
+"""The form in which another client writes an existing key again."""

@@ -30,6 +30,16 @@ def rest(address):
     list(watch(address, "nothing"))
 
 
+def fragile(address):
+    """Watch k, and recover from a broken watch only if the next read succeeds."""
+    with suppress(EtcdError):
+        list(watch(address, "k"))
+    with suppress(EtcdError):
+        get(address, "n")
+        follower("read")(address)
+    rest(address)
+
+
 @pytest.mark.full
 @pytest.mark.parametrize(("goes_on", "expected"), [(False, [("no-recovery", False)]), (True, [])])
 def test_a_poller_must_go_on_after_an_error(goes_on, expected):
@@ -179,15 +189,7 @@ def test_a_row_whose_runs_mostly_had_no_verdict_is_not_passed(undecided, sign):
 
 @pytest.mark.full
 def test_each_fault_that_a_finding_needs_is_marked():
-    def serve(address):
-        with suppress(EtcdError):
-            list(watch(address, "k"))
-        with suppress(EtcdError):
-            get(address, "k")
-            follower("read")(address)
-        rest(address)
-
-    result = result_of(services=[serve], faults="lost,break-watch", depth=2)
+    result = result_of(services=[fragile], faults="lost,break-watch", depth=2)
     assert [each.faults for each in result.failures] == [["break-watch", "lost"]]
     assert [row.sign for row in result.rows()] == ["✗", "✗"]
 
@@ -212,14 +214,6 @@ def test_a_control_run_that_fails_in_the_background_is_repeated():
 
 @pytest.mark.full
 def test_an_earlier_token_with_two_faults_at_a_service_replays():
-    def serve(address):
-        with suppress(EtcdError):
-            list(watch(address, "k"))
-        with suppress(EtcdError):
-            get(address, "n")
-            follower("read")(address)
-        rest(address)
-
     token = "a.idle.1=break-watch,a.after1.range.3d2.1=lost"
     with pytest.raises(Finding, match="a never watches k again"):
-        run_test(lambda etcd: etcd.explore(services=[serve], patience=0.2), replay=token)
+        run_test(lambda etcd: etcd.explore(services=[fragile], patience=0.2), replay=token)

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import attrs
 
 from rusd.base.printable import printable
-from rusd.explore.fault_kinds import FORMS, KINDS, OTHER_ERRORS
+from rusd.explore.fault_kinds import FORMS, KINDS, OTHER_ERRORS, REWRITE
 from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.story import OWN_WORDS, Finding, Line
@@ -18,7 +18,6 @@ from rusd.explore.schedules.coverage import Coverage, count
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.schedule import Departure, Plan
 
-_REWRITE = "bystander.rewrite"
 _BREAK_STREAMS = ("break-watch", "break-renewals", "outage", "bad-member")
 
 
@@ -167,7 +166,7 @@ class Result:
         if is_decided and [each.is_at_rest for each in plan.departures] == [True]:
             for kind in _kinds(plan):
                 self._tallies[kind].has_missed |= not hits
-            if plan.departures[0].fault == _REWRITE:
+            if plan.departures[0].fault == REWRITE:
                 self._has_rewritten = self._has_rewritten or "bystander" in hits
         for kind in {*hits} if is_decided else {*_kinds(plan)}:
             tally = self._tallies[kind]
@@ -252,7 +251,7 @@ class Result:
     def _plain_row(self, title: str, untried: str, tallies: Sequence[Tally]) -> Row:
         if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
             return Row("?", title, suspicions[0])
-        if title == FORMS[_REWRITE].title and self._has_rewritten is False:
+        if title == FORMS[REWRITE].title and self._has_rewritten is False:
             return Row("-", title, "not tried on watched keys, because none exists (see --setup)")
         fleeting = [text for tally in tallies for text in tally.fleeting]
         passed, undecided = sum(each.passed for each in tallies), sum(each.undecided for each in tallies)

@@ -21,8 +21,9 @@ _LONGEST_WAIT_SECONDS = 6.0
 def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
     """Yield a suspicion for each service that has more watches or leases than before, and than ever."""
     strike = next(history.of(Strike, history.episode), None)
-    for name, routine in routines.items() if strike is not None else ():
-        assert strike is not None
+    if strike is None:
+        return
+    for name, routine in routines.items():
         life = _life(history, name)
         before = [each for each in life if each.at <= strike.at]
         if not before:  # it was started again, which has ended all that it had

@@ -14,13 +14,12 @@ from typing import NamedTuple
 
 import attrs
 
-from rusd.explore.fault_kinds import FORMS
+from rusd.explore.fault_kinds import FORMS, REWRITE
 from rusd.explore.schedules.coverage import Coverage, Recorder
 from rusd.explore.schedules.equivalence import Step, Trace
 from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, shifted
 
 _SHORT_TOUR = 6
-_REWRITE = "bystander.rewrite"
 
 
 class _Queued(NamedTuple):
@@ -91,7 +90,7 @@ class Survey:
         tours = min(len(episodes), most - len(plans))
         shares: list[list[_Queued]] = [[] for _ in range(tours)]
         for index, queued in enumerate(episodes):  # the event of a rewrite must come before a broken watch
-            is_first = queued.size == 1 and queued.plan.departures[0].fault in (_REWRITE, "break-watch")
+            is_first = queued.size == 1 and queued.plan.departures[0].fault in (REWRITE, "break-watch")
             shares[0 if is_first else index % tours].append(queued)
         return [self._join(share) for share in shares if share] + plans
 
@@ -187,7 +186,7 @@ class Survey:
     def _rank(self, plan: Plan) -> int:
         *before, last = plan.departures
         if last.is_at_rest:  # after an event, a watch is resumed in another way than before the first one
-            return -1 if last.fault == _REWRITE else 0
+            return -1 if last.fault == REWRITE else 0
         novelties = _novelties(plan)
         rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
         if before and novelties[0] in self._missed:  # the calls of a start are more likely to come again
