@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import permutations
 from typing import Any
@@ -57,16 +57,23 @@ class Lab:
 
     ``environment`` is the real one.  The methods from :meth:`speed` to :meth:`rule` are the commands of the
     page.  They raise :class:`ValueError` with a text for people if something is impossible.
+
+    The members listen for clients on ``client_port`` and the ports after it, or on free ports if it is 0.
+    Raises :class:`~rusd.teaching.lab.member.PortError` if one of these ports can't be used.
     """
 
-    def __init__(self, size: int, environment: Environment) -> None:
+    def __init__(self, size: int, environment: Environment, client_port: int = 0) -> None:
         self._environment = environment
         self.clock = LabClock(environment.clock)
         self.feed = Feed(self._present, past=Past(lambda: self._present()["events"]))
         network = MemoryTransport()  # for calls and snapshots
-        self.members = [
-            Member(number, size, self.clock, network, environment.random) for number in range(1, size + 1)
-        ]
+        self.members: list[Member] = []
+        with ExitStack() as on_error:
+            for number in range(1, size + 1):
+                port = client_port + number - 1 if client_port else 0
+                self.members.append(Member(number, size, self.clock, network, environment.random, port=port))
+                on_error.callback(self.members[-1].close)
+            on_error.pop_all()
         self._machines = Machines(network, self.members)
         self._by_raft_id = {member.raft_id: member for member in self.members}
         self._recorder = Recorder(

@@ -13,6 +13,7 @@ from rusd.base.arguments import Parser
 from rusd.base.endings import is_output_closed
 from rusd.environment import Environment, real_environment
 from rusd.teaching.lab.cluster import Lab
+from rusd.teaching.lab.member import PortError
 from rusd.teaching.lab.server import serve_api
 from rusd.teaching.viewer import page
 
@@ -29,9 +30,10 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     if not 1 <= options.members <= MOST_MEMBERS:
         parser.error(f"--members must be between 1 and {MOST_MEMBERS}, not {options.members}")
-    if not 0 <= options.port <= 65535:
-        parser.error(f"--port must be between 0 and 65535, not {options.port}")
-    return run_lab(partial(Lab, options.members), options.port)
+    for flag, port in (("--port", options.port), ("--client-port", options.client_port)):
+        if not 0 <= port <= 65535:
+            parser.error(f"{flag} must be between 0 and 65535, not {port}")
+    return run_lab(partial(Lab, options.members, client_port=options.client_port), options.port)
 
 
 def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
@@ -43,6 +45,9 @@ def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
         if not is_output_closed():
             raise
         status = 128 + signal.SIGPIPE
+    except* PortError as errors:
+        sys.stderr.write(f"Error: {errors.exceptions[0]}. Choose another --client-port, or leave it out.\n")
+        status = 1
     except* OSError as errors:
         sys.stderr.write(f"Error: can't listen on port {port}: {errors.exceptions[0]}\n")
         status = 1
@@ -57,6 +62,13 @@ def make_parser() -> Parser:
     )
     parser.add_argument(
         "--port", type=int, default=0, metavar="PORT", help="the port of the web page (default: a free one)"
+    )
+    parser.add_argument(
+        "--client-port",
+        type=int,
+        default=0,
+        metavar="PORT",
+        help="the port of member1 for clients; the other members take the next ports (default: free ones)",
     )
     return parser
 

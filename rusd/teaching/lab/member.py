@@ -29,6 +29,10 @@ SYNC_SECONDS = 0.005
 """How long a disk takes for a sync, in lab time, so that one can see which entries are not durable yet."""
 
 
+class PortError(Exception):
+    """A member can't have the client port that the user has chosen."""
+
+
 class LabThreads:
     """A :class:`~rusd.environment.Threads` whose calls take lab time.
 
@@ -46,7 +50,8 @@ class LabThreads:
 class Member(Machine):
     """A server that can be killed, restarted and paused.  ``number`` begins with 1.
 
-    ``server`` is None while it doesn't serve clients.
+    ``server`` is None while it doesn't serve clients.  ``port`` is for clients, and 0 means a free one.
+    Raises :class:`PortError` if the port can't be used.
     """
 
     def __init__(
@@ -56,8 +61,15 @@ class Member(Machine):
         clock: LabClock,
         network: MemoryTransport,
         chance: random.Random | None = None,
+        *,
+        port: int = 0,
     ) -> None:
-        place = self._place = Place(number - 1, [f"member{each + 1}" for each in range(size)], network)
+        names = [f"member{each + 1}" for each in range(size)]
+        try:
+            place = self._place = Place(number - 1, names, network, port)
+        except (OSError, OverflowError) as error:
+            reason = error.strerror if isinstance(error, OSError) else "The highest port is 65535"
+            raise PortError(f"member{number} can't listen on port {port}: {reason}") from error
         super().__init__(f"member{number}", place.pause)
         self.number = number
         self.pause, self.host, self.port, self.url = place.pause, place.host, place.port, place.url

@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 import re
 import signal
+import socket
 import subprocess
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -25,12 +26,14 @@ from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import real_environment
 from rusd.rpc.net import connect
+from rusd.teaching.course.command import main as course
 from rusd.teaching.course.foreign.languages import LANGUAGES
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.mistakes import source
 from rusd.teaching.course.serving import main
 from rusd.teaching.course.serving.cluster import CourseLab, NotServingError
 from rusd.teaching.lab.key_space import list_keys
+from rusd.testing.ports import free_port
 from tests.support.tools import etcd_binary
 from tests.support.tools import program as installed
 from tests.teaching.course import variants
@@ -213,6 +216,18 @@ async def test_a_raft_that_does_nothing_does_not_serve() -> None:
     lab = CourseLab(Program("raft.py", IDLE), pytest.fail, real_environment(), start_seconds=0.5)
     with pytest.RaisesGroup(pytest.RaisesExc(NotServingError, match="raft.py has elected no leader")):
         await lab.run()
+
+
+def test_the_members_take_the_client_port_and_the_next_ones(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "raft.py").write_text(SOLUTION, encoding="utf-8")
+    first = free_port()
+    with ExitStack() as stack:
+        with suppress(OSError):  # another program has taken it, which is as good
+            stack.enter_context(socket.create_server(("127.0.0.1", first + 1)))
+        assert course(["serve", str(tmp_path), "--client-port", str(first)]) == 1
+    assert f"member2 can't listen on port {first + 1}: Address already in use" in capsys.readouterr().err
 
 
 def test_a_raft_that_cannot_start_ends_the_command(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -13,6 +14,7 @@ from collections.abc import Iterator
 import pytest
 
 from rusd.teaching.lab.command import main
+from rusd.testing.ports import free_port
 from tests.control.test_api import Api
 from tests.support.client import eventually
 from tests.testing.clients import Client
@@ -120,3 +122,13 @@ def test_a_wrong_size_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main(["--members", "0"])
     assert "--members must be between 1 and 9, not 0" in capsys.readouterr().err
+
+
+def test_a_client_port_that_is_taken_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+    with socket.create_server(("127.0.0.1", free_port())) as taken:
+        port = taken.getsockname()[1]
+        assert main(["--client-port", str(port)]) == 1
+    assert capsys.readouterr().err == (
+        f"Error: member1 can't listen on port {port}: Address already in use."
+        " Choose another --client-port, or leave it out.\n"
+    )

@@ -42,9 +42,10 @@ class CourseLab(Lab):
         complain: Callable[[str], None],
         environment: Environment,
         start_seconds: float = START_SECONDS,
+        client_port: int = 0,
     ) -> None:
         self.raft_class = program.load(environment.random.getrandbits(64))
-        super().__init__(SIZE, environment)
+        super().__init__(SIZE, environment, client_port)
         self.program = program
         self.answers_reads = False
         self._file = program.path

@@ -13,10 +13,10 @@ from rusd.teaching.course.serving.cluster import CourseLab, NotServingError
 from rusd.teaching.lab.command import run_lab
 
 
-def main(path: str, port: int, command: str | None = None) -> int:
+def main(path: str, port: int, command: str | None = None, client_port: int = 0) -> int:
     """Serve the Raft in ``path``, or ``command`` in that folder, with the page on ``port``.
 
-    Return the exit status.
+    ``client_port`` is the first of the members' ports, and 0 means free ones.  Return the exit status.
     """
     status = 1
     try:
@@ -25,7 +25,7 @@ def main(path: str, port: int, command: str | None = None) -> int:
                 program.shows, program.record = True, None
             sys.stdout.write(f"Three members start on {program.path}.\n")
             sys.stdout.flush()
-            status = run_lab(partial(CourseLab, program, _complain), port)
+            status = run_lab(partial(CourseLab, program, _complain, client_port=client_port), port)
     except* CodeError as errors:
         error = _first(errors)
         assert isinstance(error, CodeError)
