@@ -10,6 +10,7 @@ import shlex
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ import pytest
 from rusd.teaching.course import grader, mistakes, promises, story
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.encoding import Encoding
-from rusd.teaching.course.foreign.languages import LANGUAGES
+from rusd.teaching.course.foreign.languages import LANGUAGES, opened
 from rusd.teaching.course.foreign.process import Limits
 from rusd.teaching.course.interface import AppendEntries, AppendEntriesReply, Entry, RequestVoteReply, copied
 from rusd.teaching.course.loading import Program
@@ -287,6 +288,77 @@ def test_a_skeleton_builds_and_its_errors_are_shown(course: Course, language: st
     file.write_text(skeleton.replace(todo, "missing() //"), encoding="utf-8")
     status, output = course("check mine")
     assert status == 1 and "build` has failed" in output and f"{file.name}:{line}" in output
+
+
+def check_with(code: str, course: Course, language: str, monkeypatch) -> tuple[str, str]:
+    """Check the skeleton with ``code`` in its tick.  Return the place of the code, and the story."""
+    file = start(course, language, monkeypatch)
+    before, todo, after = file.read_text(encoding="utf-8").partition("// Stage 1: start an election")
+    file.write_text(f"{before}{code} {todo}{after}", encoding="utf-8")
+    status, output = course("check mine --stage 1 --seed first-election")
+    assert status == 1 and "✗ Stage 1" in output, output
+    return f"{file.name}:{len(before.splitlines())}", " ".join(output.split())
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("own", ["", "func min(a, b int) int { return a }"])
+def test_go_has_min_and_max_and_allows_the_learners_own(course: Course, own: str, monkeypatch) -> None:
+    Path("mine").mkdir()
+    Path("mine/util.go").write_text(f"package main\n{own}\n", encoding="utf-8")
+    assert "prints: 3" in check_with("println(min(1, 2) + max(1, 2))", course, "go", monkeypatch)[1]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("file", ["a.go", "z.go"])  # Go initializes the files in the order of their names
+def test_a_go_logger_in_a_package_variable_prints_into_the_story(
+    course: Course, file: str, monkeypatch
+) -> None:
+    Path("mine").mkdir()
+    logger = (
+        'import ("log"; "os"); var logger = log.New(os.Stdout, "", 0); func init() { logger.Print("up") }'
+    )
+    Path("mine", file).write_text(f"package main; {logger}", encoding="utf-8")
+    _, said = check_with('logger.Print("tick")', course, "go", monkeypatch)
+    assert "prints: tick" in said and "there is no leader" in said
+
+
+@pytest.mark.parametrize(
+    ("language", "code", "problem"),
+    [
+        pytest.param(*each, marks=pytest.mark.full if each[0] == "go" else pytest.mark.long)
+        for each in [
+            ("go", "for { r.host.Answer(1) }", "writes without end"),
+            ("go", "<-make(chan int)", "deadlock"),
+            ("go", "go func() { panic(7) }()", "panic: 7"),
+            ("rust", 'loop { println!("again, and again, and again"); }', "prints without end"),
+        ]
+    ],
+)
+def test_a_call_that_does_not_return_is_located(
+    course: Course, language: str, code: str, problem: str, monkeypatch
+) -> None:
+    place, said = check_with(code, course, language, monkeypatch)
+    assert problem in said and f"It was at {place}." in said
+    assert re.search(rf"{place}, in \S+: {re.escape(code)}", said)
+
+
+@pytest.mark.full
+def test_a_silent_loop_in_go_is_located(course: Course, monkeypatch) -> None:
+    file = start(course, "go", monkeypatch)
+    before, found, after = file.read_text(encoding="utf-8").partition("return &Raft{")
+    file.write_text(f"{before}for me == 2 {{}}; {found}{after}", encoding="utf-8")
+    limits = Limits(seconds=1, first_seconds=100)
+    monkeypatch.setattr("rusd.teaching.course.foreign.languages.Foreign", partial(Foreign, limits=limits))
+    with opened("mine") as program:
+        broken = grader.play(program, STAGES[0], "first-election").broken
+    assert broken and f"raft.go:{len(before.splitlines())}, in NewRaft: for me" in broken.trace[-1]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("code", ["go r.host.Answer(1)", "go func() { r.host.Save(r.Persistent) }()"])
+def test_a_late_call_of_the_host_from_a_goroutine_is_named(course: Course, code: str, monkeypatch) -> None:
+    place, said = check_with(code, course, "go", monkeypatch)
+    assert f"{place}: a goroutine calls the host" in said and "hash map" not in said
 
 
 @COMPILED

@@ -11,8 +11,8 @@ import (
 	"fmt"
 	"math/rand"
 	"os"
-	"path/filepath"
 	"reflect"
+	"regexp"
 	"runtime"
 	"runtime/debug"
 	"strings"
@@ -103,6 +103,7 @@ func (m InstallSnapshot) GetTerm() int      { return m.Term }
 func (m InstallSnapshotReply) GetTerm() int { return m.Term }
 
 // Host is the network, the disk and the state machine of one server.  No method calls back into the Raft.
+// Call its methods before your own method returns, and not later from a goroutine.
 type Host struct {
 	// Random gives the same numbers each time a run is repeated, unlike the functions of math/rand.
 	Random *rand.Rand
@@ -192,8 +193,18 @@ func (f rawFile) call(number uintptr, data []byte, usual func([]byte) (int, erro
 	return usual(data)
 }
 
-var protocolOutput = bufio.NewWriterSize(rawFile{os.Stdout}, 1<<16)
+// takeStdout returns the standard output, and lets os.Stdout write to standard error, which the story shows.
+// It changes the file and not the variable, because a logger in a package variable may have the pointer already.
+func takeStdout() *os.File {
+	output := *os.Stdout
+	*os.Stdout = *os.Stderr
+	return &output
+}
+
+var protocolOutput = bufio.NewWriterSize(rawFile{takeStdout()}, 1<<16)
 var protocolActions = 0
+var protocolIsInCall = false // whether the grader waits for a method of the Raft
+var protocolLateAction = ""  // describes the first call of the host at another time
 
 // All servers run in this process, so a type of your own is known here before it arrives.
 var messageTypes = map[string]reflect.Type{}
@@ -209,7 +220,6 @@ func (s *quickSource) Int63() int64 {
 }
 
 func main() {
-	os.Stdout = os.Stderr // so that fmt.Println appears in the story
 	debug.SetGCPercent(1000)
 	debug.SetMaxStack(16 << 20) // so that an endless recursion ends soon
 	runtime.GOMAXPROCS(1)       // more threads would only wake each other
@@ -227,18 +237,31 @@ func main() {
 		}
 		var call protocolCall
 		fromJSON(line, &call)
-		call.serve(servers)
+		protocolIsInCall = true
+		end := call.serve(servers)
+		protocolIsInCall = false
+		if runtime.NumGoroutine() > 1 {
+			// Let new goroutines run now, so that a late action is reported in the call that has caused it.
+			// The scheduler sometimes returns from one Gosched at once.
+			runtime.Gosched()
+			runtime.Gosched()
+		}
+		if protocolLateAction != "" {
+			end, protocolLateAction = `,"error":`+toJSON(protocolLateAction), ""
+		}
+		protocolOutput.WriteString(`{"action":"done"` + end + "}\n")
 		protocolOutput.Flush()
 	}
 }
 
-func (call *protocolCall) serve(servers map[int]*Raft) {
+// serve calls the Raft, and returns the other fields of the action "done".
+func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	defer func() {
 		if problem := recover(); problem != nil {
-			writeAction(`"done","error":%s`, toJSON(describePanic(problem)))
+			end = `,"error":` + toJSON(describeProblem(fmt.Sprint("panic: ", problem)))
 		}
 	}()
-	raft, end := servers[call.Server], `"done"`
+	raft := servers[call.Server]
 	switch call.Call {
 	case "start":
 		random := rand.New(&quickSource{uint64(call.Seed)})
@@ -250,7 +273,7 @@ func (call *protocolCall) serve(servers map[int]*Raft) {
 			raft.OnTick()
 			ticks++
 		}
-		end = fmt.Sprintf(`"done","ticks":%d`, ticks)
+		end = fmt.Sprintf(`,"ticks":%d`, ticks)
 	case "message":
 		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // it begins with {"type":"name"
 		message := reflect.New(messageTypes[string(name)])
@@ -269,30 +292,36 @@ func (call *protocolCall) serve(servers map[int]*Raft) {
 	}
 	if call.Show {
 		if state, err := json.Marshal(raft); err == nil {
-			writeAction(`%s,"state":%s`, end, state)
-			return
+			end += `,"state":` + string(state)
 		}
 	}
-	writeAction(`%s`, end)
+	return end
 }
 
-// describePanic returns what went wrong, and below it the calls in your files, the innermost one last.
-func describePanic(problem any) string {
-	counters := make([]uintptr, 32)
-	frames := runtime.CallersFrames(counters[:runtime.Callers(0, counters)])
+// describeProblem returns text with its place, and below it the calls in your files, the innermost one last.
+// It reads the printed stack, because only that has the go statement that has started a goroutine.
+func describeProblem(text string) string {
+	frame := regexp.MustCompile(`(?m)^(?:created by )?main\.(\S+?)(?:\([^()]*\)| in goroutine \d+)?\n\t.*/(.+:\d+)`)
 	place, trace := "", ""
-	for frame, more := frames.Next(); more; frame, more = frames.Next() {
-		if file := filepath.Base(frame.File); strings.HasPrefix(frame.Function, "main.") && file != "course.go" {
+	for _, found := range frame.FindAllStringSubmatch(string(debug.Stack()), 32) {
+		if !strings.HasPrefix(found[2], "course.go:") {
 			if place == "" {
-				place = fmt.Sprintf("%s:%d: ", file, frame.Line)
+				place = found[2] + ": "
 			}
-			trace = fmt.Sprintf("\n%s:%d, in %s", file, frame.Line, frame.Function[len("main."):]) + trace
+			trace = "\n" + found[2] + ", in " + found[1] + trace
 		}
 	}
-	return fmt.Sprintf("%spanic: %v%s", place, problem, trace)
+	return place + text + trace
 }
 
 func writeAction(format string, values ...any) {
+	if !protocolIsInCall {
+		if protocolLateAction == "" {
+			protocolLateAction = describeProblem("a goroutine calls the host after your method has returned. " +
+				"Call the host directly, without `go`: none of its methods waits")
+		}
+		return
+	}
 	protocolActions++
 	fmt.Fprintf(protocolOutput, `{"action":`+format+"}\n", values...)
 }

@@ -7,6 +7,7 @@
 mod json;
 mod raft;
 
+use std::backtrace::Backtrace;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -297,6 +298,21 @@ impl View<'_> {
 extern "C" {
     fn dup(descriptor: i32) -> i32;
     fn dup2(from: i32, to: i32) -> i32;
+    fn signal(number: i32, handler: extern "C" fn(i32)) -> usize;
+    fn _exit(status: i32) -> !;
+}
+
+const SIGTERM: i32 = 15;
+
+/// Tells the grader where a call is stuck.  A signal handler should not allocate, but the program ends anyway.
+extern "C" fn print_stack(_: i32) {
+    let text = format!("The stack of this call:\n{}", Backtrace::force_capture());
+    // SAFETY: the descriptor is never closed.  `eprintln!` would fail if the signal has interrupted a print.
+    unsafe {
+        let mut errors = File::from_raw_fd(2);
+        let _ = errors.write_all(text.as_bytes());
+        _exit(128 + SIGTERM)
+    }
 }
 
 /// Returns the standard output, and lets `println!` write to standard error, so that it appears in the story.
@@ -359,6 +375,8 @@ fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
 
 fn main() {
     flush(); // takes the standard output before your code can print
+    // SAFETY: the handler never returns into the code that it interrupts.
+    unsafe { signal(SIGTERM, print_stack) };
     panic::set_hook(Box::new(|panic| PANIC.with(|text| *text.borrow_mut() = panic.to_string().replace('\n', " "))));
     let mut servers = BTreeMap::new();
     for line in stdin().lock().lines() {

@@ -1,0 +1,74 @@
+"""Finds the learner's lines in the stack that a program in Go or Rust prints as it ends."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from contextlib import suppress
+
+import attrs
+
+_SHOWN_FRAMES = 6
+
+
+@attrs.frozen
+class Stack:
+    """How the programs of a language print their stack to standard error.
+
+    ``request`` makes a program print it and exit.  ``dump`` matches the beginning of that text, and
+    ``frame`` matches one call in it, the innermost one first.  ``support`` are the files of the course.
+    """
+
+    request: signal.Signals
+    dump: re.Pattern[str]
+    frame: re.Pattern[str]
+    support: tuple[str, ...]
+
+    def trace(self, printed: bytes, folder: str) -> list[str]:
+        """Return the calls in the files below ``folder``, the innermost one last."""
+        text, folder = printed.decode(errors="replace"), os.path.realpath(folder)
+        found = self.dump.search(text)
+        for thread in text[found.end() :].split("\n\n") if found else ():
+            places = []
+            for frame in self.frame.finditer(thread):
+                path = os.path.realpath(os.path.join(folder, frame["file"]))
+                name = os.path.relpath(path, folder)
+                # The paths of the C library are relative too, but there are no such files.
+                if not name.startswith("..") and name not in self.support and os.path.isfile(path):
+                    line = int(frame["line"])
+                    places.append(f"{name}:{line}, in {frame['function']}{_code(path, line)}")
+            if places:
+                return places[:_SHOWN_FRAMES][::-1]
+        return []
+
+    def before(self, printed: bytes) -> list[str]:
+        """Return the lines that a program has printed before its stack."""
+        return self.dump.split(printed.decode(errors="replace"), 1)[0].rstrip().splitlines()
+
+
+def _code(path: str, line: int) -> str:
+    with suppress(OSError, IndexError), open(path, encoding="utf-8", errors="replace") as file:
+        return f": {file.readlines()[line - 1].strip()[:200]}"
+    return ""
+
+
+# Go's runtime does this by itself, so it also works with the course.go of an earlier release.
+_GO = Stack(
+    signal.SIGQUIT,
+    re.compile(r"^(?:goroutine \d+ .*|runtime stack):$", re.MULTILINE),
+    re.compile(r"^(?:main\.)?(?P<function>\S+)\(.*\)\n\t(?P<file>.+):(?P<line>\d+)(?: |$)", re.MULTILINE),
+    ("course.go",),
+)
+_RUST = Stack(
+    signal.SIGTERM,
+    re.compile(r"The stack of this call:$", re.MULTILINE),
+    re.compile(r"(?P<function>\S+)\n +at (?P<file>.+?):(?P<line>\d+)(?::\d+)?$", re.MULTILINE),
+    ("course.rs", "json.rs"),
+)
+
+
+def stack_of(folder: str) -> Stack | None:
+    """Return the stack of the language whose skeleton is in ``folder``, unless there are none or several."""
+    found = [each for each in (_GO, _RUST) if os.path.exists(os.path.join(folder, each.support[0]))]
+    return found[0] if len(found) == 1 else None
