@@ -361,6 +361,27 @@ def test_a_late_call_of_the_host_from_a_goroutine_is_named(course: Course, code:
     assert f"{place}: a goroutine calls the host" in said and "hash map" not in said
 
 
+@pytest.mark.full
+def test_go_reads_usual_and_unusual_messages_alike(course: Course, monkeypatch) -> None:
+    file = start(course, "go", monkeypatch)
+    todo = "// Stage 1: first the rules"
+    echo = file.read_text(encoding="utf-8").replace(todo, f"r.host.Send(sender, message) {todo}")
+    file.write_text(echo, encoding="utf-8")
+    messages = [
+        *(AppendEntries(2, 1, 0, 0, [Entry(1, 1), Entry(2, 2, text)], 10) for text in ("x", "}{", '"é\\')),
+        AppendEntries(2, 1, 3, 4, [], 0, 7),
+        AppendEntriesReply(2, False, -1, 4, 5, 6, extra=8),
+        RequestVoteReply(1, True),
+    ]
+    with opened("mine") as program:
+        assert isinstance(program, Foreign)
+        program.ask('{"call":"start","server":1,"me":1,"peers":[2,3],"disk":{},"seed":1,"new":[]}', 1)
+        for message in messages:
+            text = program.encoding.message_text(message)
+            (sent,) = program.ask(f'{{"call":"message","server":1,"sender":2,"message":{text}}}', 1).actions
+            assert (sent["to"], program.encoding.message(sent["message"])) == (2, message)
+
+
 @COMPILED
 @pytest.mark.parametrize(
     "seeds", [pytest.param("--seed 1-3", marks=pytest.mark.full), pytest.param("", marks=pytest.mark.long)]

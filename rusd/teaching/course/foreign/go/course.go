@@ -148,7 +148,7 @@ func (h *Host) Answer(read int) { writeAction(`"answer","read":%d`, read) }
 type protocolCall struct {
 	Call, Command            string
 	Server, Me, Sender, Read int
-	Ticks                    int
+	Ticks, Version           int
 	Peers                    []int
 	Seed                     int64
 	Disk, Message            json.RawMessage
@@ -193,15 +193,15 @@ func (f rawFile) call(number uintptr, data []byte, usual func([]byte) (int, erro
 	return usual(data)
 }
 
-// takeStdout returns the standard output, and lets os.Stdout write to standard error, which the story shows.
+// takeProtocolOutput returns the standard output, and lets os.Stdout write to standard error, which the story shows.
 // It changes the file and not the variable, because a logger in a package variable may have the pointer already.
-func takeStdout() *os.File {
+func takeProtocolOutput() *os.File {
 	output := *os.Stdout
 	*os.Stdout = *os.Stderr
 	return &output
 }
 
-var protocolOutput = bufio.NewWriterSize(rawFile{takeStdout()}, 1<<16)
+var protocolOutput = bufio.NewWriterSize(rawFile{takeProtocolOutput()}, 1<<16)
 var protocolActions = 0
 var protocolIsInCall = false // whether the grader waits for a method of the Raft
 var protocolLateAction = ""  // describes the first call of the host at another time
@@ -227,7 +227,9 @@ func main() {
 		RequestVote{}, RequestVoteReply{}, AppendEntries{}, AppendEntriesReply{}, InstallSnapshot{}, InstallSnapshotReply{},
 	} {
 		messageTypes[reflect.TypeOf(message).Name()] = reflect.TypeOf(message)
+		noteProtocolFields(message)
 	}
+	noteProtocolFields(protocolCall{}, Entry{}, Snapshot{})
 	servers := map[int]*Raft{}
 	input := bufio.NewReaderSize(rawFile{os.Stdin}, 1<<16)
 	for {
@@ -236,7 +238,7 @@ func main() {
 			return
 		}
 		var call protocolCall
-		fromJSON(line, &call)
+		protocolDecode(line, &call)
 		protocolIsInCall = true
 		end := call.serve(servers)
 		protocolIsInCall = false
@@ -258,7 +260,7 @@ func main() {
 func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	defer func() {
 		if problem := recover(); problem != nil {
-			end = `,"error":` + toJSON(describeProblem(fmt.Sprint("panic: ", problem)))
+			end = `,"error":` + toJSON(protocolProblem(fmt.Sprint("panic: ", problem)))
 		}
 	}()
 	raft := servers[call.Server]
@@ -277,7 +279,7 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	case "message":
 		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // it begins with {"type":"name"
 		message := reflect.New(messageTypes[string(name)])
-		fromJSON(call.Message, message.Interface())
+		protocolDecode(call.Message, message.Interface())
 		if value, ok := message.Elem().Interface().(Message); ok {
 			raft.OnMessage(call.Sender, value)
 		} else {
@@ -298,9 +300,9 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	return end
 }
 
-// describeProblem returns text with its place, and below it the calls in your files, the innermost one last.
+// protocolProblem returns text with its place, and below it the calls in your files, the innermost one last.
 // It reads the printed stack, because only that has the go statement that has started a goroutine.
-func describeProblem(text string) string {
+func protocolProblem(text string) string {
 	frame := regexp.MustCompile(`(?m)^(?:created by )?main\.(\S+?)(?:\([^()]*\)| in goroutine \d+)?\n\t.*/(.+:\d+)`)
 	place, trace := "", ""
 	for _, found := range frame.FindAllStringSubmatch(string(debug.Stack()), 32) {
@@ -317,7 +319,7 @@ func describeProblem(text string) string {
 func writeAction(format string, values ...any) {
 	if !protocolIsInCall {
 		if protocolLateAction == "" {
-			protocolLateAction = describeProblem("a goroutine calls the host after your method has returned. " +
+			protocolLateAction = protocolProblem("a goroutine calls the host after your method has returned. " +
 				"Call the host directly, without `go`: none of its methods waits")
 		}
 		return
@@ -337,5 +339,120 @@ func toJSON(value any) string {
 func fromJSON(text []byte, value any) {
 	if err := json.Unmarshal(text, value); err != nil {
 		panic(err)
+	}
+}
+
+// protocolFields has the field numbers of this file's structs, by their names in JSON.
+var protocolFields = map[reflect.Type]map[string]int{}
+
+func noteProtocolFields(values ...any) {
+	for _, value := range values {
+		kind, fields := reflect.TypeOf(value), map[string]int{}
+		for at := 0; at < kind.NumField(); at++ {
+			name, _, _ := strings.Cut(kind.Field(at).Tag.Get("json"), ",")
+			if name == "" {
+				name = strings.ToLower(kind.Field(at).Name)
+			}
+			fields[name] = at
+		}
+		protocolFields[kind] = fields
+	}
+}
+
+// protocolText is the unread rest of a call.  Its methods are faster than encoding/json, but read only the
+// structs of this file, and no spaces or escapes.  They report whether they have succeeded.
+type protocolText []byte
+
+func (t *protocolText) skip(prefix string) bool {
+	if len(*t) < len(prefix) || string((*t)[:len(prefix)]) != prefix {
+		return false
+	}
+	*t = (*t)[len(prefix):]
+	return true
+}
+
+func (t *protocolText) quoted() (text []byte, ok bool) {
+	if t.skip(`"`) {
+		text, *t, ok = bytes.Cut(*t, []byte(`"`))
+	}
+	return text, ok && bytes.IndexByte(text, '\\') < 0
+}
+
+func (t *protocolText) read(value reflect.Value) bool {
+	if t.skip("null") {
+		return true
+	}
+	switch value.Kind() {
+	case reflect.Bool:
+		value.SetBool(t.skip("true"))
+		return value.Bool() || t.skip("false")
+	case reflect.Int, reflect.Int64:
+		number, digits := int64(0), 0
+		for ; digits < len(*t) && '0' <= (*t)[digits] && (*t)[digits] <= '9'; digits++ {
+			number = 10*number + int64((*t)[digits]-'0')
+		}
+		value.SetInt(number)
+		*t = (*t)[digits:]
+		return digits > 0
+	case reflect.String:
+		text, ok := t.quoted()
+		value.SetString(string(text))
+		return ok
+	case reflect.Slice:
+		if value.Type().Elem().Kind() == reflect.Uint8 {
+			return t.readRaw(value)
+		}
+		value.Set(reflect.MakeSlice(value.Type(), 0, 0))
+		ok := t.skip("[")
+		for ok && !t.skip("]") {
+			t.skip(",")
+			value.Set(reflect.Append(value, reflect.Zero(value.Type().Elem())))
+			ok = t.read(value.Index(value.Len() - 1))
+		}
+		return ok
+	}
+	fields := protocolFields[value.Type()]
+	ok := fields != nil && t.skip("{")
+	for ok && !t.skip("}") {
+		t.skip(",")
+		name, _ := t.quoted()
+		if at, isKnown := fields[string(name)]; isKnown {
+			ok = t.skip(":") && t.read(value.Field(at))
+		} else if ok = string(name) == "type" && t.skip(":"); ok {
+			_, ok = t.quoted()
+		}
+	}
+	return ok
+}
+
+// readRaw reads an object into a json.RawMessage.
+func (t *protocolText) readRaw(value reflect.Value) bool {
+	depth, isInString := 0, false
+	for at, char := range *t {
+		switch {
+		case char == '\\':
+			return false
+		case char == '"':
+			isInString = !isInString
+		case char == '{' && !isInString:
+			depth++
+		case char == '}' && !isInString:
+			if depth--; depth == 0 {
+				value.SetBytes((*t)[:at+1])
+				*t = (*t)[at+1:]
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// protocolDecode is fromJSON for a call or a message, whose target is still empty.
+// It saves a third of this program's user time for the calls of `rusd course check` on the solution.
+func protocolDecode(text []byte, target any) {
+	rest, value := protocolText(text), reflect.ValueOf(target).Elem()
+	if protocolFields[value.Type()] == nil || !rest.read(value) {
+		value.Set(reflect.Zero(value.Type()))
+		fromJSON(text, target)
 	}
 }
