@@ -101,6 +101,7 @@ class Story:
     calls: int
     undelivered: frozenset[int]  # the numbers of the messages that never arrive
     is_repeatable: bool = True  # false if a recorded program did something else in the repetition
+    last_server: int = 0  # on which the last of the calls has run, or 0
 
     def clues(self) -> Iterator[tuple[str, Sequence[str]]]:
         """Return what became of the entry that the broken promise is about, each with the learner's lines.
@@ -204,7 +205,8 @@ def tell(program: Code, case: Case) -> Story:
     sent = {each.number for scene in rest[:-1] for each in scene.letters("sent")}
     arrived = {each.number for scene in rest for each in scene.letters("arrived")}
     arrived |= {narrator.originals.get(number, number) for number in arrived}
-    return Story(case, opening, _folded(scenes), narrator.calls, frozenset(sent - arrived), is_repeatable)
+    undelivered = frozenset(sent - arrived)
+    return Story(case, opening, _folded(scenes), narrator.calls, undelivered, is_repeatable, narrator.server)
 
 
 def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
@@ -264,7 +266,7 @@ class _Narrator(Witness):
         self.originals: dict[int, int] = {}  # the numbers of duplicated messages, by those of their copies
         self._shows_disk = shows_disk
         self._scene = Scene()
-        self._server = 0  # whose code runs
+        self.server = 0  # whose code runs
         self._line = ""  # printed, but not ended yet
         self._prints = 0  # in this scene
         self._terms: dict[int, int] = {}  # of the latest message of each server
@@ -276,7 +278,7 @@ class _Narrator(Witness):
         self._has_arrived = self._is_copy = False
         self.calls += 1
         self._scene.is_decisive |= self.calls in self._decisive
-        self._server = server.number
+        self.server = server.number
         try:
             return function(*arguments)
         finally:
@@ -299,7 +301,7 @@ class _Narrator(Witness):
             for line in lines[: _MOST_PRINTS + 1 - self._prints]:
                 self._prints += 1
                 shown = printable(wording.without_addresses(line[:1000].expandtabs()))
-                self.happened(self._server, "prints", shown if self._prints <= _MOST_PRINTS else "… and more")
+                self.happened(self.server, "prints", shown if self._prints <= _MOST_PRINTS else "… and more")
 
     def moved(self, what: str, letter: Letter) -> None:
         if what == "arrived":
