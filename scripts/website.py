@@ -31,7 +31,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-from rusd.teaching.learn.lesson import Lesson, lessons
+from rusd.teaching.learn.lesson import NO_RULE, Lesson, lessons
 from rusd.teaching.learn.player import Piece, play
 from rusd.teaching.learn.recording import record
 from rusd.teaching.learn.terminal import Painter
@@ -117,7 +117,9 @@ class Source:
         for lesson in lessons().values():
             self._write(f"lessons/{lesson.name}.md", lesson_page(lesson))
             self._write(f"films/{lesson.name}.html", film_page(record(lesson)))
-            self._write(f"films/{lesson.name}-without.html", film_page(record(lesson, lesson.rule.broken)))
+            if lesson.rule is not NO_RULE:
+                without = record(lesson, lesson.rule.broken)
+                self._write(f"films/{lesson.name}-without.html", film_page(without))
         while missing := [path for path in self._shown if not (self._folder / self._shown[path]).exists()]:
             for path in missing:
                 self._write(self._shown[path], self._source_page(path))
@@ -219,6 +221,13 @@ def lesson_page(lesson: Lesson) -> str:
     rule = lesson.rule
     painter = Painter(colours=True)
     _, *usual = play(lesson, painter)
+    body = (
+        f"[Watch this lesson as a film](../films/{lesson.name}.html)\n",
+        f"```sh\nrusd learn {lesson.name}\n```\n",
+        *map(as_html, usual),
+    )
+    if rule is NO_RULE:
+        return "\n".join((f"# {lesson.title}\n", *body))
     _, *broken = play(lesson, painter, rule.broken)
     same = sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], zip(usual, broken, strict=False)))
     line = definitions(CHECKOUT / rule.module)[rule.method]
@@ -228,9 +237,7 @@ def lesson_page(lesson: Lesson) -> str:
             f"**The rule:** {rule.text}\n",
             f"**Source:** {rule.source}\n",
             f"**Code:** [`{rule.method}`](../source/{rule.module}.md#__codelineno-0-{line})\n",
-            f"[Watch this lesson as a film](../films/{lesson.name}.html)\n",
-            f"```sh\nrusd learn {lesson.name}\n```\n",
-            *map(as_html, usual),
+            *body,
             "## Without the rule\n",
             f"[Watch the film without the rule](../films/{lesson.name}-without.html)\n",
             f"```sh\nrusd learn {lesson.name} --without {rule.short_name}\n```\n",

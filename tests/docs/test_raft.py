@@ -12,7 +12,7 @@ import attrs
 import pytest
 
 from rusd.raft import Configuration, Message, MessageType, Node, Progress, Snapshot
-from rusd.teaching.learn.lesson import lessons, parse
+from rusd.teaching.learn.lesson import NO_RULE, lessons, parse
 from rusd.teaching.learn.player import Player, play
 from rusd.teaching.learn.terminal import Painter
 from tests.raft.breaking import find
@@ -81,7 +81,11 @@ def test_a_rules_lesson_ends_differently_without_the_rule(rule: Rule) -> None:
 
 def test_every_lesson_is_beside_its_rule() -> None:
     beside = {(rule.lesson, rule.method, rule.mutant) for rule in RULES}
-    assert {(name, each.rule.method, each.rule.broken.__name__) for name, each in LESSONS.items()} <= beside
+    for name, each in LESSONS.items():
+        if each.rule is NO_RULE:
+            assert f"-{name}.txt)" in PAGE.read_text()
+        else:
+            assert (name, each.rule.method, each.rule.broken.__name__) in beside
 
 
 def test_the_names_of_figure_2_are_in_the_table_and_at_the_fields() -> None:

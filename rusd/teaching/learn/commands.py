@@ -16,7 +16,7 @@ import attrs
 from rusd.raft import Node
 from rusd.teaching.events import wording
 from rusd.teaching.events.recorder import Recorder
-from rusd.teaching.learn.cluster import Cluster, StepError
+from rusd.teaching.learn.cluster import NUMBERED, Cluster, StepError
 
 T = TypeVar("T")
 
@@ -25,12 +25,15 @@ _PLACEHOLDERS = {  # the pattern for each word in capitals, and an example
     "LEADER": (r"(\S+)", "a"),
     "SERVERS": (r"(\S+(?: \S+)*)", "b c"),
     "VALUE": (r"(\S+)", "x"),
+    "REQUEST": (r"(\S+)", "p1"),
     "ENTRY": (r"(\S+)", "2:x"),
     "ENTRIES": (r"(\S+(?: \S+)*)", "1:x 2:y"),
     "NUMBER": (r"(\d{1,3})", "2"),
     "CONDITION": (r"(.+)", "a leads"),
 }
-_COMMON_WORDS = frozenset({"a", "at", "does", "from", "has", "have", "in", "is", "not", "the", "to", "until"})
+_COMMON_WORDS = frozenset(
+    {"a", "as", "at", "does", "from", "has", "have", "in", "is", "not", "the", "to", "until"}
+)
 MAX_VALUE_LENGTH = 8
 
 
@@ -173,12 +176,18 @@ def condition(text: str) -> Callable[[Cluster], bool]:
 # -- commands -------------------------------------------------------------------------------------
 
 
-def _write(cluster: Cluster, value: str, name: str) -> None:
+def _write(cluster: Cluster, value: str, name: str, suffix: str = "") -> None:
     if len(value) > MAX_VALUE_LENGTH or not value.isascii():
         raise StepError(
             f"a value must be a short word in ASCII: at most {MAX_VALUE_LENGTH} letters, digits or signs"
         )
-    cluster.write(value, name)
+    cluster.write(value + suffix, name)
+
+
+def _write_as(cluster: Cluster, value: str, request: str, name: str) -> None:
+    if not NUMBERED.fullmatch(f"{value}/{request}"):
+        raise StepError("a request is a client's letter and a serial number from 1 to 999, such as p1")
+    _write(cluster, value, name, f"/{request}")
 
 
 def _deliver(cluster: Cluster) -> None:
@@ -202,6 +211,7 @@ COMMANDS: tuple[Phrase[None], ...] = (
     Phrase("deliver NUMBER", "the same for one or more rounds", _deliver_rounds),
     Phrase("deliver until CONDITION", "the same until, say, `a leads`", _deliver_until),
     Phrase("write VALUE to SERVER", "a client writes a new value", _write),
+    Phrase("write VALUE as REQUEST to SERVER", "the same; p1 is command 1 of client p", _write_as),
     Phrase("read from SERVER", "a client reads the latest value", Cluster.read),
     Phrase("heartbeat LEADER", "it sends a heartbeat to all followers", Cluster.heartbeat),
     Phrase("wait", "time passes until a timeout runs out", Cluster.wait),

@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from rusd.raft import Node
-from rusd.teaching.learn.lesson import Lesson, LessonError, find_mutant, lessons, parse
+from rusd.teaching.learn.lesson import NO_RULE, Lesson, LessonError, find_mutant, lessons, parse
 from rusd.teaching.learn.player import Player, play
 from rusd.teaching.learn.terminal import Painter
 
 LESSONS = lessons()
+WITH_A_RULE = {name: lesson for name, lesson in LESSONS.items() if lesson.rule is not NO_RULE}
 PLAIN = Painter(colours=False)
 
 each_lesson = pytest.mark.parametrize("lesson", LESSONS.values(), ids=LESSONS)
@@ -27,7 +28,7 @@ def test_a_lesson_keeps_all_promises_of_raft(lesson: Lesson) -> None:
     assert [piece.text for piece in pieces if "Raft is broken" in piece.text] == []
 
 
-@each_lesson
+@pytest.mark.parametrize("lesson", WITH_A_RULE.values(), ids=WITH_A_RULE)
 def test_without_its_rule_a_lesson_ends_differently(lesson: Lesson) -> None:
     """The usual end fails, and the other end describes what happens."""
     player = Player(lesson.rule.broken, PLAIN)
@@ -38,7 +39,7 @@ def test_without_its_rule_a_lesson_ends_differently(lesson: Lesson) -> None:
 
 @each_lesson
 def test_a_lesson_checks_what_it_says(lesson: Lesson) -> None:
-    for end in (lesson.with_rule, lesson.without_rule):
+    for end in [lesson.beginning] if lesson.rule is NO_RULE else [lesson.with_rule, lesson.without_rule]:
         assert any(line.startswith("expect ") for paragraph in end for line in paragraph.lines)
 
 
