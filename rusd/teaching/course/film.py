@@ -14,6 +14,7 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
 )
+from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
 from rusd.teaching.course.story import Scene, Story
 from rusd.teaching.course.world import Letter
 from rusd.teaching.events.wording import BLANK
@@ -22,6 +23,7 @@ from rusd.teaching.learn.picture import DOWN, Row
 SCENE_MS = 1200.0
 _ACTION_MS = 800.0  # from the caption of a scene to its events
 _MOST_MESSAGES = 40  # that leave in one scene
+_OF_PROGRESS = (PROGRESS, FAST_REPAIR, COMPACTION)  # these are broken by time that passes, not by a call
 _TYPES = {
     RequestVote: "vote request",
     RequestVoteReply: "vote",
@@ -48,10 +50,10 @@ def record(story: Story, path: str) -> dict[str, Any]:
     if broken is None:
         film.emit("note", text="All promises were kept.", level="info")
     else:
-        place = f" ({broken.trace[-1].partition(': ')[0]})" if broken.trace else ""
-        film.emit("note", text=f"{broken.promise.name}: {broken}{place}.", level="wrong")
+        place = f" ({broken.trace[-1].removeprefix('| ').partition(': ')[0]})" if broken.trace else ""
+        text = f"The promise “{broken.promise.name}” is broken: {broken}{place}."
         clues = [clue for clue, _ in story.clues()]
-        film.emit("note", text=" ".join([f"Broken: {broken.promise.text}", *clues]), level="info")
+        film.emit("note", text=text, level="wrong", blames=_blamed(story, broken), clues=clues)
     film.end()
     return {
         "format": 1,
@@ -62,6 +64,16 @@ def record(story: Story, path: str) -> dict[str, Any]:
         "rules": {},
         "events": film.events,
     }
+
+
+def _blamed(story: Story, broken: Broken) -> dict[str, Any]:
+    """Return the server and the entry that the last picture marks."""
+    blamed: dict[str, Any] = {}
+    if story.last_server and broken.promise not in _OF_PROGRESS:
+        blamed["member"] = story.last_server
+    if (entry := broken.entry) is not None:
+        blamed |= {"index": entry.index, "term": entry.term, "label": wording.label(entry)}
+    return blamed
 
 
 class _Film:

@@ -38,9 +38,11 @@ Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
     A fault begins or ends.
 ``call``: id, client, member, method, text, index, outcome, answer
     The request of a client.  Later events with the same ``id`` report its log entry and its end.
-``note``: text, level, member, calls
+``note``: text, level, member, calls, blames, clues
     Anything else.  If ``level`` is ``wrong``, a promise was broken.  The page keeps the latest note in
-    sight, unless its level is ``wrong`` or ``aside``.
+    sight, unless its level is ``wrong`` or ``aside``.  A note with ``blames`` stays in sight too, with the
+    sentences in ``clues``.  The page marks what ``blames`` names: a ``member``, and an entry by its
+    ``index``, ``term`` and ``label``.
 ``reset``
     The following events describe the whole state again, for example when a lesson goes back.
 

@@ -229,6 +229,7 @@ function Header({ app }) {
 
 /** The logs, or the curves if the recording has no logs. */
 function Below({ app }) {
+  if (!app.has.logs && app.history.recording.source === "course") return null; // a story has no calls to draw
   return app.has.logs ? html`<${Logs} app=${app} />` : html`<${Curves} app=${app} />`;
 }
 
@@ -243,6 +244,12 @@ function Caption({ app }) {
       <button onClick=${() => app.set({ dismissed: wrong })}>Hide this</button>`;
   }
   if (!caption) return null;
+  if (caption.blames) {
+    const { text, clues = [] } = caption;
+    return html`
+      <p class="wrong" role="alert">${text}</p>
+      ${clues.length > 0 && html`<p class="clues">${clues.join("\n")}</p>`}`;
+  }
   const waits = !app.runs && app.player.stops.length > 0 && app.player.time < app.player.end;
   return html`
     <p aria-live="polite">${caption.text}</p>

@@ -2,7 +2,7 @@
 
 import { arrange } from "./geometry.js";
 import { MessageLayer } from "./messages.js";
-import { highestTerm, isCandidate, isCut, nameOf } from "./model.js";
+import { blamed, highestTerm, isCandidate, isCut, nameOf } from "./model.js";
 import { termStyle } from "./palette.js";
 import { LEGEND, shapeOf } from "./shapes.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
@@ -100,6 +100,11 @@ function Member({ app, state, member, layout }) {
       }}>
       <circle class="focus" r=${radius + 11} />
       <circle class="body" r=${radius} />
+      ${blamed(state).member === member.id && html`
+        <g class="blame">
+          <circle class="ring" r=${radius + 5} />
+          <g transform="translate(${-0.72 * (radius + 5)} ${-0.72 * (radius + 5)})"><circle r="11" /><text y="5.5">!</text></g>
+        </g>`}
       ${role === "leader" && html`<path class="crown" d=${CROWN} transform="translate(0 ${-radius - 10})" />`}
       <text class="name" y=${radius > 33 ? -1 : 0} font-size=${size}>${member.name}</text>${" "}
       <text class="detail" y=${radius * 0.42}>term ${member.term}</text>${" "}
@@ -142,6 +147,7 @@ function memberText(state, member) {
   const parts = [`${member.name} term ${member.term} ${roleText(state, member)}`];
   if (member.vote) parts.push(`voted for ${nameOf(state, member.vote)}`);
   parts.push(`committed up to entry ${member.commit}`);
+  if (blamed(state).member === member.id) parts.push("has broken the promise");
   return parts.join(", ");
 }
 

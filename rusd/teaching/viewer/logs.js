@@ -1,6 +1,6 @@
 // The logs of all members, one below the other, so that equal indexes are in one column.
 
-import { leaders } from "./model.js";
+import { blamed, leaders } from "./model.js";
 import { termStyle } from "./palette.js";
 import { html, useLayoutEffect, useRef, useState } from "./vendor/preact.js";
 
@@ -16,7 +16,7 @@ export function Logs({ app }) {
   const { state } = app.player;
   const box = useRef();
   const [width, setWidth] = useState(0);
-  const [wantedBack, setBack] = useState(0); // how many entries the reader has gone back
+  const [wantedBack, setBack] = useState(null); // how many entries the reader has gone back
   const speed = useRef({ isFast: false, last: 0, real: 0 });
   useLayoutEffect(() => {
     const observer = new ResizeObserver(([{ contentRect }]) => setWidth(contentRect.width));
@@ -26,16 +26,20 @@ export function Logs({ app }) {
 
   const members = [...state.members.values()];
   const last = Math.max(0, ...members.map((member) => member.log.last));
-  const back = wantedBack < last ? wantedBack : 0; // logs are shorter in the past, and in a new cluster
   const isFast = measure(speed.current, last, app.runs);
   const label = width < 560 ? 76 : 170;
   const progress = width >= 560 && app.has.progress && (leaders(state)[0]?.progress ?? {});
-  const shown = choose(members, last - back, last, width - label - (progress ? 2 * PROGRESS : 0));
+  const room = width - label - (progress ? 2 * PROGRESS : 0);
+  const blame = blamed(state);
+  // A blamed entry is brought into sight, until the reader turns the pages.
+  const isHidden = wantedBack === null && blame.index < choose(members, last, last, room).first;
+  const back = isHidden ? last - blame.index : wantedBack < last ? (wantedBack ?? 0) : 0; // logs are shorter in the past
+  const shown = choose(members, last - back, last, room);
   return html`
     <div class="logs" ref=${box}>
       <header>
         <h2>Logs</h2>
-        <${Key} />
+        <${Key} hasSnapshot=${members.some((member) => member.log.base > 0)} blame=${blame} />
         ${!isFast && (shown.first > 1 || back > 0) && html`
           <nav aria-label="Part of the logs">
             <button title="Earlier entries" aria-label="Earlier entries" disabled=${shown.first === 1}
@@ -95,19 +99,22 @@ function measure(speed, last, runs) {
   return speed.isFast;
 }
 
-function Key() {
+function Key({ hasSnapshot, blame }) {
   return html`
     <ul class="key" aria-label="What the boxes mean">
       <li><i class="entry term memory" style=${termStyle(1)}></i>in memory</li>
       <li><i class="entry term durable" style=${termStyle(1)}></i>on disk</li>
       <li><i class="entry term committed" style=${termStyle(1)}></i>committed</li>
       <li><i class="entry term committed applied" style=${termStyle(1)}></i>applied</li>
+      ${hasSnapshot && html`<li><i class="entry snapshot"></i>in a snapshot</li>`}
+      ${blame.index > 0 && html`<li><i class="entry blamed"></i>${blame.label}, the entry in question</li>`}
     </ul>`;
 }
 
 /** `progress` is what the newest leader believes about the others, or false if there is no room for it. */
 function Cells({ app, members, first, columns, label, progress }) {
   const beliefs = progress ? ["nextIndex", "matchIndex"] : [];
+  const blame = blamed(app.player.state);
   const indexes = columns.map((_, place) => first + place);
   return html`
     <table style="width: ${columns.reduce((sum, size) => sum + size, label + beliefs.length * PROGRESS)}px">
@@ -117,15 +124,15 @@ function Cells({ app, members, first, columns, label, progress }) {
           ${beliefs.map((name) => html`
             <th key=${name} scope="col" style="width: ${PROGRESS}px" title="${name} of the leader for this member">${name}</th>`)}
           ${indexes.map((index, place) => html`
-            <th key=${index} scope="col" style="width: ${columns[place]}px">${index}</th>`)}
+            <th key=${index} scope="col" class=${index === blame.index ? "blamed" : ""} style="width: ${columns[place]}px">${index}</th>`)}
         </tr>
       </thead>
       <tbody>
         ${members.map((member) => html`
-          <tr key=${member.id} class=${member.state}>
+          <tr key=${member.id} class="${member.state} ${blame.member === member.id ? "blamed" : ""}">
             <th scope="row"><${Label} app=${app} member=${member} /></th>
             ${beliefs.map((name, place) => html`<td key=${name} class="belief">${progress[member.id]?.[place]}</td>`)}
-            ${indexes.map((index) => html`<td key=${index}><${Entry} member=${member} index=${index} /></td>`)}
+            ${indexes.map((index) => html`<td key=${index}><${Entry} member=${member} index=${index} blame=${blame} /></td>`)}
           </tr>`)}
       </tbody>
     </table>`;
@@ -138,22 +145,27 @@ function Label({ app, member }) {
     </button>`;
 }
 
-function Entry({ member, index }) {
+function Entry({ member, index, blame }) {
   if (index <= member.log.base) {
-    return html`<i class="entry snapshot" title="Entry ${index} is part of a snapshot"></i>`;
+    return html`<i class="entry snapshot ${index === blame.index ? "blamed" : ""}" title="Entry ${index} is part of a snapshot"></i>`;
   }
   const entry = member.log.at(index);
-  if (!entry) return null;
+  if (!entry) {
+    const isMissed = index === blame.index && member.id === blame.member;
+    return isMissed ? html`<i class="entry missing" title="${member.name} lacks ${blame.label}">lacks</i>` : null;
+  }
   const [term, text, kind = "write"] = entry;
   const progress =
     index <= member.applied ? "committed applied"
     : index <= member.commit ? "committed"
     : index <= member.durable ? "durable"
     : "memory";
+  const isGuilty = member.id === blame.member;
+  const mark = index !== blame.index ? "" : term === blame.term ? "blamed" : isGuilty ? "rival" : "";
   const meaning = { blank: "blank entry of a new leader", members: `members: ${text}` }[kind] ?? text;
   const title = `Entry ${index}, term ${term}: ${meaning} (${MEANINGS[progress]})`;
   return html`
-    <i class="entry term ${progress} ${kind}" style=${termStyle(term)} title=${title}>
+    <i class="entry term ${progress} ${kind} ${mark}" style=${termStyle(term)} title=${title}>
       <small>${term}</small><span>${shortText(entry)}</span>
     </i>`;
 }

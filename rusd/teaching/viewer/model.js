@@ -115,7 +115,7 @@ const changes = {
   },
 
   note(state, event) {
-    if (event.level !== "wrong" && event.level !== "aside") state.caption = event;
+    if (event.blames || (event.level !== "wrong" && event.level !== "aside")) state.caption = event;
   },
 
   // The page has lost the connection to the lab, and what follows describes the whole state again.
@@ -143,6 +143,11 @@ export function leaders(state) {
   return [...state.members.values()]
     .filter((member) => member.role === "leader" && member.state !== "down")
     .sort((one, other) => other.term - one.term);
+}
+
+/** The member and the entry that the caption blames for a broken promise: `{ member, index, term, label }`. */
+export function blamed(state) {
+  return state.caption?.blames ?? {};
 }
 
 export function highestTerm(state) {

@@ -148,3 +148,23 @@ def test_a_write_can_be_applied_after_its_client_has_got_an_error(opened: Page) 
     opened.evaluate("Object.assign(rusd.history.calls[0], { to: 33, outcome: 'unknown' })")
     opened.get_by_role("tab", name="Follow a write").click()
     assert "b applies it" in opened.locator(".steps li").last.inner_text()
+
+
+def test_a_note_marks_the_member_and_the_entry_that_it_blames(tab: Page, tmp_path: Path) -> None:
+    blames = {"member": 2, "index": 2, "term": 1, "label": "1:x"}
+    events = [
+        {"at": 0, "kind": "log", "member": 1, "from": 2, "base": 1, "entries": [[1, "x"]] * 60},
+        {"at": 9, "kind": "note", "level": "wrong", "text": "b has lost x", "blames": blames, "clues": []},
+    ]
+    members = [{"id": 1, "name": "a"}, {"id": 2, "name": "b"}]
+    recording = {"format": 1, "source": "course", "members": members, "rules": {}, "events": events}
+    file = tmp_path / "story.html"
+    file.write_text(page(recording | {"title": "A story", "start": 9}), encoding="utf-8")
+    tab.goto(file.as_uri())
+    assert tab.get_by_role("alert").inner_text() == "b has lost x"
+    assert ["has broken" in member(tab, name) for name in "ab"] == [False, True]
+    tab.get_by_title("b lacks 1:x").wait_for()  # although the end of the log is far away
+    assert tab.locator("td .blamed").get_attribute("title").startswith("Entry 2, term 1")
+    tab.get_by_text("in a snapshot").wait_for()
+    seek(tab, 0)
+    tab.get_by_title("b lacks 1:x").wait_for(state="detached")
