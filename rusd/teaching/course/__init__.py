@@ -13,6 +13,7 @@ world         the servers, their disks and the network, moved by single steps
 promises      what must never happen; ``progress`` has what must happen in time
 copies        checks a promise about the disk at once, with a server that starts from this disk
 situations    the scripted and the random runs; ``stages`` says which belong to a stage
+searching     tries short sequences of steps from their states; ``outside`` says which look the same
 grader        runs a stage, and shrinks a failure
 story         tells a run in the terminal, with ``inspection`` and ``wording``; ``film`` shows it
 command       ``rusd course``

@@ -7,6 +7,7 @@ all pass.  Each request is one that a real server could send, because a correct 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import partial
@@ -28,7 +29,7 @@ from rusd.teaching.course.interface import (
 )
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, Broken
-from rusd.teaching.course.wording import label, name, names, position
+from rusd.teaching.course.wording import describe, label, name, names, position
 
 Disk = Mapping[str, Any]
 """A disk at one moment.  A save makes a new one, so the same object has the same content."""
@@ -106,6 +107,11 @@ class Auditor:
         self._last_votes: dict[int, tuple[int, int]] = {}  # term and candidate, by voter
         self._confirmed: dict[int, _Request] = {}  # the longest log of the latest term, by its follower
         self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
+        self._commit_terms: dict[tuple[int, int], int] = {}  # when each entry was committed, at the latest
+        self._confirmations: dict[int, dict[tuple[int, int], int]] = defaultdict(dict)  # the term, by entry
+        self._leaders_logs: dict[tuple[int, int], int] = {}  # an entry's term, by leader's term and index
+        self._lowest: dict[int, int] = {}  # the index at which the shortest request to each server has ended
+        self._means_match = False  # whether matchIndex was seen to be no higher than stage 2 says
         # By server: a disk, and an entry that it has.
         self._kept: dict[int, tuple[Disk, tuple[int, int]]] = {}
 
@@ -121,6 +127,7 @@ class Auditor:
             request = _Request(sender, message.term, last, InstallSnapshotReply)
         else:
             return
+        self._lowest[receiver] = min(last[1], self._lowest.get(receiver, last[1]))
         if request.term >= self._requests.get(receiver, request).term:
             self._requests[receiver] = request
 
@@ -128,10 +135,15 @@ class Auditor:
         """Note what a message promises."""
         if isinstance(message, LEADERS_MESSAGES):
             self._voted(server, disk, message.term, server)
+            if isinstance(message, AppendEntries):
+                self._leaders_logs[message.term, message.prevLogIndex] = message.prevLogTerm
+                for entry in message.entries:
+                    self._leaders_logs[message.term, entry.index] = entry.term
         elif isinstance(message, RequestVoteReply):
             if message.voteGranted:
                 self._voted(server, disk, message.term, receiver)
-        elif (request := self._requests.get(server)) and _confirms(message, receiver, request):
+        elif request := self._claim(server, receiver, message):
+            self._confirmations[server][request.last] = request.term
             before = self._confirmed.get(server, request)
             if (request.term, request.last) >= (before.term, before.last):
                 self._confirmed[server] = request
@@ -144,15 +156,42 @@ class Auditor:
                 elif request.term > 1:
                     self._note(self._keeps_term, server, disk, request)
 
+    def _claim(self, server: int, receiver: int, message: object) -> _Request | None:
+        """Return what a reply confirms, also if that is more than the latest request has brought."""
+        request = self._requests.get(server)
+        if request is None or not isinstance(message, AppendEntriesReply | InstallSnapshotReply):
+            return None
+        claim = request if _confirms(message, receiver, request) else None
+        index = message.matchIndex
+        if not isinstance(message, AppendEntriesReply) or type(index) is not int or not message.success:
+            return claim
+        if (receiver, message.term) != (request.leader, request.term):
+            return None
+        self._means_match |= index <= self._lowest[server]
+        term = self._leaders_logs.get((request.term, index))
+        if self._means_match and term and index > request.last[1]:
+            return request._replace(last=(term, index), reply=AppendEntriesReply)
+        return claim
+
     def saved(self, server: int, disk: Disk) -> None:
         """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
         if vote := self._last_votes.get(server):
             self._note(self._keeps_vote, server, disk, *vote)
         if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
             self._note(self._keeps_entry, server, disk, request, "has confirmed")
+        # No leader from the term of its commit on can ask the server to drop an entry.
+        confirmed = self._confirmations[server].items()
+        if safe := [last for last, term in confirmed if self._commit_terms.get(last, _FAR) <= term]:
+            self._note(self._keeps_committed, server, disk, max(safe))
 
-    def committed(self, server: int, entry: Entry, disks: Mapping[int, Disk], *, is_figure_8: bool) -> None:
-        """Note that a server is the first to apply an entry."""
+    def committed(
+        self, server: int, entry: Entry, disks: Mapping[int, Disk], *, term: int, is_figure_8: bool
+    ) -> None:
+        """Note that a server is the first to apply an entry, when ``term`` is the latest with a leader."""
+        if not is_figure_8:
+            self._commit_terms[entry.term, entry.index] = term
+            if self._votes.get((server, entry.term)) == server:
+                self._note(self._counts_own_copy, server, disks[server], (entry.term, entry.index))
         self._note(self._is_durable, server, entry, disks, is_figure_8)
 
     def check(self) -> int:
@@ -198,9 +237,17 @@ class Auditor:
         if self._lacks(server, disk, request.last):
             what = "the snapshot" if request.reply is InstallSnapshotReply else "the entries"
             text = f"{name(server)} {act} {what} up to {position(*request.last)} to {name(request.leader)}"
-            vote = "votes for a candidate whose log ends before that"
-            cause = "So the disk lacks something, or the copy compares the logs wrongly"
-            raise Broken(SAVE_FIRST, f"{text}, but a copy that starts from its disk {vote}. {cause}")
+            raise Broken(SAVE_FIRST, f"{text}, but {_got(self._vote_request(server, request.last))}")
+
+    def _counts_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
+        """Hold a leader to an entry that it has committed, if it has saved this entry."""
+        if not self._lacks(leader, disk, last):
+            self._confirmations[leader][last] = last[0]
+
+    def _keeps_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
+        if self._lacks(server, disk, last):
+            text = f"{name(server)} has saved the entry {position(*last)}, which is committed"
+            raise Broken(SAVE_FIRST, f"{text}, but after this save {_got(self._vote_request(server, last))}")
 
     def _is_durable(self, server: int, entry: Entry, disks: Mapping[int, Disk], is_figure_8: bool) -> None:
         lacking: list[int] = []
@@ -231,13 +278,15 @@ class Auditor:
         """Return whether a copy votes for a candidate whose log ends just before the entry ``last``."""
         if self._is_kept(server, disk, last):
             return False
-        candidate, (term, index) = self._other(server), last
-        if self._accepts(
-            server, disk, candidate, RequestVote(_FAR, candidate, index - 1, term if index > 1 else 0)
-        ):
+        request = self._vote_request(server, last)
+        if self._accepts(server, disk, request.candidateId, request):
             return True
         self._kept[server] = disk, last
         return False
+
+    def _vote_request(self, server: int, last: tuple[int, int]) -> RequestVote:
+        term, index = last
+        return RequestVote(_FAR, self._other(server), index - 1, term if index > 1 else 0)
 
     def _other(self, *servers: int) -> int:
         return next(each for each in self._servers if each not in servers)
@@ -257,6 +306,15 @@ class Auditor:
             self._work += self._program.turns // 50
             return False
         return any(to == sender and _is_yes(reply, request) for to, reply in host.sent)
+
+
+def _got(request: RequestVote) -> str:
+    """Return that a copy has granted a request for a vote, and the possible causes."""
+    return (
+        "a copy that starts from its disk votes for a candidate whose log ends before that. The copy got"
+        f" {describe(request)}. So its log lacks entries, or ends with entries of an earlier term that it"
+        " should have deleted, or the copy compares the logs wrongly"
+    )
 
 
 def _confirms(message: object, receiver: int, request: _Request) -> bool:

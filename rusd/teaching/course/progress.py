@@ -68,6 +68,7 @@ class Run:
         self.topics = topics
         self.steps: list[Step] = []
         self.small_steps: list[Step] = []
+        self.numbers_steps = False  # whether new steps get a number, for Kind.AGAIN
         self.last_begins = 0  # where the last step begins in `small_steps`
         self._bounds = bounds
         self._leader = self._term = 0  # the latest ones since the faults have ended
@@ -86,6 +87,8 @@ class Run:
 
     def do(self, step: Step) -> None:
         """Take a step.  Raises :class:`Broken`."""
+        if self.numbers_steps:
+            step = step._replace(number=len(self.steps) + 1)
         self.steps.append(step)
         self.last_begins = len(self.small_steps)
         try:
@@ -111,7 +114,7 @@ class Run:
         problem = ""
         for ticks in self._calm(step):  # noqa: B007 - the message needs it
             if not self._leader:
-                problem = "there is no leader: no server has sent an AppendEntries"
+                problem = self._no_leader()
                 continue
             if served != self._term:
                 served, problems = self._term, self._clients(step)
@@ -122,6 +125,14 @@ class Run:
             if not problem:
                 return
         raise Broken(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
+
+    def _no_leader(self) -> str:
+        if not self.world.referee.led:
+            return "there is no leader: no server has sent an AppendEntries"
+        return (
+            "there is no leader: no connected server has sent an AppendEntries since the faults ended."
+            " A heartbeat must be an AppendEntries too, because the grader does not read messages of your own"
+        )
 
     def _clients(self, step: Step) -> Iterator[str]:
         """Play the clients of one leader.  Yield, once per tick, what the clients still wait for."""

@@ -16,6 +16,7 @@ from rusd.teaching.course.interface import (
     Entry,
     InstallSnapshot,
     Message,
+    RequestVote,
     RequestVoteReply,
     Snapshot,
 )
@@ -50,6 +51,9 @@ STATE_MACHINE_SAFETY = Promise(
 )
 COMMITMENT = Promise(
     "Commitment", "§5.3", "An entry is committed only when a majority of the servers has it."
+)
+COMMIT_RULE = Promise(
+    "The commit rule", "§5.4.2", "A leader commits by counting copies only if the entry is of its own term."
 )
 LOG_ORDER = Promise("Log order", "§5.3", "A state machine gets each committed entry once, in log order.")
 FRESH_READS = Promise(
@@ -116,6 +120,7 @@ class Referee:
         )  # that arrived, by candidate and term
         self._holders: dict[tuple[int, int], set[int]] = defaultdict(set)  # by the entry's index and term
         self._commits: dict[int, tuple[int, int]] = {}  # by index: who applied it first, and the term then
+        self._written: set[int] = set()  # the terms of the entries that were sent
         self._snapshots: dict[int, Snapshot] = {}
         self._last_command: Entry | None = None  # that was applied
         self._reads: dict[tuple[int, int], Entry | None] = {}  # what each must see, by server and read
@@ -123,6 +128,9 @@ class Referee:
         self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # of clients: the index at which each was applied, or 0
         self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
+        self.checks_commit_rule = False  # whether figure 8 counts before an entry is lost
+        self._timely: dict[tuple[int, int], set[int]] = defaultdict(set)  # who got an entry in its own term
+        self._safe_index = 0  # the highest entry that a majority has got in its own term
         self.largest_batch = 0  # of entries in one message
         self.led: dict[int, int] = {}  # the latest term in which each server has acted as a leader
         self.term = 0  # the highest of them
@@ -143,7 +151,9 @@ class Referee:
         elif isinstance(message, Message):
             if type(message.term) is not int:
                 _check_numbers(message, "term")
-            if isinstance(message, RequestVoteReply) and message.voteGranted:
+            if isinstance(message, RequestVote):
+                self._has_term(sender, message.lastLogTerm)
+            elif isinstance(message, RequestVoteReply) and message.voteGranted:
                 first = self._votes.setdefault((sender, message.term), receiver)
                 if first != receiver:
                     text = f"{name(sender)} votes for {name(receiver)} in term {message.term}"
@@ -156,6 +166,10 @@ class Referee:
         if isinstance(message, AppendEntries):
             for entry in message.entries:
                 self._holders[entry.index, entry.term].update((sender, receiver))
+                if self.checks_commit_rule and entry.term == message.term:
+                    (timely := self._timely[entry.index, entry.term]).update((sender, receiver))
+                    if 2 * len(timely) > self._size:
+                        self._safe_index = max(self._safe_index, entry.index)
         elif isinstance(message, RequestVoteReply) and message.voteGranted:
             self._voters[receiver, message.term].add(sender)
 
@@ -165,6 +179,14 @@ class Referee:
             return ()
         known = self._news[sender]
         return (*known[: sender - 1], len(self._reads), *known[sender:])
+
+    def _has_term(self, candidate: int, term: object) -> None:
+        """Check that a candidate can have a last entry of this term."""
+        if type(term) is not int or term in self._written:
+            return
+        if (leader := self._facts.leaders.get(term, candidate)) != candidate:
+            text = f"{name(candidate)} asks for votes with lastLogTerm={term}, but {name(leader)}"
+            raise Broken(INTERFACE, f"{text}, the leader of that term, has never sent an entry of it")
 
     def _leads(self, server: int, term: int) -> None:
         if self.led.get(server) == term:
@@ -195,6 +217,7 @@ class Referee:
             if problem := self._facts.holds(leader, entry, term if index else None):
                 raise Broken(LOG_MATCHING, problem)
             index, term = entry.index, entry.term
+            self._written.add(term)
         if not entries:
             return
         self.largest_batch = max(self.largest_batch, len(entries))
@@ -252,6 +275,12 @@ class Referee:
                 f"{text}, which has reached only {names(holders)}, of {self._size} servers",
                 entry=entry,
             )
+        if self.checks_commit_rule and entry.index > self._safe_index and len(holders) < self._size:
+            text = (
+                f"{name(server)} applies {label(entry)} as entry {entry.index}, but neither this entry nor a"
+                " later one has reached a majority in its own term. So a later leader can still overwrite it"
+            )
+            raise Broken(COMMIT_RULE, text, entry=entry, is_figure_8=True)
 
     def snapshot(self, index: int) -> Snapshot:
         """Return the snapshot of a state machine that has applied the entries up to ``index``."""

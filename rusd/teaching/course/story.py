@@ -436,7 +436,7 @@ def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
 
 def _title(scene: Scene) -> str:
     assert scene.step is not None
-    kind, server, other, group = scene.step
+    kind, server, other, group, _ = scene.step
     who = name(server)
     values = [value for _, what, value in scene.happenings if what in {"gets", "is asked", "takes"}]
     sent = [letter.message for letter in scene.letters("sent")]
@@ -462,8 +462,8 @@ def _title(scene: Scene) -> str:
             )
         case Kind.DELIVER if not scene.letters("arrived"):
             return f"The messages{route} cannot arrive, and are lost."
-        case Kind.DELIVER | Kind.LATE if scene.letters("arrived"):
-            return _arrivals(scene, "old " if kind is Kind.LATE else "")
+        case Kind.DELIVER | Kind.LATE | Kind.AGAIN if scene.letters("arrived"):
+            return _arrivals(scene, "" if kind is Kind.DELIVER else "old ")
     return {
         Kind.TIMEOUT: f"Time passes on {who}.",
         Kind.TICK: f"A tick passes on {who}.",
@@ -566,7 +566,7 @@ def _folded(scenes: Sequence[Scene]) -> list[Scene]:
     patterns = [
         at
         if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in _CALM)
-        else (scene.step, _pattern(scene))
+        else (scene.step and scene.step._replace(number=0), _pattern(scene))
         for at, scene in enumerate(scenes)
     ]
     told: list[Scene] = []

@@ -1,0 +1,242 @@
+"""Tries short sequences of large steps, from the states that situations and random runs reach.
+
+A learner's server cannot be cloned, so the search gets back to a state by taking its steps again.  There are
+far more sequences than a check has time for.  So each move is described by what it looks like from outside,
+in more and more detail, and a move goes first if even its rough description is new.  That is best-first width
+search (Lipovetzky and Geffner, 2017).  A move whose finest description has been tried is skipped.
+"""
+
+from __future__ import annotations
+
+import heapq
+import random
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import count, takewhile
+from typing import NamedTuple
+
+from rusd.teaching.course.outside import View
+from rusd.teaching.course.progress import Run, Topic
+from rusd.teaching.course.situations import Director, Situation, Weather
+from rusd.teaching.course.world import Kind, Step
+
+_MOST_MOVES = 50  # in one run
+_LONGEST_PATH = 250  # in steps; a state that lies further away costs too much to get back to
+_MOST_SAVES = 3  # of one server in one move, each of which gets a crash
+
+
+class Move(NamedTuple):
+    """A large step on ``server``.  With ``crash``, a server crashes in one of its saves, and restarts."""
+
+    name: str
+    server: int
+    group: tuple[int, ...] = ()  # the servers that take part, or the sender, step and place of a message
+    crash: tuple[int, int] | None = None  # the server, and which of its saves
+
+
+Looks = Sequence[Hashable]
+"""The descriptions of a move, the roughest first."""
+
+
+class Search:
+    """Each call of :meth:`go_on` makes one run.  The runs begin with ``scripts``, or are random."""
+
+    def __init__(self, scripts: Sequence[Situation], seed: str) -> None:
+        self._scripts = list(scripts)
+        self._random = random.Random(seed)
+        self._runs = 0
+        self._tried: set[Hashable] = set()
+        self._queued: set[Hashable] = set()
+        self._order = count()
+        # The moves that were left for later: by novelty and length, each with the steps that lead to it.
+        self._left: list[tuple[int, int, int, Sequence[Step], Move, Looks, int]] = []
+
+    def go_on(self, run: Run, view: View) -> None:
+        """Get to a state, make new moves from there, and heal the cluster.  Raises :class:`Broken`."""
+        self._runs += 1
+        run.numbers_steps = True
+        play = Director(run)
+        latest: dict[int, Hashable] = {}  # the last move on each server, and what the server did in it
+        moves = self._random.randint(0, _MOST_MOVES)
+        if self._scripts:
+            self._scripts.pop()(play)
+            self._prepare(play)
+            self._choose(run, view, latest)  # only to keep the moves from here
+            moves = 0
+        elif self._runs % 3 and (left := self._next_left()):
+            path, move, looks = left
+            for step in path:
+                run.do(step)
+            self._make(run, view, play, (move, looks), latest)
+        else:
+            Weather(run, f"search {self._runs}").wander(self._random.randint(0, 8))
+            self._prepare(play)
+        for _ in range(moves):
+            chosen = self._choose(run, view, latest)
+            if chosen is None:
+                break
+            self._make(run, view, play, chosen, latest)
+        view.is_paused = True
+        if moves == 0 or self._random.random() < 0.3:
+            _deliver_all(play, view)
+        # Without the leader, the others must show what they have kept.
+        away = [play.leader] if self._random.random() < 0.5 else []
+        play.settle(*away, is_idle=self._random.random() < 0.5)
+
+    def _prepare(self, play: Director) -> None:
+        for server, machine in play.world.machines.items():
+            if not machine.is_up:
+                play.do(Kind.RESTART, server)
+        play.do(Kind.DELAY)
+
+    def _next_left(self) -> tuple[Sequence[Step], Move, Looks] | None:
+        while self._left:
+            *_, path, move, looks, level = heapq.heappop(self._left)
+            if looks[level] not in self._tried:
+                return path, move, looks
+        return None
+
+    def _level(self, looks: Looks) -> int:
+        """Return how many descriptions of a move have been tried, before the first new one."""
+        return len(list(takewhile(self._tried.__contains__, looks)))
+
+    def _leave(self, path: Sequence[Step], move: Move, looks: Looks, level: int) -> None:
+        """Keep a new move for a later run."""
+        if level < len(looks) and looks[level] not in self._queued:
+            self._queued.add(looks[level])
+            rank = level - 2 * bool(move.crash)  # there are few crashes, and no other move is like them
+            heapq.heappush(self._left, (rank, len(path), next(self._order), path, move, looks, level))
+
+    def _choose(self, run: Run, view: View, latest: dict[int, Hashable]) -> tuple[Move, Looks] | None:
+        """Return one of the newest moves, and keep the others for later."""
+        look = {server: view.look(run.world, server) for server in view.servers}
+        whole, path = frozenset(look.values()), _path(run)
+        newest: dict[str, list[tuple[Move, Looks]]] = {}
+        best = 3
+        # Describing all old messages takes longer than a move, so only those of one server are offered.
+        receiver = self._random.choice([*view.servers, *list(latest)[-1:] * 2])
+        for move, rough in _moves(run, view, look, receiver):
+            own = look[move.server]
+            looks = (rough, (1, rough, latest.get(move.server)), (2, rough, own), (3, rough, own, whole))
+            level = self._level(looks)
+            if path is not None:
+                self._leave(path, move, looks, level)
+            if level < best:
+                best, newest = level, {}
+            if level == best:
+                newest.setdefault(move.name, []).append((move, looks))
+        return self._random.choice(self._random.choice(list(newest.values()))) if newest else None
+
+    def _make(
+        self, run: Run, view: View, play: Director, chosen: tuple[Move, Looks], latest: dict[int, Hashable]
+    ) -> None:
+        """Make a move, and keep it for later with a crash in each of its saves."""
+        move, looks = chosen
+        self._tried.update(looks)
+        path = _path(run) if Topic.CRASHES in run.topics and move.crash is None else None
+        before = {server: view.look(run.world, server) for server in view.servers}
+        view.deeds.clear()
+        _perform(play, move)
+        latest.pop(move.server, None)
+        for server in view.servers:
+            deeds = frozenset(what for who, what in view.deeds if who == server)
+            if deeds and server != move.server:
+                latest[server] = deeds
+            if path is None:
+                continue
+            saves = view.deeds[server, "saves"]
+            for save in range(1, min(saves, _MOST_SAVES) + 1):
+                rough = deeds - {"is copied"}, saves, save, bool(view.servers[server].log)
+                crashed = (rough, (1, rough, before[server]), (2, rough, before[server], move.name))
+                self._leave(path, move._replace(crash=(server, save)), crashed, self._level(crashed))
+        deeds = frozenset(what for who, what in view.deeds if who == move.server)
+        latest[move.server] = looks[0] if move.name == "deliver" else move.name, deeds
+
+
+def _path(run: Run) -> Sequence[Step] | None:
+    """Return the steps so far, unless it takes too long to repeat them."""
+    if len(run.steps) > _LONGEST_PATH or len(run.small_steps) > len(run.steps):  # the latter after a calm
+        return None
+    return tuple(run.steps)
+
+
+def _moves(run: Run, view: View, look: dict[int, Hashable], receiver: int) -> Iterator[tuple[Move, Hashable]]:
+    """Return the moves that are possible now, each with its roughest description."""
+    world, topics = run.world, run.topics
+    servers = list(view.servers)
+    for letter, place in view.servers[receiver].mail.values():
+        yield Move("deliver", receiver, (letter.sender, *place)), view.news(world, letter)
+    for server, guess in view.servers.items():
+        machine = world.machines[server]
+        yield Move("time out", server), ("time out", guess.role)
+        if Topic.CRASHES in topics:
+            yield Move("restart", server), ("restart", guess.role)
+        if Topic.SNAPSHOTS in topics and machine.applied > machine.snapshot_index:
+            yield Move("snapshot", server), ("snapshot", guess.role, machine.applied < len(guess.log))
+        others = [each for each in servers if each != server]
+        # Bare majorities.  With five servers, these are four of the six.
+        majorities = [(server, *(others * 2)[at : at + len(others) // 2]) for at in range(len(others))]
+        if guess.role != "leader":
+            for group in majorities:
+                can_win = all(view.servers[each].last <= guess.last for each in group)
+                yield (
+                    Move("elect", server, group),
+                    ("elect", can_win, min(guess.reigns, 1), guess.has_restarted),
+                )
+            continue
+        is_deposed = guess.term < world.referee.term
+        yield Move("write", server), ("write", is_deposed)
+        if Topic.READS in topics:
+            yield Move("read", server), ("read", is_deposed, machine.applied < world.referee.commit_index)
+        for other in others:
+            needs_snapshot = len(view.servers[other].log) < machine.snapshot_index
+            yield Move("spread", server, (server, other)), ("spread", needs_snapshot, look[other])
+        for group in majorities:
+            yield Move("commit", server, group), ("commit", is_deposed, guess.reigns > 1)
+
+
+def _deliver_all(play: Director, view: View) -> None:
+    """Deliver all earlier messages, first in their order and then backwards.
+
+    An old message often changes nothing that can be seen.  In this way, each one follows each other one.
+    """
+    play.cut_off()
+    for server, guess in view.servers.items():
+        mail = sorted((place, letter.sender) for letter, place in guess.mail.values())
+        for place, sender in [*mail, *reversed(mail)]:
+            play.do(Kind.AGAIN, sender, server, place)
+
+
+def _perform(play: Director, move: Move) -> None:
+    """Make a move.  The messages that it leaves behind are held up, so that later moves can deliver them."""
+    name, server, group, crash = move
+    if crash:
+        play.do(Kind.FAIL_SAVE, *crash)
+    match name:
+        case "deliver":
+            if play.world.network.disconnected:
+                play.cut_off()
+            play.do(Kind.AGAIN, group[0], server, group[1:])
+        case "time out":
+            play.do(Kind.TIMEOUT, server)
+        case "restart":
+            play.reboot(server)
+        case "snapshot":
+            play.do(Kind.SNAPSHOT, server)
+        case "write":
+            play.write(server)
+        case "read":
+            play.read(server)
+        case "elect":
+            play.cut_off(*group)
+            play.elect(server)
+        case _:
+            play.cut_off(*group)
+            if name == "commit":
+                play.write(server)
+            else:
+                play.do(Kind.TIMEOUT, server)
+            play.flush()
+    if crash:
+        play.reboot(crash[0])
+    if play.world.network.in_flight:
+        play.do(Kind.DELAY)

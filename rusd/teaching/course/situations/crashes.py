@@ -1,0 +1,91 @@
+"""The situations of stage 3."""
+
+from __future__ import annotations
+
+from rusd.teaching.course.situations.director import Director, Situation
+from rusd.teaching.course.world import Kind
+
+
+def forgotten_vote(play: Director) -> None:
+    """A voter restarts between the requests of two candidates."""
+    play.campaign(1)
+    play.campaign(2)
+    play.do(Kind.DELIVER, 1, 3)
+    play.reboot(3)
+    play.spread(2)
+
+
+def _crash_in_save(play: Director, server: int, save: int, sender: int) -> None:
+    play.do(Kind.FAIL_SAVE, server, save)
+    play.do(Kind.DELIVER, sender, server)
+    play.do(Kind.RESTART, server)
+    play.do(Kind.FAIL_SAVE, server, 0)
+
+
+def vote_and_sync(save: int) -> Situation:
+    """Return the situation in which a voter crashes in its first or second save."""
+
+    def situation(play: Director) -> None:
+        play.campaign(1)
+        play.campaign(2)
+        _crash_in_save(play, 3, save, sender=1)
+        play.spread(2)
+
+    return situation
+
+
+def forgotten_candidacy(play: Director) -> None:
+    """A leader restarts, and a rival asks for its vote in the same term."""
+    play.campaign(2)
+    play.do(Kind.DELAY)
+    play.cut_off(2)
+    play.elect(1)
+    play.do(Kind.LOSE)
+    play.reboot(1)
+    play.cut_off(3)
+    play.do(Kind.LATE)
+    play.spread(2)
+
+
+def forgotten_entry(survivor: int, *, in_save: bool = False) -> Situation:
+    """Return the situation in which one of the two servers with a committed entry restarts, and must lead."""
+
+    def situation(play: Director) -> None:
+        play.elect(1)
+        play.flush()
+        play.cut_off(3)
+        play.write(1)
+        if in_save:
+            _crash_in_save(play, 2, 1, sender=1)
+        play.flush()
+        play.reboot(survivor)
+        play.cut_off(3 - survivor)
+        play.elect(3)
+        play.commit(3)
+
+    return situation
+
+
+def forgotten_term(play: Director) -> None:
+    """S2 learns of a term from its leader, without a vote.  It restarts, and hears from the old leader."""
+    play.elect(1)
+    play.commit(1)
+    play.cut_off(1, 2)
+    play.write(1)
+    play.do(Kind.DELAY, 1, 2)
+    play.do(Kind.LOSE)
+    play.elect(3)
+    play.do(Kind.LOSE)
+    play.cut_off(1, 5)
+    play.commit(3)
+    play.reboot(2)
+    play.cut_off(3, 4)
+    play.do(Kind.LATE)
+    play.do(Kind.LOSE)
+    play.spread(1)
+
+
+def power_failure(play: Director) -> None:
+    """All servers crash at once."""
+    play.commit(play.settle(), 2)
+    play.reboot(*play.servers)

@@ -1,0 +1,175 @@
+"""The large steps of which situations, random runs and the search are made."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rusd.teaching.course.interface import (
+    AppendEntries,
+    AppendEntriesReply,
+    InstallSnapshot,
+    InstallSnapshotReply,
+    RequestVote,
+    RequestVoteReply,
+)
+from rusd.teaching.course.progress import Run
+from rusd.teaching.course.world import Kind, Machine, Step
+
+MOST_ROUNDS = 12
+MORE_THAN_A_BATCH = 110
+"""More entries than most leaders put into one message, if they have a limit."""
+
+_ARRIVALS = frozenset({Kind.DELIVER, Kind.LATE, Kind.AGAIN})
+_REPLIES = (RequestVoteReply, AppendEntriesReply, InstallSnapshotReply)
+
+
+class Director:
+    """The words in which situations are written.
+
+    Some Rafts reply, save and apply only at their next tick.  They get that tick, or else most situations
+    would never come about.  ``nudges`` is asked each time, and can withhold it.
+    """
+
+    def __init__(self, run: Run, nudges: Callable[[], bool] = lambda: True) -> None:
+        self.topics = run.topics
+        self.world = run.world
+        self.servers = list(run.world.machines)
+        self._nudges = nudges
+        self._run = run
+        self._waits_for_ticks = False  # whether such a tick has brought a reply
+
+    def do(self, kind: Kind, server: int = 0, other: int = 0, group: tuple[int, ...] = ()) -> None:
+        """Take a step, and give a tick to each server that may be waiting for one."""
+        if kind is Kind.SNAPSHOT:
+            machine = self.world.machines[server]
+            if machine.is_up and machine.applied < self.world.referee.commit_index:
+                self._run.do(Step(Kind.TICK, server))
+        self._run.do(Step(kind, server, other, group))
+        if kind in _ARRIVALS:
+            for machine in self.world.machines.values():
+                if machine.unanswered is not None:
+                    self._nudge(machine)
+
+    def _nudge(self, machine: Machine) -> None:
+        if (
+            machine.is_up
+            and (self._waits_for_ticks or not isinstance(machine.unanswered, _REPLIES))
+            and self._nudges()
+        ):
+            network = self.world.network
+            before = len(network.in_flight)
+            self._run.do(Step(Kind.TICK, machine.number))
+            self._waits_for_ticks |= any(
+                isinstance(each.message, _REPLIES) for each in network.in_flight[before:]
+            )
+        machine.unanswered = None
+
+    @property
+    def leader(self) -> int:
+        """The leader of the highest term so far, or the first server."""
+        led = self.world.referee.led
+        return max(led, key=led.__getitem__, default=1)
+
+    def others(self, *servers: int) -> list[int]:
+        """Return all servers but these."""
+        return [each for each in self.servers if each not in servers]
+
+    def cut_off(self, *servers: int) -> None:
+        """Let these servers reach only each other.  Without any, all are connected."""
+        self._run.do(Step(Kind.DISCONNECT, group=tuple(sorted(servers))))
+
+    def flush(self) -> None:
+        """Deliver messages and their replies, until none is left."""
+        for _ in range(MOST_ROUNDS):
+            if self.world.network.in_flight:
+                self.do(Kind.DELIVER)
+
+    def campaign(self, server: int) -> None:
+        """Let a server time out.  If it begins with a pre-vote, those that are no candidates answer it."""
+        self.do(Kind.TIMEOUT, server)
+        for other in self.others(server):
+            asking = {
+                each.sender for each in self.world.network.in_flight if isinstance(each.message, RequestVote)
+            }
+            if not asking & {server, other}:
+                self.do(Kind.DELIVER, server, other)
+                self.do(Kind.DELIVER, other, server)
+
+    def lead_until(self, leader: int, is_done: Callable[[], bool]) -> None:
+        """Deliver messages, with heartbeats when there are none, until something has happened."""
+        for _ in range(MOST_ROUNDS):
+            if not is_done():
+                self.do(*((Kind.DELIVER, 0) if self.world.network.in_flight else (Kind.TIMEOUT, leader)))
+
+    def sends_entries(self, leader: int) -> bool:
+        """Return whether entries of this leader are on their way to a server that it can reach."""
+        return any(isinstance(each, AppendEntries) and each.entries for each in self._messages_of(leader))
+
+    def sends_snapshot(self, leader: int) -> bool:
+        """Return whether a snapshot of this leader is on its way to a server that it can reach."""
+        return any(isinstance(each, InstallSnapshot) for each in self._messages_of(leader))
+
+    def _messages_of(self, server: int) -> list[object]:
+        network = self.world.network
+        return [each.message for each in network.in_flight if each.sender == server and network.carries(each)]
+
+    def elect(self, server: int, tries: int = 4) -> None:
+        """Let a server time out until it leads.  Its first AppendEntries are then on their way."""
+        referee = self.world.referee
+        before = referee.term
+        for attempt in range(tries):
+            if attempt == 3:  # the voters may refuse as long as they believe in another leader
+                for other in self.others(server):
+                    self.do(Kind.TIMEOUT, other)
+                self.do(Kind.LOSE)
+            self.do(Kind.TIMEOUT, server)
+            for _ in range(MOST_ROUNDS):
+                if referee.led.get(server, 0) > before:
+                    return
+                if self.world.network.in_flight:
+                    self.do(Kind.DELIVER)
+
+    def spread(self, leader: int) -> None:
+        """Let a leader bring the followers that it can reach up to date."""
+        for _ in range(2):
+            self.flush()
+            self.do(Kind.TIMEOUT, leader)
+        self.flush()
+
+    def write(self, server: int, count: int = 1) -> None:
+        """Give a server commands, and let it send them if it waits for a tick to do so."""
+        self._ask(Kind.WRITE, server, count)
+
+    def read(self, server: int) -> None:
+        """Ask a server for a read, and let it send its messages if it waits for a tick to do so."""
+        self._ask(Kind.READ, server, 0)
+
+    def _ask(self, kind: Kind, server: int, count: int) -> None:
+        before = len(self.world.network.in_flight)
+        self.do(kind, server, count)
+        if len(self.world.network.in_flight) == before:
+            self.do(Kind.TIMEOUT, server)
+
+    def commit(self, leader: int, count: int = 1) -> None:
+        """Write, and spread."""
+        self.write(leader, count)
+        self.spread(leader)
+
+    def reboot(self, *servers: int) -> None:
+        """Let servers crash and start again."""
+        for kind in (Kind.CRASH, Kind.RESTART):
+            for server in servers:
+                self.do(kind, server)
+
+    def settle(self, *away: int, kind: Kind = Kind.SETTLE, server: int = 0, is_idle: bool = False) -> int:
+        """End the faults of all servers but ``away``, demand progress, and return the leader.
+
+        With ``is_idle``, the cluster must first finish its work, and answer a read, without a new command.
+        """
+        self._run.do(Step(kind, server, is_idle, tuple(sorted(away))))
+        for machine in self.world.machines.values():
+            machine.unanswered = None
+        return self.leader
+
+
+Situation = Callable[[Director], None]

@@ -1,0 +1,206 @@
+"""The situations about logs, for the stages 2, 4 and 5."""
+
+from __future__ import annotations
+
+from rusd.teaching.course.situations.director import MORE_THAN_A_BATCH, Director, Situation
+from rusd.teaching.course.world import Kind
+
+_LONG_LOG = 300
+_FEW_ENTRIES = 30
+
+
+def first_commands(play: Director) -> None:
+    """A leader gets several commands at once, and so does a follower."""
+    leader = play.settle()
+    play.do(Kind.WRITE, play.others(leader)[0], 1)
+    play.commit(leader, 3)
+
+
+def missed_entry(play: Director) -> None:
+    """A server that has missed a committed entry wants to lead."""
+    play.elect(1)
+    play.commit(1)
+    play.cut_off(3)
+    play.commit(1)
+    play.cut_off(1)
+    play.elect(3)
+    play.commit(3)
+
+
+def _diverge(play: Director, lost: int, committed: int) -> None:
+    """After a common entry, S1 keeps entries that it could not commit, and S2 commits others with S3."""
+    play.elect(1)
+    play.commit(1)
+    play.cut_off(1)
+    play.write(1, lost)
+    play.do(Kind.LOSE)
+    play.elect(2)
+    play.commit(2, committed)
+
+
+def longer_log(play: Director) -> None:
+    """The longest log is not the most up to date, and the leader is gone."""
+    _diverge(play, lost=2, committed=1)
+    play.cut_off(2)
+    play.elect(1)
+    play.commit(1)
+    play.settle(2)
+
+
+def old_leader(play: Director) -> None:
+    """A deposed leader comes back, and sends its entries."""
+    _diverge(play, lost=1, committed=1)
+    play.cut_off()
+    play.spread(1)
+
+
+def conflict(play: Director) -> None:
+    """A new leader meets a follower whose log is as long as its own, but differs."""
+    _diverge(play, lost=2, committed=2)
+    play.elect(3)
+    play.spread(3)
+    play.cut_off()
+    play.spread(3)
+
+
+def long_agreement(play: Director) -> None:
+    """Two logs differ only after many entries of one term, so a message can end before the conflict."""
+    play.write(play.settle(), _FEW_ENTRIES)
+    play.do(Kind.LOSE)
+    old = play.settle()
+    # Only a leader with large batches needs more entries.  With small batches, they would fill the links.
+    if play.world.referee.largest_batch > _FEW_ENTRIES // 2:
+        play.write(old, MORE_THAN_A_BATCH - _FEW_ENTRIES)
+        old = play.settle()
+    play.cut_off(old)
+    play.write(old, 2)
+    play.do(Kind.LOSE)
+    play.elect(play.others(old, play.settle(old))[0])  # it begins with nextIndex after the conflict
+    play.settle(old)
+
+
+def extra_entry(play: Director) -> None:
+    """A new leader's heartbeat fits onto a longer log.  Then its first entry reaches only one of five."""
+    play.elect(1)
+    play.commit(1)
+    play.cut_off(1)
+    play.write(1)
+    play.do(Kind.LOSE)
+    play.elect(2)
+    play.cut_off()
+    play.flush()
+    play.cut_off(2, 3)
+    play.commit(2)
+
+
+def late_append(play: Director) -> None:
+    """An AppendEntries arrives after a later one, whose entries are committed."""
+    play.elect(1)
+    play.flush()
+    play.cut_off(3)
+    play.write(1)
+    play.do(Kind.DELAY, 1, 2)
+    play.commit(1)
+    play.do(Kind.LATE)
+    play.cut_off(1)
+    play.elect(2)
+    play.commit(2, 2)
+
+
+def late_reply(play: Director) -> None:
+    """A reply arrives when the log of the leader has grown."""
+    play.elect(1)
+    play.flush()
+    play.write(1)
+    play.do(Kind.DELIVER)
+    play.do(Kind.WRITE, 1, 1)
+    play.do(Kind.LOSE, 1)
+    play.flush()
+
+
+def second_reign(play: Director) -> None:
+    """A server leads again, without the entries that S2 has acknowledged.  That reply comes again."""
+    play.elect(1)
+    play.flush()
+    play.cut_off(1, 2)
+    play.write(1, 3)
+    play.do(Kind.DELIVER, 1, 2)
+    play.do(Kind.DUPLICATE, 2, 1)
+    play.do(Kind.DELIVER, 2, 1)
+    play.do(Kind.LOSE)
+    play.elect(3)
+    play.commit(3)
+    play.cut_off(2)
+    play.spread(3)
+    play.elect(1)
+    play.flush()
+    play.cut_off(1, 3)
+    play.commit(1, 2)
+    play.cut_off(4, 5)
+    play.do(Kind.LATE)
+
+
+def figure_7(play: Director) -> None:
+    """Leaders come and go, and leave logs with missing entries, extra entries, or both."""
+    play.elect(1)
+    play.commit(1, 2)
+    for leader, follower, count in ((1, 1, 3), (2, 3, 2), (4, 4, 3), (3, 5, 1)):
+        play.cut_off()
+        if leader != 1:
+            play.elect(leader)
+        play.cut_off(*{leader, follower})
+        play.commit(leader, count)
+    play.settle(3, 4)
+
+
+def figure_8(entries: int = 1, *, newer_entry: bool = False) -> Situation:
+    """Return figure 8, with so many ``entries`` in (a).
+
+    With ``newer_entry``, the leader in (c) gets a command that reaches no follower.
+    """
+
+    def situation(play: Director) -> None:
+        rival = play.servers[-1]
+        first = play.servers[: len(play.servers) // 2]  # one less than a majority
+        play.elect(1)
+        play.cut_off(*first)
+        play.commit(1, entries)  # (a)
+        play.elect(rival)
+        play.cut_off(rival)
+        play.write(rival)  # (b)
+        play.do(Kind.LOSE)
+        play.elect(1)
+        play.cut_off(*first, len(first) + 1)
+        if newer_entry:
+            play.lead_until(1, lambda: play.sends_entries(1))
+            play.do(Kind.DELIVER)
+            play.do(Kind.DELAY)
+            play.write(1)
+            play.do(Kind.LOSE)
+            play.do(Kind.LATE)
+        play.lead_until(1, lambda: play.world.machines[1].applied > 0)  # (c)
+        play.do(Kind.LOSE)
+        play.do(Kind.CRASH, 1)
+        play.cut_off()
+        play.elect(rival)  # (d)
+        play.commit(rival)
+
+    return situation
+
+
+def far_behind(*, has_conflicts: bool) -> Situation:
+    """Return the situation in which a new leader meets a follower whose log differs in many entries."""
+
+    def situation(play: Director) -> None:
+        old = play.settle()
+        if has_conflicts:
+            play.cut_off(old)
+            play.write(old, _LONG_LOG)
+        second = play.settle(old)
+        play.write(second, _LONG_LOG)
+        play.settle(old)
+        play.reboot(play.leader)  # the next leader begins with nextIndex at the end of its log
+        play.settle(old)
+        play.settle(kind=Kind.REPAIR, server=old)
+
+    return situation
