@@ -15,6 +15,7 @@ copies        checks a promise about the disk at once, with a server that starts
 situations    the scripted and the random runs; ``stages`` says which belong to a stage
 searching     tries short sequences of steps from their states; ``outside`` says which look the same
 grader        runs a stage, and shrinks a failure
+cost          counts messages, entries and saves, beside those of the solution
 story         tells a run in the terminal, with ``inspection`` and ``wording``; ``film`` shows it
 command       ``rusd course``
 ============  ===========================================================================

@@ -67,6 +67,12 @@ class Search:
             for step in path:
                 run.do(step)
             self._make(run, view, play, (move, looks), latest)
+            if move.crash:  # what the server has found on its disk shows best when it leads
+                moves = self._random.randint(0, 3)
+                play.cut_off()
+                play.spread(play.leader)
+                play.elect(move.crash[0])
+                play.commit(play.leader)
         else:
             Weather(run, f"search {self._runs}").wander(self._random.randint(0, 8))
             self._prepare(play)

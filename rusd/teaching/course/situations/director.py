@@ -84,6 +84,11 @@ class Director:
             if self.world.network.in_flight:
                 self.do(Kind.DELIVER)
 
+    def pass_tick(self) -> None:
+        """Deliver the messages that are on their way, and give each server a tick, as in a calm."""
+        for step in (Step(Kind.DELIVER), *(Step(Kind.TICK, server) for server in self.servers)):
+            self._run.do(step)
+
     def campaign(self, server: int) -> None:
         """Let a server time out.  If it begins with a pre-vote, those that are no candidates answer it."""
         self.do(Kind.TIMEOUT, server)

@@ -204,3 +204,12 @@ def far_behind(*, has_conflicts: bool) -> Situation:
         play.settle(kind=Kind.REPAIR, server=old)
 
     return situation
+
+
+def steady_load(play: Director) -> None:
+    """A leader gets a command in every fourth tick, and nothing goes wrong.  This run measures the cost."""
+    play.settle()
+    for tick in range(240):
+        if tick % 4 == 0:
+            play.do(Kind.WRITE, play.leader, 1)
+        play.pass_tick()

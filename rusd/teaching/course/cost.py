@@ -1,0 +1,56 @@
+"""What a Raft needs for each command when there are no faults, beside what the solution needs."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any
+
+from rusd.teaching.course import grader, mistakes
+from rusd.teaching.course.interface import AppendEntries
+from rusd.teaching.course.loading import Code, Program
+from rusd.teaching.course.stages import Stage
+from rusd.teaching.course.world import Letter, Witness
+from rusd.teaching.learn.terminal import Painter, wrap
+
+SITUATION = "steady-load"
+_MANY_TIMES = 5
+_CAUSES = {
+    "messages": "Does it send in every tick, or answer each reply with another request?",
+    "entries": "Does the leader send entries again that a follower has confirmed?",
+    "saves": "Does it save although nothing has changed, for example in each tick?",
+}
+
+
+class _Meter(Witness):
+    def __init__(self) -> None:
+        self.counts: Counter[str] = Counter()
+
+    def moved(self, what: str, letter: Letter) -> None:
+        if what == "sent":
+            self.counts["messages"] += 1
+            if isinstance(letter.message, AppendEntries) and isinstance(letter.message.entries, list | tuple):
+                self.counts["entries"] += len(letter.message.entries)
+
+    def happened(self, server: int, what: str, value: Any = None) -> None:
+        self.counts[what] += 1
+
+
+def per_command(program: Code, stage: Stage) -> dict[str, float]:
+    """Return the messages, the entries in them, and the saves of all servers for one command."""
+    meter = _Meter()
+    grader.replay(program, grader.play(program, stage, SITUATION), meter, lambda _: None)
+    return {what: meter.counts[what] / max(meter.counts["gets"], 1) for what in _CAUSES}
+
+
+def lines(program: Code, stage: Stage, painter: Painter) -> Iterator[str]:
+    """Return a table of the costs, and a warning for each that is many times the solution's."""
+    own = per_command(program, stage)
+    usual = per_command(Program("solution.py", mistakes.source()), stage)
+    yield "    for each command" + "".join(f"{what:>10}" for what in _CAUSES)
+    for title, costs in (("your Raft", own), ("the solution", usual)):
+        yield f"    {title:16}" + "".join(f"{each:10.1f}" for each in costs.values())
+    for what, cause in _CAUSES.items():
+        if (times := own[what] / usual[what]) >= _MANY_TIMES:
+            text = f"Warning: your Raft needs {times:.0f} times as many {what} as the solution. {cause}"
+            yield from map(painter.strong, wrap(text))
