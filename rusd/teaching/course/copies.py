@@ -100,6 +100,7 @@ class Auditor:
         self._create = create
         self._servers = range(1, size + 1)
         self._lines = lines
+        self._sees_saves = False  # whether `saved` is called
         self.waiting: list[tuple[Callable[[], None], list[str]]] = []  # each check with the learner's lines
         self._work = 0
         self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
@@ -112,6 +113,8 @@ class Auditor:
         self._leaders_logs: dict[tuple[int, int], int] = {}  # an entry's term, by leader's term and index
         self._lowest: dict[int, int] = {}  # the index at which the shortest request to each server has ended
         self._means_match = False  # whether matchIndex was seen to be no higher than stage 2 says
+        self._counts_on: bool | None = None  # whether the first matchIndex above 0 was higher than that
+        self._refusals = 0  # of copies that have answered a request for a vote
         # By server: a disk, and an entry that it has.
         self._kept: dict[int, tuple[Disk, tuple[int, int]]] = {}
 
@@ -168,13 +171,16 @@ class Auditor:
         if (receiver, message.term) != (request.leader, request.term):
             return None
         self._means_match |= index <= self._lowest[server]
+        if self._counts_on is None and index > 0:
+            self._counts_on = index > request.last[1]
         term = self._leaders_logs.get((request.term, index))
-        if self._means_match and term and index > request.last[1]:
+        if self._means_match and not self._counts_on and term and index > request.last[1]:
             return request._replace(last=(term, index), reply=AppendEntriesReply)
         return claim
 
     def saved(self, server: int, disk: Disk) -> None:
         """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
+        self._sees_saves = True
         if vote := self._last_votes.get(server):
             self._note(self._keeps_vote, server, disk, *vote)
         if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
@@ -190,7 +196,7 @@ class Auditor:
         """Note that a server is the first to apply an entry, when ``term`` is the latest with a leader."""
         if not is_figure_8:
             self._commit_terms[entry.term, entry.index] = term
-            if self._votes.get((server, entry.term)) == server:
+            if self._sees_saves and self._votes.get((server, entry.term)) == server:
                 self._note(self._counts_own_copy, server, disks[server], (entry.term, entry.index))
         self._note(self._is_durable, server, entry, disks, is_figure_8)
 
@@ -241,7 +247,9 @@ class Auditor:
 
     def _counts_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
         """Hold a leader to an entry that it has committed, if it has saved this entry."""
-        if not self._lacks(leader, disk, last):
+        request, before = self._vote_request(leader, last), self._refusals
+        self._accepts(leader, disk, request.candidateId, request)
+        if self._refusals > before:  # silence proves nothing
             self._confirmations[leader][last] = last[0]
 
     def _keeps_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
@@ -305,6 +313,9 @@ class Auditor:
         except CodeError:
             self._work += self._program.turns // 50
             return False
+        self._refusals += any(
+            isinstance(each, RequestVoteReply) and not each.voteGranted for _, each in host.sent
+        )
         return any(to == sender and _is_yes(reply, request) for to, reply in host.sent)
 
 

@@ -128,6 +128,7 @@ class Referee:
         self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # of clients: the index at which each was applied, or 0
         self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
+        self.checks_last_terms = False  # of candidates, which have no log in stage 1
         self.checks_commit_rule = False  # whether figure 8 counts before an entry is lost
         self._timely: dict[tuple[int, int], set[int]] = defaultdict(set)  # who got an entry in its own term
         self._safe_index = 0  # the highest entry that a majority has got in its own term
@@ -151,7 +152,7 @@ class Referee:
         elif isinstance(message, Message):
             if type(message.term) is not int:
                 _check_numbers(message, "term")
-            if isinstance(message, RequestVote):
+            if isinstance(message, RequestVote) and self.checks_last_terms:
                 self._has_term(sender, message.lastLogTerm)
             elif isinstance(message, RequestVoteReply) and message.voteGranted:
                 first = self._votes.setdefault((sender, message.term), receiver)

@@ -44,11 +44,17 @@ class Search:
         self._scripts = list(scripts)
         self._random = random.Random(seed)
         self._runs = 0
+        self._least_runs = len(scripts) + 10
         self._tried: set[Hashable] = set()
         self._queued: set[Hashable] = set()
         self._order = count()
         # The moves that were left for later: by novelty and length, each with the steps that lead to it.
         self._left: list[tuple[int, int, int, Sequence[Step], Move, Looks, int]] = []
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether there were some runs after those of the scripts."""
+        return self._runs >= self._least_runs
 
     def go_on(self, run: Run, view: View) -> None:
         """Get to a state, make new moves from there, and heal the cluster.  Raises :class:`Broken`."""
@@ -66,6 +72,8 @@ class Search:
             path, move, looks = left
             for step in path:
                 run.do(step)
+            for machine in run.world.machines.values():
+                machine.unanswered = None  # the path has had its ticks
             self._make(run, view, play, (move, looks), latest)
             if move.crash:  # what the server has found on its disk shows best when it leads
                 moves = self._random.randint(0, 3)
