@@ -29,12 +29,12 @@ class Check:
     cpu_seconds: float
 
 
-def check(source: str) -> Check:
+def check(source: str, *options: str) -> Check:
     """Grade a Raft from the first stage on, in a new process."""
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, "raft.py")
         file.write_text(source, encoding="utf-8")
-        command = [sys.executable, "-X", "utf8", "-m", "rusd", "course", "check", str(file)]
+        command = [sys.executable, "-X", "utf8", "-m", "rusd", "course", "check", str(file), *options]
         began, cpu_before = time.monotonic(), _cpu_seconds()
         done = subprocess.run(command, stdout=subprocess.PIPE, encoding="utf-8", check=False)
         seconds, cpu_seconds = time.monotonic() - began, _cpu_seconds() - cpu_before

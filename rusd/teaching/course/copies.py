@@ -183,12 +183,12 @@ class Auditor:
         self._sees_saves = True
         if vote := self._last_votes.get(server):
             self._note(self._keeps_vote, server, disk, *vote)
-        if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
-            self._note(self._keeps_entry, server, disk, request, "has confirmed")
         # No leader from the term of its commit on can ask the server to drop an entry.
         confirmed = self._confirmations[server].items()
         if safe := [last for last, term in confirmed if self._commit_terms.get(last, _FAR) <= term]:
             self._note(self._keeps_committed, server, disk, max(safe))
+        if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
+            self._note(self._keeps_entry, server, disk, request, "has confirmed")
 
     def committed(
         self, server: int, entry: Entry, disks: Mapping[int, Disk], *, term: int, is_figure_8: bool

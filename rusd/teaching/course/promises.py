@@ -131,6 +131,7 @@ class Referee:
         self.checks_last_terms = False  # of candidates, which have no log in stage 1
         self.checks_commit_rule = False  # whether figure 8 counts before an entry is lost
         self._timely: dict[tuple[int, int], set[int]] = defaultdict(set)  # who got an entry in its own term
+        self._voted_in: dict[int, int] = defaultdict(int)  # a server refuses leaders from before that term
         self._safe_index = 0  # the highest entry that a majority has got in its own term
         self.largest_batch = 0  # of entries in one message
         self.led: dict[int, int] = {}  # the latest term in which each server has acted as a leader
@@ -155,6 +156,7 @@ class Referee:
             if isinstance(message, RequestVote) and self.checks_last_terms:
                 self._has_term(sender, message.lastLogTerm)
             elif isinstance(message, RequestVoteReply) and message.voteGranted:
+                self._voted_in[sender] = max(self._voted_in[sender], message.term)
                 first = self._votes.setdefault((sender, message.term), receiver)
                 if first != receiver:
                     text = f"{name(sender)} votes for {name(receiver)} in term {message.term}"
@@ -167,7 +169,7 @@ class Referee:
         if isinstance(message, AppendEntries):
             for entry in message.entries:
                 self._holders[entry.index, entry.term].update((sender, receiver))
-                if self.checks_commit_rule and entry.term == message.term:
+                if self.checks_commit_rule and entry.term == message.term >= self._voted_in[receiver]:
                     (timely := self._timely[entry.index, entry.term]).update((sender, receiver))
                     if 2 * len(timely) > self._size:
                         self._safe_index = max(self._safe_index, entry.index)

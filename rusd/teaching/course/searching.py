@@ -117,7 +117,7 @@ class Search:
         """Keep a new move for a later run."""
         if level < len(looks) and looks[level] not in self._queued:
             self._queued.add(looks[level])
-            rank = level - 2 * bool(move.crash)  # there are few crashes, and no other move is like them
+            rank = level - bool(move.crash)  # there are few crashes, and no other move is like them
             heapq.heappush(self._left, (rank, len(path), next(self._order), path, move, looks, level))
 
     def _choose(self, run: Run, view: View, latest: dict[int, Hashable]) -> tuple[Move, Looks] | None:
@@ -148,6 +148,7 @@ class Search:
         self._tried.update(looks)
         path = _path(run) if Topic.CRASHES in run.topics and move.crash is None else None
         before = {server: view.look(run.world, server) for server in view.servers}
+        had_entries = {server: bool(guess.log) for server, guess in view.servers.items()}
         view.deeds.clear()
         _perform(play, move)
         latest.pop(move.server, None)
@@ -159,7 +160,7 @@ class Search:
                 continue
             saves = view.deeds[server, "saves"]
             for save in range(1, min(saves, _MOST_SAVES) + 1):
-                rough = deeds - {"is copied"}, saves, save, bool(view.servers[server].log)
+                rough = deeds - {"is copied"}, saves, save, had_entries[server]
                 crashed = (rough, (1, rough, before[server]), (2, rough, before[server], move.name))
                 self._leave(path, move._replace(crash=(server, save)), crashed, self._level(crashed))
         deeds = frozenset(what for who, what in view.deeds if who == move.server)

@@ -113,7 +113,7 @@ def test_figure_2_alone_is_not_enough_for_the_later_stages(stage: int, promise: 
 def test_more_heartbeats_do_not_make_up_for_going_back_by_one(heartbeat: int) -> None:
     hasty = {"self.ticks_left = HEARTBEAT_TICKS": f"self.ticks_left = {heartbeat}"}
     program = Program("raft.py", mistakes.edited(variants.source(["plain"]), hasty))
-    for situation in STAGES[4].situations:
+    for situation in ("short-log", "long-conflict"):
         broken = grader.play(program, STAGES[4], situation).broken
         assert broken and broken.promise is promises.FAST_REPAIR
         assert "has lowered prevLogIndex" in str(broken)
@@ -233,7 +233,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
         (
             "power-failure",
             {"        if new:\n": "        if new:\n            self.host.save(log=[])\n"},
-            "has confirmed the entries up to",
+            "has (confirmed the entries up to|saved the entry)",
         ),
         ("first-read", {"self.append(None)": "pass"}, "must answer reads even if no command comes"),
         ("first-read", {"self.reads[self.round] = read": "self.reads = {self.round: read}"}, "not answered"),

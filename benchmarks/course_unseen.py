@@ -1,0 +1,34 @@
+"""Count how many of 30 mistakes of design `rusd course check` catches.
+
+usage: python -m benchmarks.course_unseen [--thorough]
+
+A language model wrote the mistakes in course_unseen.json without sight of the grader.  They measure the
+grader only as long as it is not tuned on them, so don't read them if you work on it.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+from benchmarks.course import check
+from rusd.teaching.course import mistakes
+
+
+def main(options: list[str]) -> None:
+    """Print in which stage each mistake fails."""
+    file = Path(__file__).with_suffix(".json")
+    caught = []
+    for number, mistake in enumerate(json.loads(file.read_text(encoding="utf-8")), 1):
+        base = (file.parent.parent / mistake["base"]).read_text(encoding="utf-8")
+        stage = check(mistakes.edited(base, mistake["edits"]), *options).stage
+        caught.append(bool(stage))
+        print(f"{number:2}  {f'fails stage {stage}' if stage else 'passes'}", flush=True)
+    print(f"\n{sum(caught)} of {len(caught)} mistakes are caught")
+
+
+if __name__ == "__main__":
+    if sys.argv[1:] not in ([], ["--thorough"]):
+        sys.exit(__doc__)
+    main(sys.argv[1:])
