@@ -114,7 +114,6 @@ class Auditor:
         self._lowest: dict[int, int] = {}  # the index at which the shortest request to each server has ended
         self._means_match = False  # whether matchIndex was seen to be no higher than stage 2 says
         self._counts_on: bool | None = None  # whether the first matchIndex above 0 was higher than that
-        self._refusals = 0  # of copies that have answered a request for a vote
         # By server: a disk, and an entry that it has.
         self._kept: dict[int, tuple[Disk, tuple[int, int]]] = {}
 
@@ -247,9 +246,10 @@ class Auditor:
 
     def _counts_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
         """Hold a leader to an entry that it has committed, if it has saved this entry."""
-        request, before = self._vote_request(leader, last), self._refusals
-        self._accepts(leader, disk, request.candidateId, request)
-        if self._refusals > before:  # silence proves nothing
+        request = self._vote_request(leader, last)
+        sent = self._ask(leader, disk, request.candidateId, request)
+        # Only a refusal shows that, because silence proves nothing.
+        if any(isinstance(reply, RequestVoteReply) and not reply.voteGranted for _, reply in sent):
             self._confirmations[leader][last] = last[0]
 
     def _keeps_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
@@ -300,6 +300,13 @@ class Auditor:
         return next(each for each in self._servers if each not in servers)
 
     def _accepts(self, server: int, disk: Disk, sender: int, request: RequestVote | AppendEntries) -> bool:
+        sent = self._ask(server, disk, sender, request)
+        return any(to == sender and _is_yes(reply, request) for to, reply in sent)
+
+    def _ask(
+        self, server: int, disk: Disk, sender: int, request: RequestVote | AppendEntries
+    ) -> list[tuple[int, Any]]:
+        """Give a copy one request, and return what it sends, each message with its receiver."""
         host, call = _CopyHost(disk), self._program.call
         self._work += 3
         try:
@@ -312,11 +319,8 @@ class Auditor:
             raise Broken(PROTOCOL, f"on a copy of {name(server)}, {error}", error.trace) from error
         except CodeError:
             self._work += self._program.turns // 50
-            return False
-        self._refusals += any(
-            isinstance(each, RequestVoteReply) and not each.voteGranted for _, each in host.sent
-        )
-        return any(to == sender and _is_yes(reply, request) for to, reply in host.sent)
+            return []
+        return host.sent
 
 
 def _got(request: RequestVote) -> str:

@@ -53,7 +53,7 @@ def _code(path: str, line: int) -> str:
     return ""
 
 
-# Go's runtime does this by itself, so it also works with the course.go of an earlier release.
+# Go's runtime prints the stacks on SIGQUIT, so course.go needs no code for that.
 _GO = Stack(
     signal.SIGQUIT,
     re.compile(r"^(?:goroutine \d+ .*|runtime stack):$", re.MULTILINE),
