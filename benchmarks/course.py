@@ -54,8 +54,8 @@ def main() -> int:
     """Print the results.  Return 1 if the solution fails, or a mistake does not fail in its stage."""
     print("mistake  stage  steps  seconds  of CPU")
     wrong = []
-    for number in range(1, len(mistakes.MISTAKES) + 1):
-        found = check(mistakes.source(number))
+    for number, mistake in enumerate(mistakes.MISTAKES, 1):
+        found = check(mistakes.source(number), *(["--stage", "8"] if mistake.stage == 8 else []))
         wrong.append(found)
         print(f"{number:7}  {found.stage:5}  {found.steps:5}  {found.seconds:7.1f}  {found.cpu_seconds:6.1f}")
     in_stage = sum(found.stage == each.stage for found, each in zip(wrong, mistakes.MISTAKES, strict=True))

@@ -1,4 +1,4 @@
-"""Write your own Raft: a course in seven stages.  ``docs/course.md`` is its manual.
+"""Write your own Raft: a course in seven stages, and an extra one.  ``docs/course.md`` is its manual.
 
 A learner's file imports the names of this package.  The modules:
 
@@ -11,6 +11,7 @@ foreign       runs a learner's program in another language, with the same interf
 console       catches what that file prints or logs
 world         the servers, their disks and the network, moved by single steps
 promises      what must never happen; ``progress`` has what must happen in time
+roster        which servers count for a majority, when the members change
 copies        checks a promise about the disk at once, with a server that starts from this disk
 situations    the scripted and the random runs; ``stages`` says which belong to a stage
 searching     tries short sequences of steps from their states; ``outside`` says which look the same
@@ -34,6 +35,8 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
     Snapshot,
+    configuration_of,
+    members_of,
 )
 
 __all__ = [
@@ -49,4 +52,6 @@ __all__ = [
     "RequestVote",
     "RequestVoteReply",
     "Snapshot",
+    "configuration_of",
+    "members_of",
 ]

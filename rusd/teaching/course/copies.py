@@ -29,6 +29,7 @@ from rusd.teaching.course.interface import (
 )
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, Broken
+from rusd.teaching.course.roster import Members, Roster, is_majority
 from rusd.teaching.course.wording import describe, label, name, names, position
 
 Disk = Mapping[str, Any]
@@ -87,20 +88,23 @@ class Auditor:
     """Notes the promises of one call of the learner's code, and checks them when the call has returned.
 
     ``create`` is the learner's class.  ``lines`` returns the learner's lines that are running.
+    ``sees_saves`` says whether the caller calls :meth:`saved`.
     """
 
     def __init__(
         self,
         program: Code,
         create: Callable[[int, list[int], Host], Any],
-        size: int,
+        roster: Roster,
         lines: Callable[[], list[str]],
+        *,
+        sees_saves: bool,
     ) -> None:
         self._program = program
         self._create = create
-        self._servers = range(1, size + 1)
+        self._roster = roster
         self._lines = lines
-        self._sees_saves = False  # whether `saved` is called
+        self._sees_saves = sees_saves
         self.waiting: list[tuple[Callable[[], None], list[str]]] = []  # each check with the learner's lines
         self._work = 0
         self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
@@ -179,7 +183,6 @@ class Auditor:
 
     def saved(self, server: int, disk: Disk) -> None:
         """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
-        self._sees_saves = True
         if vote := self._last_votes.get(server):
             self._note(self._keeps_vote, server, disk, *vote)
         # No leader from the term of its commit on can ask the server to drop an entry.
@@ -197,7 +200,7 @@ class Auditor:
             self._commit_terms[entry.term, entry.index] = term
             if self._sees_saves and self._votes.get((server, entry.term)) == server:
                 self._note(self._counts_own_copy, server, disks[server], (entry.term, entry.index))
-        self._note(self._is_durable, server, entry, disks, is_figure_8)
+        self._note(self._is_durable, server, entry, disks, self._roster.for_commit(entry), is_figure_8)
 
     def check(self) -> int:
         """Check all that was noted, and return the work in calls.  Raises :class:`Broken`."""
@@ -257,17 +260,18 @@ class Auditor:
             text = f"{name(server)} has saved the entry {position(*last)}, which is committed"
             raise Broken(SAVE_FIRST, f"{text}, but after this save {_got(self._vote_request(server, last))}")
 
-    def _is_durable(self, server: int, entry: Entry, disks: Mapping[int, Disk], is_figure_8: bool) -> None:
-        lacking: list[int] = []
+    def _is_durable(
+        self, server: int, entry: Entry, disks: Mapping[int, Disk], choices: list[Members], is_figure_8: bool
+    ) -> None:
+        keeping: set[int] = set()
         last = entry.term, entry.index
         # Those that are known to have it come first, because each of them may save a copy.
-        for asked, each in enumerate(
-            sorted(disks, key=lambda each: not self._is_kept(each, disks[each], last)), 1
-        ):
-            if self._lacks(each, disks[each], last):
-                lacking.append(each)
-            if 2 * (asked - len(lacking)) > len(disks):
-                return
+        for each in sorted(disks, key=lambda each: not self._is_kept(each, disks[each], last)):
+            if not self._lacks(each, disks[each], last):
+                keeping.add(each)
+                if any(is_majority(keeping, members) for members in choices):
+                    return
+        lacking = choices[0] - keeping
         text = f"{name(server)} applies {label(entry)} as entry {entry.index}, but it is not on a majority"
         raise Broken(
             COMMITMENT,
@@ -297,7 +301,7 @@ class Auditor:
         return RequestVote(_FAR, self._other(server), index - 1, term if index > 1 else 0)
 
     def _other(self, *servers: int) -> int:
-        return next(each for each in self._servers if each not in servers)
+        return next(each for each in (1, 2, 3) if each not in servers)
 
     def _accepts(self, server: int, disk: Disk, sender: int, request: RequestVote | AppendEntries) -> bool:
         sent = self._ask(server, disk, sender, request)
@@ -310,7 +314,7 @@ class Auditor:
         host, call = _CopyHost(disk), self._program.call
         self._work += 3
         try:
-            raft = call(self._create, server, [each for each in self._servers if each != server], host)
+            raft = call(self._create, server, self._roster.peers(server), host)
             host.sent.clear()
             call(methodcaller("on_message", sender, request), raft)
             if not host.sent:  # a server may reply in its next tick

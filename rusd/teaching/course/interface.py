@@ -8,6 +8,8 @@ The fields have the names of figures 2 and 13 of the paper.  Servers are numbere
 from __future__ import annotations
 
 import copy
+import re
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -106,6 +108,19 @@ class InstallSnapshotReply(Message):
 
 LEADERS_MESSAGES = (AppendEntries, InstallSnapshot)
 """Only a leader sends these."""
+
+_CONFIGURATION = re.compile(r"\{([0-9]{1,9}(?:,[0-9]{1,9})*)\}")
+
+
+def configuration_of(members: Iterable[int]) -> str:
+    """Return the command of an entry that changes the members to these, such as ``{1,2,4}``."""
+    return "{" + ",".join(map(str, sorted(set(members)))) + "}"
+
+
+def members_of(value: object) -> set[int]:
+    """Return the members in a command or in a snapshot's data, or an empty set if it has no configuration."""
+    found = _CONFIGURATION.match(value) if isinstance(value, str) else None
+    return set(map(int, found[1].split(","))) if found else set()
 
 
 class Host(Protocol):

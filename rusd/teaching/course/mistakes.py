@@ -5,6 +5,7 @@ A mistake is a change of the solution's text, so a variant is a whole file that 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from importlib.resources import files
 
@@ -20,10 +21,27 @@ class Mistake:
     edits: Mapping[str, str]
 
 
-def source(number: int | None = None) -> str:
-    """Return the text of the solution, or of its variant with a mistake, which are counted from 1."""
+def source(number: int | None = None, *, with_members: bool = False) -> str:
+    """Return the text of the solution, or of its variant with a mistake, which are counted from 1.
+
+    It has the code for stage 8 if ``with_members`` is true, or if the mistake is in that code.
+    """
     text = (files(__package__) / "solution.py").read_text(encoding="utf-8")
-    return text if number is None else edited(text, MISTAKES[number - 1].edits)
+    mistake = None if number is None else MISTAKES[number - 1]
+    if with_members or (mistake and mistake.stage == 8):
+        text = patched(text, (files(__package__) / "members.diff").read_text(encoding="utf-8"))
+    return edited(text, mistake.edits) if mistake else text
+
+
+def patched(text: str, diff: str) -> str:
+    """Return ``text`` with the changes of a unified diff.  Each is found by its context, not by its line."""
+    for hunk in re.split(r"^@@.*\n", diff, flags=re.MULTILINE)[1:]:
+        old, new = (
+            "".join(f"{line[1:]}\n" for line in hunk.splitlines() if not line.startswith(other))
+            for other in "+-"
+        )
+        text = edited(text, {old: new})
+    return text
 
 
 def edited(text: str, edits: Mapping[str, str]) -> str:
@@ -44,6 +62,7 @@ _SEND_VOTE = "RequestVoteReply(self.currentTerm, granted))\n"
 _SAVE_ENTRIES = "] = new\n            self.persist()\n"
 _SAVE_SNAPSHOT = "self.snapshot = snapshot\n        self.persist()\n"
 _CONFIRMED = "confirmed = self.reached_by_majority(self.round, self.answered)"
+_IS_READY = "self.changed_at <= self.commitIndex and self.term_at(self.commitIndex) == self.currentTerm"
 
 MISTAKES = (
     # -- elections
@@ -318,5 +337,74 @@ MISTAKES = (
             "                self.host.send(sender, reply)\n"
             "            case InstallSnapshot():\n"
         },
+    ),
+    # -- members
+    Mistake(
+        8,
+        "The leader starts a change although its previous one is not committed.",
+        {"self.changed_at <= self.commitIndex and ": ""},
+    ),
+    Mistake(
+        8,
+        "A new leader starts a change before it has committed an entry of its own term: the bug of 2015.",
+        {_IS_READY: "self.changed_at <= self.commitIndex"},
+    ),
+    Mistake(
+        8,
+        "A server uses a configuration only once it is committed, so the old majority commits the change.",
+        {
+            "if members := members_of(entry.command):": (
+                "if entry.index <= self.lastApplied and (members := members_of(entry.command)):"
+            ),
+            "self.changed_at <= self.commitIndex and ": "self.last_index == self.commitIndex and ",
+            "(self.lastApplied))\n": "(self.lastApplied))\n        self.update_members()\n",
+        },
+    ),
+    Mistake(
+        8,
+        "A follower keeps a configuration although a new leader has overwritten its entry.",
+        {
+            "new\n            self.persist()\n            self.update_members()\n": (
+                "new\n            self.persist()\n"
+                "            if any(members_of(entry.command) for entry in new):\n"
+                "                self.update_members()\n"
+            )
+        },
+    ),
+    Mistake(
+        8,
+        "update_members does not look into the snapshot, so a server goes back to the first configuration.",
+        {"members_of(self.snapshot.data) or self.founders": "self.founders"},
+    ),
+    Mistake(
+        8,
+        "A leader that is removing itself still counts its own copy of an entry.",
+        {"others[each] for each in self.members]": "others[each] for each in self.members | {self.me}]"},
+    ),
+    Mistake(
+        8,
+        "A leader that has removed itself does not step down.",
+        {
+            "            if self.me not in self.members and self.changed_at <= stored:\n"
+            "                self.step_down()\n": ""
+        },
+    ),
+    Mistake(
+        8,
+        "A server takes over the term of each RequestVote, so a removed server deposes each leader.",
+        {
+            "        if isinstance(message, RequestVote) and self.trust_ticks > 0:\n"
+            "            return  # it may come from a removed server (thesis §4.2.3)\n": ""
+        },
+    ),
+    Mistake(
+        8,
+        "A server ignores the candidates outside its configuration, which may be out of date.",
+        {"and self.trust_ticks > 0:": "and (self.trust_ticks > 0 or sender not in self.members):"},
+    ),
+    Mistake(
+        8,
+        "A leader without a majority never steps down, and so it ignores each candidate.",
+        {"if self.is_majority(self.heard | {self.me}):": "if self.is_majority(self.members):"},
     ),
 )

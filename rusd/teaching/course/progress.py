@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from enum import Flag, auto
-from itertools import count
+from itertools import chain, count
 
 import attrs
 
@@ -22,10 +22,9 @@ from rusd.teaching.course.interface import (
     RequestVoteReply,
 )
 from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
+from rusd.teaching.course.roster import FEWEST_MEMBERS, is_majority
 from rusd.teaching.course.wording import label, name, names
-from rusd.teaching.course.world import Kind, Machine, Step, World
-
-_CALMS = frozenset({Kind.SETTLE, Kind.REPAIR, Kind.COMPACT})
+from rusd.teaching.course.world import CALMS, Kind, Machine, Step, World
 
 
 class Topic(Flag):
@@ -37,6 +36,7 @@ class Topic(Flag):
     FIGURE_8 = auto()
     SNAPSHOTS = auto()
     READS = auto()
+    MEMBERS = auto()
 
 
 @attrs.frozen
@@ -51,6 +51,7 @@ class Bounds:
     ticks_per_command: int = 10  # for a leader that goes back, and then forward, by one entry per heartbeat
     quiet_ticks: int = 45
     retry_ticks: int = 50
+    operator_ticks: int = 10
     repair_ticks: int = 50
     repair_steps: int = 100  # each heartbeat can start another search, so ticks alone let a slow one pass
     kept_entries: int = 50
@@ -61,14 +62,16 @@ class Run:
 
     ``small_steps`` tells the same run with the ticks of all servers replaced by timeouts of those that sent
     something.  That is not always the same run, but it can be shrunk much further.
+
+    With ``numbers_steps``, each step gets a number, to which :attr:`Kind.AGAIN` can refer.
     """
 
-    def __init__(self, world: World, topics: Topic, bounds: Bounds) -> None:
+    def __init__(self, world: World, topics: Topic, bounds: Bounds, *, numbers_steps: bool = False) -> None:
         self.world = world
         self.topics = topics
         self.steps: list[Step] = []
         self.small_steps: list[Step] = []
-        self.numbers_steps = False  # whether new steps get a number, for Kind.AGAIN
+        self._numbers_steps = numbers_steps
         self.last_begins = 0  # where the last step begins in `small_steps`
         self._bounds = bounds
         self._leader = self._term = 0  # the latest ones since the faults have ended
@@ -76,7 +79,7 @@ class Run:
         self._is_deposed = False
         self._rival = ""  # that sign, in words
         self._led_at: dict[int, int] = {}  # the tick of each server's latest message as a leader
-        self._haste = ""  # a sentence about a former leader whose election timeout was too short
+        self._cause = ""  # a sentence about a likely cause of the elections
 
     def start(self, seed: str) -> None:
         """Start the servers.  Raises :class:`Broken`."""
@@ -87,14 +90,16 @@ class Run:
 
     def do(self, step: Step) -> None:
         """Take a step.  Raises :class:`Broken`."""
-        if self.numbers_steps:
+        if self._numbers_steps:
             step = step._replace(number=len(self.steps) + 1)
+        if step.kind in CALMS and not self._can_do_without(step):
+            step = step._replace(group=())
         self.steps.append(step)
         self.last_begins = len(self.small_steps)
         try:
-            if step.kind not in _CALMS:
+            if step.kind not in CALMS:
                 self._small(step)
-            elif step.kind is Kind.SETTLE:
+            elif step.kind in {Kind.SETTLE, Kind.CHANGE}:
                 self._settle(step)
             elif step.kind is Kind.REPAIR:
                 self._repair(step)
@@ -102,6 +107,14 @@ class Run:
                 self._compact(step)
         finally:
             self.world.witness.stepped(self.world, step)
+
+    def _can_do_without(self, calm: Step) -> bool:
+        """Return whether the servers outside ``calm.group`` are a majority of each possible configuration."""
+        if Topic.MEMBERS not in self.topics:
+            return True
+        referee = self.world.referee
+        present = self.world.machines.keys() - calm.group
+        return referee.has_settled_members and is_majority(present, referee.roster.members)
 
     def _small(self, step: Step) -> None:
         self.small_steps.append(step)
@@ -112,16 +125,22 @@ class Run:
         served = ticks = 0
         problems: Iterator[str] = iter(())
         problem = ""
+        roster = self.world.referee.roster
+        adds = step.server not in roster.members
         for ticks in self._calm(step):  # noqa: B007 - the message needs it
             if not self._leader:
                 problem = self._no_leader()
                 continue
             if served != self._term:
                 served, problems = self._term, self._clients(step)
+                if step.kind is Kind.CHANGE:
+                    problems = chain(self._operator(step.server, adds=adds), problems)
             problem = next(problems, "")
+            if self._leader not in roster.members:
+                problem = f"no member has taken over from {name(self._leader)}, which has been removed"
             if self._quiet < self._bounds.quiet_ticks:
                 problem = f"no leader stays in office for {self._bounds.quiet_ticks} ticks{self._rival}"
-                problem += self._haste
+                problem += self._cause
             if not problem:
                 return
         raise Broken(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
@@ -134,25 +153,38 @@ class Run:
             " A heartbeat must be an AppendEntries too, because the grader does not read messages of your own"
         )
 
+    def _operator(self, member: int, *, adds: bool) -> Iterator[str]:
+        """Ask one leader for a change, again and again.  Yield once per tick, until it is applied."""
+        roster = self.world.referee.roster
+        for tick in count():
+            if (member in roster.members) == adds or (not adds and len(roster.members) <= FEWEST_MEMBERS):
+                return
+            if tick % self._bounds.operator_ticks == 0:
+                self._small(Step(Kind.ADD if adds else Kind.REMOVE, self._leader, member))
+            text = f"{name(self._leader)} has not {'added' if adds else 'removed'} {name(member)}"
+            yield f"{text}. A leader must make a change even if no command comes"
+
+    def _behind(self, index: int, away: tuple[int, ...]) -> list[int]:
+        """Return the connected members that have not applied an entry.  None has applied the index 0."""
+        machines, members = self.world.machines, self.world.referee.roster.members
+        return [each for each in members if each not in away and not 0 < index <= machines[each].applied]
+
     def _clients(self, step: Step) -> Iterator[str]:
         """Play the clients of one leader.  Yield, once per tick, what the clients still wait for."""
         if Topic.WRITES not in self.topics:
             return
         referee, leader = self.world.referee, self.world.machines[self._leader]
-        present = [each for each in self.world.machines.values() if each.number not in step.group]
         reads: list[int] = []
         is_idle = bool(step.other)
         if is_idle:  # a new command would hide that the leader needs one to go on
             if last := referee.last_entries.get(self._term):
-                while behind := [each.number for each in present if each.applied < last.index]:
+                while behind := self._behind(last.index, step.group):
                     yield f"the leader's entry {label(last)} is not applied on {names(behind)}"
             if Topic.READS in self.topics:
                 yield from self._patient_reader(leader)
                 reads.append(self._read())  # the command's commit overtakes it
         command = self._write()
-        while behind := [
-            each.number for each in present if not 0 < referee.commands[command] <= each.applied
-        ]:
+        while behind := self._behind(referee.commands[command], step.group):
             yield f"the command {command} is not applied on {names(behind)}"
         if Topic.READS in self.topics:
             reads += [self._read(), self._read()]
@@ -230,7 +262,7 @@ class Run:
         """
         world = self.world
         self._leader = self._term = self._quiet = 0
-        self._rival = self._haste = ""
+        self._rival = self._cause = ""
         self._led_at.clear()
         self._small(Step(Kind.DISCONNECT, group=step.group))
         for number, machine in world.machines.items():
@@ -251,6 +283,7 @@ class Run:
     def _listen(self, away: tuple[int, ...], tick: int) -> None:
         """Tell from the messages of this tick which server leads."""
         self._quiet += 1
+        members = self.world.referee.roster.members
         for sender, _, message, _, _ in self.world.network.in_flight:
             if sender in away:
                 continue
@@ -258,21 +291,25 @@ class Run:
                 self._led_at[sender] = tick
                 if message.term > self._term:
                     self._leader, self._term, self._quiet, self._is_deposed = sender, message.term, 0, False
-                elif message.term < self._term:
+                elif message.term < self._term and sender in members:
                     self._quiet, self._rival = (
                         0,
                         f": {name(sender)} still acts as leader of term {message.term}",
                     )
             elif isinstance(message, (RequestVote, RequestVoteReply, AppendEntriesReply)):
                 self._is_deposed |= message.term > self._term
-                if isinstance(message, RequestVote):
+                if isinstance(message, RequestVote) and sender in members:
                     self._quiet, self._rival = 0, f": the elections have reached term {message.term}"
                     self._note_haste(sender, tick)
+                elif isinstance(message, RequestVote):
+                    self._cause = (
+                        f". {name(sender)} is no member, but asks for votes, so see §4.2.3 of the thesis"
+                    )
 
     def _note_haste(self, candidate: int, tick: int) -> None:
         """Note if a candidate has led until a moment ago, because a story does not show the timers."""
         if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
-            self._haste = (
+            self._cause = (
                 f". {name(candidate)} has started an election only {waited} tick{'s' * (waited != 1)} after"
                 " its last heartbeat, so check that a leader resets its election timer when it steps down"
             )

@@ -7,7 +7,8 @@ paper alone, so it holds however a Raft is organised.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
+from typing import NamedTuple
 
 import attrs
 
@@ -19,7 +20,10 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
     Snapshot,
+    configuration_of,
+    members_of,
 )
+from rusd.teaching.course.roster import FOUNDERS, Members, Roster, is_majority
 from rusd.teaching.course.wording import label, name, names, text_of
 from rusd.teaching.learn.history import Facts
 
@@ -69,6 +73,11 @@ SAVE_FIRST = Promise(
     "figure 2",
     "A server has saved its term, vote and log before it relies on them.",
 )
+ONE_CHANGE = Promise(
+    "One change at a time",
+    "thesis §4.1",
+    "A leader adds or removes one server, when the previous change and an entry of its term are committed.",
+)
 PROGRESS = Promise(
     "Availability", "§2", "The cluster works as long as a majority of the servers runs and can communicate."
 )
@@ -108,28 +117,46 @@ class Broken(Exception):  # noqa: N818 - a broken promise
         self.is_figure_8 = is_figure_8
 
 
+@attrs.frozen
+class Rules:
+    """The rules that hold only in some runs."""
+
+    last_terms: bool = False  # whether a candidate must have a log, unlike in stage 1
+    commit_rule: bool = False  # whether figure 8 counts before an entry is lost
+    changes_members: bool = False
+
+
+class _Read(NamedTuple):
+    """The state of the cluster when a client asked."""
+
+    last_command: Entry | None
+    members: Members
+    commit_index: int
+
+
 class Referee:
     """Watches a cluster of ``size`` servers.  The methods raise :class:`Broken`."""
 
-    def __init__(self, size: int) -> None:
+    def __init__(self, size: int, rules: Rules) -> None:
         self._size = size
+        self._rules = rules
         self._facts: Facts[Entry] = Facts(name, label)
+        founders = FOUNDERS if rules.changes_members else frozenset(range(1, size + 1))
+        self.roster = Roster(founders, self._facts.entries)
+        self._candidates: dict[tuple[int, int], Members | None] = {}  # their members, by server and term
+        self._commands_before_request = 0  # of an operator, the latest one
         self._votes: dict[tuple[int, int], int] = {}  # the candidate, by voter and term
-        self._voters: dict[tuple[int, int], set[int]] = defaultdict(
-            set
-        )  # that arrived, by candidate and term
+        self._voters: dict[tuple[int, int], set[int]] = defaultdict(set)  # so far, by candidate and term
         self._holders: dict[tuple[int, int], set[int]] = defaultdict(set)  # by the entry's index and term
         self._commits: dict[int, tuple[int, int]] = {}  # by index: who applied it first, and the term then
         self._written: set[int] = set()  # the terms of the entries that were sent
         self._snapshots: dict[int, Snapshot] = {}
         self._last_command: Entry | None = None  # that was applied
-        self._reads: dict[tuple[int, int], Entry | None] = {}  # what each must see, by server and read
+        self._reads: dict[tuple[int, int], _Read] = {}  # by server and read
         # By server and origin: how many reads there were when the origin sent the latest news that has come.
         self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # of clients: the index at which each was applied, or 0
         self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
-        self.checks_last_terms = False  # of candidates, which have no log in stage 1
-        self.checks_commit_rule = False  # whether figure 8 counts before an entry is lost
         self._timely: dict[tuple[int, int], set[int]] = defaultdict(set)  # who got an entry in its own term
         self._voted_in: dict[int, int] = defaultdict(int)  # a server refuses leaders from before that term
         self._safe_index = 0  # the highest entry that a majority has got in its own term
@@ -153,8 +180,12 @@ class Referee:
         elif isinstance(message, Message):
             if type(message.term) is not int:
                 _check_numbers(message, "term")
-            if isinstance(message, RequestVote) and self.checks_last_terms:
+            if isinstance(message, RequestVote) and self._rules.last_terms:
                 self._has_term(sender, message.lastLogTerm)
+                if self._rules.changes_members:
+                    _check_numbers(message, "lastLogIndex", "lastLogTerm")
+                    members = self.roster.of_log(message.lastLogIndex, message.lastLogTerm)
+                    self._candidates[sender, message.term] = members
             elif isinstance(message, RequestVoteReply) and message.voteGranted:
                 self._voted_in[sender] = max(self._voted_in[sender], message.term)
                 first = self._votes.setdefault((sender, message.term), receiver)
@@ -169,7 +200,7 @@ class Referee:
         if isinstance(message, AppendEntries):
             for entry in message.entries:
                 self._holders[entry.index, entry.term].update((sender, receiver))
-                if self.checks_commit_rule and entry.term == message.term >= self._voted_in[receiver]:
+                if self._rules.commit_rule and entry.term == message.term >= self._voted_in[receiver]:
                     (timely := self._timely[entry.index, entry.term]).update((sender, receiver))
                     if 2 * len(timely) > self._size:
                         self._safe_index = max(self._safe_index, entry.index)
@@ -197,12 +228,20 @@ class Referee:
         if problem := self._facts.leads(server, term):
             raise Broken(ELECTION_SAFETY, problem)
         voters = self._voters[server, term]
-        if 2 * (len(voters) + 1) <= self._size:
+        members = self._candidates.get((server, term)) if self._rules.changes_members else self.roster.members
+        if members and not is_majority(voters | {server}, members):
             got = f"only its own and that of {names(voters)}" if voters else "only its own"
-            text = f"{name(server)} acts as the leader of term {term}, but of the {self._size} votes"
-            raise Broken(MAJORITY, f"{text} for this term it has got {got}")
+            text = f"{name(server)} acts as the leader of term {term}, but of the {len(members)} votes"
+            raise Broken(MAJORITY, f"{text} for this term it has got {got}{self._among(members)}")
         self.led[server] = term
         self.term = max(self.term, term)
+
+    def _among(self, members: Members) -> str:
+        """Return a sentence that names the members, if they can change."""
+        return f". The members are {names(members)}" if self._rules.changes_members else ""
+
+    def _holders_of(self, entry: Entry) -> Set[int]:
+        return self._holders[entry.index, entry.term]
 
     def _shows_log(self, leader: int, message: AppendEntries) -> None:
         """Check the part of its log that a leader shows in a message."""
@@ -221,12 +260,17 @@ class Referee:
                 raise Broken(LOG_MATCHING, problem)
             index, term = entry.index, entry.term
             self._written.add(term)
+            if self._is_change(entry) and (problem := self.roster.change(leader, entry, self._holders_of)):
+                raise Broken(ONE_CHANGE, problem)
         if not entries:
             return
         self.largest_batch = max(self.largest_batch, len(entries))
         last: Entry = entries[-1]
         if term == message.term and index >= self.last_entries.get(term, last).index:
             self.last_entries[term] = last
+
+    def _is_change(self, entry: Entry) -> bool:
+        return self._rules.changes_members and bool(members_of(entry.command))
 
     def _is_complete(self, leader: int, led: int, index: int, term: int) -> None:
         known = self._facts.committed.get(index)
@@ -257,7 +301,8 @@ class Referee:
             has = f"has applied up to entry {before}" if before else "is empty since the server started"
             text = f"{name(server)} applies entry {entry.index} ({label(entry)}), but its state machine {has}"
             raise Broken(LOG_ORDER, text)
-        command = entry.command
+        is_change = self._is_change(entry)
+        command = None if is_change else entry.command
         if command is not None and not (isinstance(command, str) and command in self.commands):
             text = f"{name(server)} applies {text_of(command)}, which no client has sent"
             raise Broken(INTERFACE, f"{text}: the command of an entry of your own is None")
@@ -270,15 +315,15 @@ class Referee:
         if command is not None:
             self._last_command = entry
             self.commands[command] = entry.index
+        elif is_change:
+            self.roster.members = frozenset(members_of(entry.command))
         holders = self._holders[entry.index, entry.term] | {server}
-        if 2 * len(holders) <= self._size:
+        if not any(is_majority(holders, members) for members in self.roster.for_commit(entry)):
             text = f"{name(server)} applies {label(entry)} as entry {entry.index}"
-            raise Broken(
-                COMMITMENT,
-                f"{text}, which has reached only {names(holders)}, of {self._size} servers",
-                entry=entry,
-            )
-        if self.checks_commit_rule and entry.index > self._safe_index and len(holders) < self._size:
+            text += f", which has reached only {names(holders)}"
+            text += self._among(self.roster.members) or f", of {self._size} servers"
+            raise Broken(COMMITMENT, text, entry=entry)
+        if self._rules.commit_rule and entry.index > self._safe_index and len(holders) < self._size:
             text = (
                 f"{name(server)} applies {label(entry)} as entry {entry.index}, but neither this entry nor a"
                 " later one has reached a majority in its own term. So a later leader can still overwrite it"
@@ -287,8 +332,12 @@ class Referee:
 
     def snapshot(self, index: int) -> Snapshot:
         """Return the snapshot of a state machine that has applied the entries up to ``index``."""
-        snapshot = Snapshot(index, self._facts.committed[index].term, f"the state after entry {index}")
-        return self._snapshots.setdefault(index, snapshot)
+        committed, data = self._facts.committed, f"the state after entry {index}"
+        if self._rules.changes_members:
+            changes = (members_of(committed[at].command) for at in range(index, 0, -1))
+            if members := next(filter(None, changes), None):
+                data = f"{configuration_of(members)} {data}"
+        return self._snapshots.setdefault(index, Snapshot(index, committed[index].term, data))
 
     def restored(self, server: int, snapshot: Snapshot, before: int) -> None:
         """Check a snapshot for a state machine that has applied everything up to the index ``before``."""
@@ -302,14 +351,24 @@ class Referee:
     def asked(self, server: int) -> int:
         """Note that a client asks a server for a read, and return the number of this read."""
         read = len(self._reads) + 1
-        self._reads[server, read] = self._last_command
+        self._reads[server, read] = _Read(self._last_command, self.roster.members, self.commit_index)
         return read
+
+    def asked_to_change(self, member: int, *, adds: bool) -> None:
+        """Note that an operator asks a server to add or to remove a member."""
+        self.roster.asked(member, adds=adds)
+        self._commands_before_request = len(self.commands)
+
+    @property
+    def has_settled_members(self) -> bool:
+        """Whether no change can be under way, because a command that came after all requests is applied."""
+        return any(list(self.commands.values())[self._commands_before_request :])
 
     def answered(self, server: int, read: int, applied: int) -> None:
         """Check the answer of a state machine that has applied everything up to the index ``applied``."""
         if type(read) is not int or (server, read) not in self._reads:
             raise Broken(INTERFACE, f"{name(server)} answers {text_of(read)}, which its on_read has not got")
-        needed = self._reads[server, read]
+        needed, members, commit_index = self._reads[server, read]
         if needed is not None and applied < needed.index:
             text = f"{name(server)} answers read {read} without {label(needed)} (entry {needed.index})"
             first = name(self._commits[needed.index][0])
@@ -317,10 +376,13 @@ class Referee:
                 FRESH_READS, f"{text}, which {first} had applied before the client asked", entry=needed
             )
         heard = {each for each, reads in enumerate(self._news[server], 1) if reads >= read} - {server}
-        if 2 * (len(heard) + 1) <= self._size:
+        if not any(
+            is_majority(heard | {server}, each) for each in self.roster.for_read(members, commit_index)
+        ):
             text = f"{name(server)} answers read {read}, but since the client asked it has heard"
             whom = f"only from {names(heard)}" if heard else "from no other server"
-            raise Broken(CONFIRMED_READS, f"{text} {whom}. The others could have a new leader and newer data")
+            text += f" {whom}{self._among(self.roster.members)}"
+            raise Broken(CONFIRMED_READS, f"{text}. The others could have a new leader and newer data")
 
 
 def _check_entry(entry: object) -> None:

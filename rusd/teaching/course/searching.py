@@ -59,7 +59,6 @@ class Search:
     def go_on(self, run: Run, view: View) -> None:
         """Get to a state, make new moves from there, and heal the cluster.  Raises :class:`Broken`."""
         self._runs += 1
-        run.numbers_steps = True
         play = Director(run)
         latest: dict[int, Hashable] = {}  # the last move on each server, and what the server did in it
         moves = self._random.randint(0, _MOST_MOVES)
@@ -177,7 +176,7 @@ def _path(run: Run) -> Sequence[Step] | None:
 def _moves(run: Run, view: View, look: dict[int, Hashable], receiver: int) -> Iterator[tuple[Move, Hashable]]:
     """Return the moves that are possible now, each with its roughest description."""
     world, topics = run.world, run.topics
-    servers = list(view.servers)
+    servers, members = list(view.servers), world.referee.roster.members
     for letter, place in view.servers[receiver].mail.values():
         yield Move("deliver", receiver, (letter.sender, *place)), view.news(world, letter)
     for server, guess in view.servers.items():
@@ -189,7 +188,8 @@ def _moves(run: Run, view: View, look: dict[int, Hashable], receiver: int) -> It
             yield Move("snapshot", server), ("snapshot", guess.role, machine.applied < len(guess.log))
         others = [each for each in servers if each != server]
         # Bare majorities.  With five servers, these are four of the six.
-        majorities = [(server, *(others * 2)[at : at + len(others) // 2]) for at in range(len(others))]
+        voters = [each for each in others if each in members]
+        majorities = [(server, *(voters * 2)[at : at + len(members) // 2]) for at in range(len(voters))]
         if guess.role != "leader":
             for group in majorities:
                 can_win = all(view.servers[each].last <= guess.last for each in group)
@@ -200,6 +200,11 @@ def _moves(run: Run, view: View, look: dict[int, Hashable], receiver: int) -> It
             continue
         is_deposed = guess.term < world.referee.term
         yield Move("write", server), ("write", is_deposed)
+        if Topic.MEMBERS in topics:
+            for other in servers:
+                is_member = other in members
+                rough = "change", is_deposed, is_member, other == server, len(members)
+                yield Move("remove" if is_member else "add", server, (other,)), rough
         if Topic.READS in topics:
             yield Move("read", server), ("read", is_deposed, machine.applied < world.referee.commit_index)
         for other in others:
@@ -241,6 +246,8 @@ def _perform(play: Director, move: Move) -> None:
             play.write(server)
         case "read":
             play.read(server)
+        case "add" | "remove":
+            play.ask(Kind.ADD if name == "add" else Kind.REMOVE, server, group[0])
         case "elect":
             play.cut_off(*group)
             play.elect(server)

@@ -27,8 +27,9 @@ from rusd.teaching.course.interface import (
 from rusd.teaching.course.loading import Code
 from rusd.teaching.course.progress import Topic
 from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, SAVE_FIRST, Broken
+from rusd.teaching.course.roster import FOUNDERS
 from rusd.teaching.course.wording import name, names
-from rusd.teaching.course.world import Kind, Letter, Machine, Step, Witness, World
+from rusd.teaching.course.world import CALMS, Kind, Letter, Machine, Step, Witness, World
 from rusd.teaching.events.wording import listed
 from rusd.teaching.learn.network import Event, grouped
 from rusd.teaching.learn.picture import DOWN, WIDTH, Row, draw_rows
@@ -39,7 +40,6 @@ _MOST_LINES = 12  # of one kind in one step
 _MOST_PRINTS = 40
 _FIRST_TICKS, _LAST_TICKS = 7, 3  # shown of a long calm, not counting those in which nothing new happens
 _MARGIN = "  "
-_CALM = (Kind.SETTLE, Kind.REPAIR, Kind.COMPACT)
 _NOTHING = frozenset({"None", "[]", "0", wording.position(0, 0)})
 _TRACED_CALLS = 2
 _LONGEST_REPEAT = 4  # in steps
@@ -202,6 +202,8 @@ def tell(program: Code, case: Case) -> Story:
             scene.title = _title(scene)
             scenes.append(scene)
     opening.title = f"{case.size} servers start with empty disks."
+    if Topic.MEMBERS in case.stage.topics:
+        opening.title += f" The members are {names(FOUNDERS)}."
     sent = {each.number for scene in rest[:-1] for each in scene.letters("sent")}
     arrived = {each.number for scene in rest for each in scene.letters("arrived")}
     arrived |= {narrator.originals.get(number, number) for number in arrived}
@@ -406,7 +408,7 @@ class _Narrator(Witness):
 
 
 def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
-    is_calm = step is not None and step.kind in _CALM
+    is_calm = step is not None and step.kind in CALMS
     match what:
         case "prints":
             return [f"prints: {value}" for value in values]
@@ -430,6 +432,8 @@ def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
         "starts": "starts again",
         "gets": f"gets the command {values[-1]}",
         "is asked": f"is asked for read {values[-1]}",
+        "is to add": f"is asked to add {name(values[-1])}",
+        "is to remove": f"is asked to remove {name(values[-1])}",
     }
     return [texts[what]] if is_calm else []
 
@@ -467,6 +471,8 @@ def _title(scene: Scene) -> str:
     return {
         Kind.TIMEOUT: f"Time passes on {who}.",
         Kind.TICK: f"A tick passes on {who}.",
+        Kind.ADD: f"An operator asks {who} to add {name(other)}.",
+        Kind.REMOVE: f"An operator asks {who} to remove {name(other)}.",
         Kind.LOSE: f"The messages{route} are lost.",
         Kind.DELAY: f"The messages{route} are held up.",
         Kind.DUPLICATE: f"The network keeps copies of the messages{route}.",
@@ -475,7 +481,7 @@ def _title(scene: Scene) -> str:
         Kind.CRASH: f"{who} crashes.  Only its disk is left.",
         Kind.RESTART: f"{who} starts again, from its disk.",
         Kind.FAIL_SAVE: f"The disk of {who} works.",
-        **dict.fromkeys(_CALM, _calm_title(scene)),
+        **dict.fromkeys(CALMS, _calm_title(scene)),
     }.get(kind, f"Nothing happens on {who}.")
 
 
@@ -565,7 +571,7 @@ def _folded(scenes: Sequence[Scene]) -> list[Scene]:
     # A step that is not to be folded gets a pattern that equals no other.
     patterns = [
         at
-        if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in _CALM)
+        if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in CALMS)
         else (scene.step and scene.step._replace(number=0), _pattern(scene))
         for at, scene in enumerate(scenes)
     ]

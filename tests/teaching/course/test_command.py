@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from rusd.teaching.course import mistakes, progress, world
-from rusd.teaching.course.stages import STAGES, read
+from rusd.teaching.course.stages import ALL_STAGES, read
 
 ROOT = Path(__file__).parents[3]
 Course = Callable[[str], tuple[int, str]]
@@ -39,7 +39,7 @@ def in_a_process(line: str, typed: str = "", **variables: str) -> str:
 
 def test_start_writes_a_skeleton_that_fails_the_first_stage(course: Course) -> None:
     assert course("start a/mine")[0] == 0
-    assert sorted(os.listdir("a/mine")) == [*(stage.file for stage in STAGES), "README.md", "raft.py"]
+    assert sorted(os.listdir("a/mine")) == [*(stage.file for stage in ALL_STAGES), "README.md", "raft.py"]
     status, output = course("check a/mine/raft.py")
     assert status == 1
     assert "✗ Stage 1" in output and "there is no leader" in output
@@ -55,7 +55,7 @@ def test_start_never_overwrites(course: Course) -> None:
 
 
 def test_hints_come_one_by_one_and_are_not_on_the_page(course: Course) -> None:
-    for stage in STAGES:
+    for stage in ALL_STAGES:
         hints, page = stage.hints(), " ".join(stage.page().split())
         assert all(part in page for part in ("§", "## Messages", "## Rules", "## Progress"))
         assert len(hints) >= 3
@@ -66,12 +66,13 @@ def test_hints_come_one_by_one_and_are_not_on_the_page(course: Course) -> None:
 
 
 def test_the_pages_state_the_bounds_of_the_grader() -> None:
-    bounds, text = progress.Bounds(), read("README.md") + "".join(stage.page() for stage in STAGES)
+    bounds, text = progress.Bounds(), read("README.md") + "".join(stage.page() for stage in ALL_STAGES)
     assert f"{bounds.ticks} ticks, plus {bounds.ticks_per_command} for each command" in text
     assert f"stays for {bounds.quiet_ticks} ticks" in text
     assert f"Within **{bounds.repair_ticks} ticks**" in text
     assert f"goes back **at most {bounds.repair_steps} times**" in text
     assert f"at most {bounds.kept_entries} of the" in text
+    assert f"asks again every {bounds.operator_ticks} ticks" in text
     assert f"At most {world.LINK_CAPACITY} messages" in text
 
 

@@ -22,7 +22,7 @@ from rusd.teaching.course.foreign.languages import LANGUAGES, opened
 from rusd.teaching.course.foreign.process import Limits
 from rusd.teaching.course.interface import AppendEntries, AppendEntriesReply, Entry, RequestVoteReply, copied
 from rusd.teaching.course.loading import Program
-from rusd.teaching.course.stages import STAGES, read
+from rusd.teaching.course.stages import ALL_STAGES, STAGES, read
 from rusd.teaching.course.world import Kind, Step, Witness, World
 from rusd.teaching.learn.terminal import Painter
 from tests.support.tools import program as installed
@@ -77,7 +77,7 @@ def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
 )
 def test_a_mistake_breaks_the_same_promise_as_in_python(numbers, tmp_path: Path) -> None:
     for number in numbers:
-        source, stage = mistakes.source(number), STAGES[mistakes.MISTAKES[number - 1].stage - 1]
+        source, stage = mistakes.source(number), ALL_STAGES[mistakes.MISTAKES[number - 1].stage - 1]
         inside = Program("raft.py", source)
         seed = next(seed for seed in grader.seeds_of(stage) if grader.play(inside, stage, seed).broken)
         with speaking(source, tmp_path) as outside:

@@ -11,11 +11,11 @@ import pytest
 
 from rusd.teaching.course import grader, mistakes, promises, story
 from rusd.teaching.course.loading import Program
-from rusd.teaching.course.stages import STAGES, Stage, read
+from rusd.teaching.course.stages import ALL_STAGES, STAGES, Stage, read
 from rusd.teaching.course.world import Kind, Step, Witness, World
 from tests.teaching.course import variants
 
-NUMBERS = range(1, len(mistakes.MISTAKES) + 1)
+NUMBERS = [number for number, each in enumerate(mistakes.MISTAKES, 1) if each.stage <= len(STAGES)]
 FEATURES = [
     *variants.EDITS,
     *variants.SUBCLASSES,
@@ -33,7 +33,7 @@ FEW_OR_ALL = pytest.mark.parametrize("seeds", [pytest.param(2, marks=pytest.mark
 def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> grader.Case | None:
     """Grade with the situations and so many seeds of each stage, or with all."""
     program = Program("raft.py", source)
-    for stage in STAGES[:stages]:
+    for stage in ALL_STAGES[:stages]:
         runs = grader.seeds_of(stage)[: seeds and len(stage.situations) + seeds]
         if case := grader.grade(program, stage, runs):
             return case
@@ -52,15 +52,15 @@ def test_the_solution_is_short() -> None:
 @pytest.mark.full
 def test_each_mistake_fails_in_its_stage() -> None:
     for number, mistake in enumerate(mistakes.MISTAKES, 1):
-        program, stage = Program("raft.py", mistakes.source(number)), STAGES[mistake.stage - 1]
+        program, stage = Program("raft.py", mistakes.source(number)), ALL_STAGES[mistake.stage - 1]
         assert any(grader.play(program, stage, seed).broken for seed in grader.seeds_of(stage)), number
     assert len(NUMBERS) >= 30
 
 
 @FEW_OR_ALL
-@pytest.mark.parametrize("numbers", [NUMBERS[first::4] for first in range(4)], ids=str)
+@pytest.mark.parametrize("numbers", [NUMBERS[first::4] for first in range(4)], ids=lambda numbers: numbers[0])
 def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
-    numbers: range, seeds: int | None
+    numbers: list[int], seeds: int | None
 ) -> None:
     stages, lengths = {}, []
     for number in numbers:
@@ -119,7 +119,7 @@ def test_more_heartbeats_do_not_make_up_for_going_back_by_one(heartbeat: int) ->
         assert "has lowered prevLogIndex" in str(broken)
 
 
-@pytest.mark.parametrize("stage", STAGES, ids=lambda stage: stage.name)
+@pytest.mark.parametrize("stage", ALL_STAGES, ids=lambda stage: stage.name)
 def test_a_raft_that_does_nothing_fails(stage: Stage) -> None:
     case = grader.grade(Program("raft.py", read("raft.py.txt")), stage, [1])
     assert case and case.broken and case.broken.promise is promises.PROGRESS

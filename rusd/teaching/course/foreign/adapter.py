@@ -165,6 +165,12 @@ class _Server:
     def on_read(self, read: int) -> None:
         self.make("read", _fields(read=read))
 
+    def on_add(self, server: int) -> None:
+        self.make("add", _fields(member=server))
+
+    def on_remove(self, server: int) -> None:
+        self.make("remove", _fields(member=server))
+
     def make(self, kind: str, fields: str = "") -> Action:
         """Make a call, carry out the actions, and return the last line.  Raises :class:`CodeError`."""
         program = self._program

@@ -15,6 +15,7 @@ import attrs
 
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.loading import Code, CodeError, Program
+from rusd.teaching.course.mistakes import patched
 
 _SHOWN_LINES = 60  # of a compiler's output
 
@@ -41,9 +42,10 @@ class Language:
         texts = {name: self._read(name) for name in (self.file, *self.support)}
         return texts | {self.manifest: self._read(f"{self.manifest}.txt")}
 
-    def solution(self) -> str:
-        """Return a text for :attr:`file` that passes all stages."""
-        return self._read(f"solution{self.suffix}")
+    def solution(self, *, with_members: bool = False) -> str:
+        """Return a text for :attr:`file` that passes seven stages, or ``with_members`` all eight."""
+        text = self._read(f"solution{self.suffix}")
+        return patched(text, self._read("members.diff")) if with_members else text
 
     def _read(self, name: str) -> str:
         return (files(__package__) / self.name / name).read_text(encoding="utf-8")

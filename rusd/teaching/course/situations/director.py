@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from rusd.teaching.course.interface import (
+    LEADERS_MESSAGES,
     AppendEntries,
     AppendEntriesReply,
     InstallSnapshot,
@@ -12,7 +13,7 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
 )
-from rusd.teaching.course.progress import Run
+from rusd.teaching.course.progress import Run, Topic
 from rusd.teaching.course.world import Kind, Machine, Step
 
 MOST_ROUNDS = 12
@@ -122,6 +123,8 @@ class Director:
         """Let a server time out until it leads.  Its first AppendEntries are then on their way."""
         referee = self.world.referee
         before = referee.term
+        if Topic.MEMBERS in self.topics:
+            self._forget_leader(server)
         for attempt in range(tries):
             if attempt == 3:  # the voters may refuse as long as they believe in another leader
                 for other in self.others(server):
@@ -134,6 +137,18 @@ class Director:
                 if self.world.network.in_flight:
                     self.do(Kind.DELIVER)
 
+    def _forget_leader(self, candidate: int) -> None:
+        """Let time pass on the servers that a candidate can reach, because they ignore it until then."""
+        away = self.world.network.disconnected
+        for server in self.servers:
+            is_leading = (server in away) == (candidate in away)
+            for _ in range(MOST_ROUNDS):
+                if is_leading:
+                    self.do(Kind.TIMEOUT, server)
+                    sent = (each.message for each in self.world.network.in_flight if each.sender == server)
+                    is_leading = any(isinstance(each, LEADERS_MESSAGES) for each in sent)
+                    self.do(Kind.LOSE, server)
+
     def spread(self, leader: int) -> None:
         """Let a leader bring the followers that it can reach up to date."""
         for _ in range(2):
@@ -143,15 +158,25 @@ class Director:
 
     def write(self, server: int, count: int = 1) -> None:
         """Give a server commands, and let it send them if it waits for a tick to do so."""
-        self._ask(Kind.WRITE, server, count)
+        self.ask(Kind.WRITE, server, count)
 
     def read(self, server: int) -> None:
         """Ask a server for a read, and let it send its messages if it waits for a tick to do so."""
-        self._ask(Kind.READ, server, 0)
+        self.ask(Kind.READ, server, 0)
 
-    def _ask(self, kind: Kind, server: int, count: int) -> None:
+    def change(self, leader: int, member: int) -> None:
+        """Ask a leader to add a server, or to remove a member, until it has.  It may ignore some requests."""
+        roster = self.world.referee.roster
+        before = roster.members
+        for _ in range(3):
+            if roster.members == before:
+                self.ask(Kind.REMOVE if member in before else Kind.ADD, leader, member)
+                self.spread(leader)
+
+    def ask(self, kind: Kind, server: int, other: int) -> None:
+        """Make a request, and let the server send its messages if it waits for a tick to do so."""
         before = len(self.world.network.in_flight)
-        self.do(kind, server, count)
+        self.do(kind, server, other)
         if len(self.world.network.in_flight) == before:
             self.do(Kind.TIMEOUT, server)
 

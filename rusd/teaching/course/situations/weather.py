@@ -26,6 +26,8 @@ class Weather:
     def blow(self, moves: int = 40) -> None:
         """Make random moves, and perhaps demand progress of a bare majority."""
         self.wander(moves)
+        if self._happens(Topic.MEMBERS, 0.5):
+            self._play.settle(kind=Kind.CHANGE, server=self._random.choice(self._play.servers))
         if self._random.random() < 0.5:
             self._play.settle(*self._minority(), is_idle=self._random.random() < 0.5)
 
@@ -64,6 +66,9 @@ class Weather:
             (Topic.READS, 4, lambda: play.do(Kind.READ, self._leader())),
             (Topic.READS, 2, self._early_read),
             (Topic.READS, 2, self._overlapping_reads),
+            (Topic.MEMBERS, 8, lambda: play.change(self._leader(), choose.choice(play.servers))),
+            (Topic.MEMBERS, 4, self._request),
+            (Topic.MEMBERS, 6, self._unfinished_change),
         ]
         possible = [(weight, move) for topic, weight, move in table if topic in play.topics]
         factors = choose.choice(((1, 1, 4), (0, 1, 4), (0, 0, 1)))
@@ -79,6 +84,8 @@ class Weather:
                     play.do(Kind.RESTART, number)
 
     def _any(self) -> int:
+        if self._happens(Topic.MEMBERS, 0.8):
+            return self._random.choice(sorted(self._play.world.referee.roster.members))
         return self._random.choice(self._play.servers)
 
     def _leader(self) -> int:
@@ -285,3 +292,17 @@ class Weather:
         self._play.elect(leader, tries=2)
         self._play.do(Kind.WRITE, leader, 1)
         self._play.cut_off(leader)
+
+    def _request(self) -> None:
+        """Ask for any change, also for one that changes nothing."""
+        choose = self._random.choice
+        self._play.ask(choose((Kind.ADD, Kind.REMOVE)), self._leader(), choose(self._play.servers))
+
+    def _unfinished_change(self) -> None:
+        """Let a leader try a change with only some of the servers.  Then any server tries to lead."""
+        play, choose, leader = self._play, self._random, self._play.leader
+        play.cut_off(leader, *choose.sample(play.others(leader), choose.randint(0, 2)))
+        play.change(leader, choose.choice(play.servers))
+        if choose.random() < 0.5:
+            play.cut_off(*choose.sample(play.servers, 2))
+        play.elect(self._any(), tries=2)

@@ -1,0 +1,108 @@
+"""Which servers count for a majority.  Before stage 8, all of them do.
+
+The configurations are read from the entries that were sent.  A leader may act on a change that it has not
+sent yet, so a check allows for each change that an operator has asked for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+
+from rusd.teaching.course.interface import Entry, members_of
+from rusd.teaching.course.wording import label, name, names
+
+Members = frozenset[int]
+
+FOUNDERS: Members = frozenset({1, 2, 3})
+"""The first configuration of stage 8."""
+
+FEWEST_MEMBERS = 2
+"""A single member would send nothing, and the grader knows a leader only by its messages."""
+
+
+def is_majority(servers: Set[int], members: Set[int]) -> bool:
+    """Return whether ``servers`` includes more than half of ``members``."""
+    return 2 * len(servers & members) > len(members)
+
+
+class Roster:
+    """``entries`` has each entry that was sent and the term before it, by its index and term."""
+
+    def __init__(
+        self, founders: Members, entries: Mapping[tuple[int, int], tuple[Entry, int | None]]
+    ) -> None:
+        self._founders = founders
+        self._entries = entries
+        self._requests: set[tuple[int, bool]] = set()  # a server, and whether it is to be added
+        self._changes: set[Entry] = set()  # that were sent
+        self.members = founders  # of the latest change that was applied
+
+    def peers(self, server: int) -> list[int]:
+        """Return the peers that a server gets at each start."""
+        return sorted(self._founders - {server}) if server in self._founders else []
+
+    def asked(self, server: int, *, adds: bool) -> None:
+        """Note that an operator asks to add or to remove a server."""
+        self._requests.add((server, adds))
+
+    def _log(self, index: int, term: int | None) -> Iterator[Entry]:
+        """Return an entry and those before it, as far as they were sent."""
+        while term is not None and (index, term) in self._entries:
+            entry, term = self._entries[index, term]
+            index -= 1
+            yield entry
+
+    def of_log(self, index: int, term: int) -> Members | None:
+        """Return the configuration of a log that ends with this entry, unless a part of it was never sent."""
+        if not self._requests:
+            return self._founders
+        for entry in self._log(index, term):
+            if members := members_of(entry.command):
+                return frozenset(members)
+            index -= 1
+        return self._founders if index == 0 else None
+
+    def for_commit(self, entry: Entry) -> list[Members]:
+        """Return the configurations that can have committed the latest applied entry.
+
+        A second change after it would have had to wait for its commit.
+        """
+        if self._requests and not members_of(entry.command):
+            return list(self._with_next([self.members]))
+        return [self.members]
+
+    def for_read(self, members: Members, commit_index: int) -> Iterator[Members]:
+        """Return the configurations that can confirm a read, given the state when the client asked."""
+        later = (frozenset(members_of(each.command)) for each in self._changes if each.index > commit_index)
+        return self._with_next([members, *later])
+
+    def _with_next(self, configurations: Iterable[Members]) -> Iterator[Members]:
+        for members in configurations:
+            yield members
+            for server, adds in sorted(self._requests):
+                if (server in members) != adds and (adds or len(members) > FEWEST_MEMBERS):
+                    yield members ^ {server}
+
+    def change(self, leader: int, entry: Entry, holders: Callable[[Entry], Set[int]]) -> str:
+        """Note a change that was sent, and return why its leader must not have appended it, if so."""
+        if entry in self._changes:
+            return ""
+        self._changes.add(entry)
+        index, term = entry.index - 1, self._entries[entry.index, entry.term][1] or 0
+        before = self.of_log(index, term) if self._requests else self._founders
+        if before is None:
+            return ""
+        text = f"{name(leader)} has appended {label(entry)}"
+        if members_of(entry.command) not in list(self._with_next([before]))[1:]:
+            return (
+                f"{text} to a log whose members are {names(before)}. A change must add or remove one server,"
+                f" as an operator has asked, and leave at least {FEWEST_MEMBERS} members"
+            )
+        for earlier in self._log(index, term):
+            if earlier.term != entry.term:
+                break
+            if is_majority(holders(earlier), before):
+                return ""
+            if members_of(earlier.command):
+                return f"{text}, although its previous change {label(earlier)} is not committed"
+        return f"{text}, although it has committed no entry of its own term"
