@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"runtime"
 	"runtime/debug"
+	protocolSort "sort" // under its own name, it would forbid a function sort in your files
 	"strings"
 	"syscall"
 	"unsafe"
@@ -39,6 +40,25 @@ type Snapshot struct {
 	LastIncludedIndex int    `json:"lastIncludedIndex"`
 	LastIncludedTerm  int    `json:"lastIncludedTerm"`
 	Data              string `json:"data"`
+}
+
+// ConfigurationOf returns the command of an entry that changes the members to these, such as "{1,2,4}" (stage 8).
+func ConfigurationOf(members []int) string {
+	return "{" + strings.Trim(toJSON(protocolSet(members)), "[]") + "}"
+}
+
+// MembersOf returns the sorted members in a command or in a snapshot's Data.  It returns none if the text has no
+// configuration (stage 8).
+func MembersOf(text string) []int {
+	found := protocolConfiguration.FindStringSubmatch(text)
+	if found == nil {
+		return nil
+	}
+	members := make([]int, strings.Count(found[1], ",")+1)
+	for at, number := range strings.Split(found[1], ",") {
+		fmt.Sscanf(number, "%d", &members[at])
+	}
+	return protocolSet(members)
 }
 
 // Message is one of the six structs below, whose field Extra is free for your own use.  You can also send
@@ -148,12 +168,26 @@ func (h *Host) Answer(read int) { writeAction(`"answer","read":%d`, read) }
 type protocolCall struct {
 	Call, Command            string
 	Server, Me, Sender, Read int
-	Ticks, Version           int
+	Ticks, Version, Member   int
 	Peers                    []int
 	Seed                     int64
 	Disk, Message            json.RawMessage
 	Snapshot                 Snapshot
 	Show                     bool
+}
+
+var protocolConfiguration = regexp.MustCompile(`^\{([0-9]{1,9}(?:,[0-9]{1,9})*)\}`)
+
+// protocolSet returns a sorted copy without duplicates.
+func protocolSet(numbers []int) []int {
+	set, seen := []int{}, map[int]bool{}
+	for _, number := range numbers {
+		if !seen[number] {
+			set, seen[number] = append(set, number), true
+		}
+	}
+	protocolSort.Ints(set)
+	return set
 }
 
 // merged returns the latest value of each name.  Save leaves this for later, because few servers load twice.
@@ -291,6 +325,18 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 		raft.OnSnapshot(call.Snapshot)
 	case "read":
 		raft.OnRead(call.Read)
+	case "add": // a Raft for stages 1 to 7 must compile without these two methods
+		adder, ok := any(raft).(interface{ OnAdd(int) })
+		if !ok {
+			return protocolLacks("OnAdd")
+		}
+		adder.OnAdd(call.Member)
+	case "remove":
+		remover, ok := any(raft).(interface{ OnRemove(int) })
+		if !ok {
+			return protocolLacks("OnRemove")
+		}
+		remover.OnRemove(call.Member)
 	}
 	if call.Show {
 		if state, err := json.Marshal(raft); err == nil {
@@ -298,6 +344,11 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 		}
 	}
 	return end
+}
+
+// protocolLacks returns the field of the action "done" that reports a missing method.
+func protocolLacks(method string) string {
+	return `,"error":` + toJSON("stage 8 needs a method that your Raft lacks: `func (r *Raft) "+method+"(server int)`")
 }
 
 // protocolProblem returns text with its place, and below it the calls in your files, the innermost one last.

@@ -64,3 +64,13 @@ func (r *Raft) OnSnapshot(snapshot Snapshot) {
 func (r *Raft) OnRead(read int) {
 	// Stage 7
 }
+
+// OnAdd is called when an operator wants to add a server to the cluster.
+func (r *Raft) OnAdd(server int) {
+	// Stage 8
+}
+
+// OnRemove is called when an operator wants to remove a server from the cluster.
+func (r *Raft) OnRemove(server int) {
+	// Stage 8
+}

@@ -39,6 +39,18 @@ pub struct Snapshot {
     pub data: String,
 }
 
+/// Returns the command of an entry that changes the members to these, such as `{1,2,4}` (stage 8).
+pub fn configuration_of(members: &[usize]) -> String {
+    let numbers: Vec<String> = sorted_set(members.to_vec()).iter().map(usize::to_string).collect();
+    format!("{{{}}}", numbers.join(","))
+}
+
+/// Returns the sorted members in `&entry.command` or `&snapshot.data`.  It returns none if the text has no
+/// configuration (stage 8).
+pub fn members_of(text: &(impl CommandOrData + ?Sized)) -> Vec<usize> {
+    parse_configuration(text.text_or_empty()).map(sorted_set).unwrap_or_default()
+}
+
 /// The persistent state of figure 2, and the snapshot of stage 6.
 #[derive(Clone, Debug, Default)]
 pub struct Persistent {
@@ -208,6 +220,41 @@ impl Host {
 
 // -- The protocol ---------------------------------------------------------------------------------------
 
+/// The types that `members_of` takes.
+pub trait CommandOrData {
+    fn text_or_empty(&self) -> &str;
+}
+
+impl CommandOrData for str {
+    fn text_or_empty(&self) -> &str {
+        self
+    }
+}
+
+impl CommandOrData for String {
+    fn text_or_empty(&self) -> &str {
+        self
+    }
+}
+
+impl CommandOrData for Option<String> {
+    fn text_or_empty(&self) -> &str {
+        self.as_deref().unwrap_or_default()
+    }
+}
+
+fn parse_configuration(text: &str) -> Option<Vec<usize>> {
+    let (numbers, _) = text.strip_prefix('{')?.split_once('}')?;
+    let is_plain = |number: &str| number.len() <= 9 && !number.starts_with('+');
+    numbers.split(',').map(|number| number.parse().ok().filter(|_| is_plain(number))).collect()
+}
+
+fn sorted_set(mut numbers: Vec<usize>) -> Vec<usize> {
+    numbers.sort();
+    numbers.dedup();
+    numbers
+}
+
 trait Wire {
     fn encode(&self) -> Json;
     fn decode(json: &Json) -> Self;
@@ -343,6 +390,25 @@ fn flush() {
     OUTPUT.with(|output| output.borrow_mut().flush()).expect("the grader reads");
 }
 
+/// Lets a Raft for stages 1 to 7 compile without these methods.  Rust prefers the Raft's own, if they are `pub`.
+trait WithoutStage8 {
+    fn on_add(&self, _: usize) {
+        report_missing_method("on_add")
+    }
+    fn on_remove(&self, _: usize) {
+        report_missing_method("on_remove")
+    }
+}
+
+impl WithoutStage8 for Raft {}
+
+/// Ends the call with an error.  `panic!` would name a line of this file as its place.
+fn report_missing_method(name: &str) -> ! {
+    let problem = format!("stage 8 needs a method that your Raft lacks: `pub fn {name}(&mut self, server: usize)`");
+    PANIC.with(|text| text.replace(problem));
+    panic::resume_unwind(Box::new(()))
+}
+
 fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
     let (kind, server) = (call["call"].text().unwrap_or_default(), call["server"].number());
     if kind == "start" {
@@ -364,6 +430,8 @@ fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
         "command" => raft.on_command(Wire::decode(&call["command"])),
         "snapshot" => raft.on_snapshot(Wire::decode(&call["snapshot"])),
         "read" => raft.on_read(call["read"].number()),
+        "add" => raft.on_add(call["member"].number()),
+        "remove" => raft.on_remove(call["member"].number()),
         _ => {}
     }
     if call["show"].is_true() {

@@ -70,6 +70,16 @@ impl Raft {
         // Stage 7
     }
 
+    /// An operator wants to add a server to the cluster.
+    pub fn on_add(&mut self, server: usize) {
+        // Stage 8
+    }
+
+    /// An operator wants to remove a server from the cluster.
+    pub fn on_remove(&mut self, server: usize) {
+        // Stage 8
+    }
+
     /// Returns what the pictures show.
     pub fn view(&self) -> View<'_> {
         let Raft { state, next_index, match_index, .. } = self;
