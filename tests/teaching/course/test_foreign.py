@@ -15,14 +15,14 @@ from pathlib import Path
 
 import pytest
 
-from rusd.teaching.course import grader, mistakes, promises, story
+from rusd.teaching.course import configuration_of, grader, members_of, mistakes, promises, story
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.encoding import Encoding
 from rusd.teaching.course.foreign.languages import LANGUAGES, opened
 from rusd.teaching.course.foreign.process import Limits
 from rusd.teaching.course.interface import AppendEntries, AppendEntriesReply, Entry, RequestVoteReply, copied
 from rusd.teaching.course.loading import Program
-from rusd.teaching.course.stages import ALL_STAGES, STAGES, read
+from rusd.teaching.course.stages import ALL_STAGES, EXTRA_STAGE, STAGES, read
 from rusd.teaching.course.world import Kind, Step, Witness, World
 from rusd.teaching.learn.terminal import Painter
 from tests.support.tools import program as installed
@@ -391,6 +391,68 @@ def test_a_solution_passes(course: Course, language: str, seeds: str, monkeypatc
     Path(name).write_text(course(f"solution --language {language}")[1], encoding="utf-8")
     status, output = course(f"check {name} {seeds}")
     assert (status, output.count("✓ Stage")) == (0, 7), output
+
+
+@COMPILED
+@pytest.mark.parametrize(
+    "is_whole", [pytest.param(False, marks=pytest.mark.full), pytest.param(True, marks=pytest.mark.long)]
+)
+def test_a_solution_with_members_passes(course: Course, language: str, is_whole: bool, monkeypatch) -> None:
+    file = start(course, language, monkeypatch)
+    file.write_text(course(f"solution --language {language} --stage 8")[1], encoding="utf-8")
+    with opened("mine") as program:
+        for stage in ALL_STAGES if is_whole else [EXTRA_STAGE]:
+            seeds = grader.seeds_of(stage) if is_whole else [*stage.situations, 1, 2]
+            assert grader.grade(program, stage, seeds) is None, stage.name
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_the_changes_of_stage_8_fit_the_solution(language: str) -> None:
+    assert "Members (chapter 4" in LANGUAGES[language].solution(with_members=True)
+
+
+@pytest.mark.full
+@COMPILED
+def test_a_raft_without_stage_8_is_told_the_method_it_lacks(
+    course: Course, language: str, monkeypatch
+) -> None:
+    start(course, language, monkeypatch).write_text(LANGUAGES[language].solution(), encoding="utf-8")
+    add, remove = {"go": ("OnAdd(", "OnRemove("), "rust": ("on_add(", "on_remove(")}[language]
+    with opened("mine") as program:
+        assert isinstance(program, Foreign)
+        said = str(grader.play(program, EXTRA_STAGE, "new-servers").broken)
+        assert "stage 8 needs a method that your Raft lacks" in said and add in said
+        end = program.ask('{"call":"remove","server":1,"member":2}', 1).end
+        assert end and remove in end["error"]
+
+
+@pytest.mark.full
+@COMPILED
+def test_a_configuration_is_read_and_written_as_in_python(course: Course, language: str, monkeypatch) -> None:
+    file = start(course, language, monkeypatch)
+    code = {
+        "go": "r.host.Restore(Snapshot{Data: ConfigurationOf(append(MembersOf(command), 2))})",
+        "rust": "let data = configuration_of(&[members_of(&command), vec![2]].concat());"
+        " self.host.restore(&Snapshot { data, ..Default::default() });",
+    }
+    echo = mistakes.edited(file.read_text(encoding="utf-8"), {"// Stage 2": code[language]})
+    file.write_text(echo, encoding="utf-8")
+    with opened("mine") as program:
+        assert isinstance(program, Foreign)
+        program.ask('{"call":"start","server":1,"me":1,"peers":[],"disk":{},"seed":1}', 1)
+        for text in (
+            "{1,2,4}",
+            "{10,3,3,09} {5}",
+            "x{1}",
+            "{}",
+            "{1,}",
+            "{1, 3}",
+            "{+1}",
+            "{1",
+            "{1234567890}",
+        ):
+            (action,) = program.ask(f'{{"call":"command","server":1,"command":"{text}"}}', 1).actions
+            assert action["snapshot"]["data"] == configuration_of(members_of(text) | {2}), text
 
 
 @pytest.mark.parametrize("verb", ["check", "serve"])
