@@ -28,7 +28,7 @@ from rusd.teaching.course.interface import (
     copied,
 )
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
-from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, Broken
+from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, UP_TO_DATE, Broken
 from rusd.teaching.course.roster import Members, Roster, is_majority
 from rusd.teaching.course.wording import describe, label, name, names, position
 
@@ -109,6 +109,7 @@ class Auditor:
         self._work = 0
         self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
         self._votes: dict[tuple[int, int], int] = {}  # the candidate, by voter and term
+        self._candidates: dict[tuple[int, int], tuple[int, int]] = {}  # the last entry, by server and term
         self._last_votes: dict[int, tuple[int, int]] = {}  # term and candidate, by voter
         self._confirmed: dict[int, _Request] = {}  # the longest log of the latest term, by its follower
         self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
@@ -145,8 +146,13 @@ class Auditor:
                 self._leaders_logs[message.term, message.prevLogIndex] = message.prevLogTerm
                 for entry in message.entries:
                     self._leaders_logs[message.term, entry.index] = entry.term
+        elif isinstance(message, RequestVote):
+            if type(message.lastLogTerm) is type(message.lastLogIndex) is int:
+                last, key = (message.lastLogTerm, message.lastLogIndex), (server, message.term)
+                self._candidates[key] = max(last, self._candidates.get(key, last))
         elif isinstance(message, RequestVoteReply):
             if message.voteGranted:
+                self._compare_logs(server, receiver, message.term)
                 self._voted(server, disk, message.term, receiver)
         elif request := self._claim(server, receiver, message):
             self._confirmations[server][request.last] = request.term
@@ -155,12 +161,29 @@ class Auditor:
                 self._confirmed[server] = request
             if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat confirms it again
                 self._note(self._keeps_entry, server, disk, request)
-            if (key := (server, request.term, request.reply)) not in self._followed:
-                self._followed.add(key)
+            if (followed := (server, request.term, request.reply)) not in self._followed:
+                self._followed.add(followed)
                 if candidate := self._votes.get((server, request.term)):  # following must not undo the vote
                     self._note(self._keeps_vote, server, disk, request.term, candidate)
                 elif request.term > 1:
                     self._note(self._keeps_term, server, disk, request)
+
+    def _compare_logs(self, voter: int, candidate: int, term: int) -> None:
+        """Check a vote against the entries that its voter confirmed in earlier terms, and must keep."""
+        kept = [
+            last
+            for last, then in self._confirmations[voter].items()
+            if self._is_safe(last, then) and then < term
+        ]
+        if (request := self._confirmed.get(voter)) and request.term == self._requests[voter].term < term:
+            kept.append(request.last)
+        if kept and (theirs := self._candidates.get((candidate, term), max(kept))) < max(kept):
+            text = f"{name(voter)} votes for {name(candidate)}, whose log ends with {position(*theirs)}"
+            raise Broken(UP_TO_DATE, f"{text}, although it has stored the entry {position(*max(kept))}")
+
+    def _is_safe(self, last: tuple[int, int], term: int) -> bool:
+        """Return whether an entry was committed by this term, so that no later leader can replace it."""
+        return self._commit_terms.get(last, _FAR) <= term
 
     def _claim(self, server: int, receiver: int, message: object) -> _Request | None:
         """Return what a reply confirms, also if that is more than the latest request has brought."""
@@ -185,9 +208,8 @@ class Auditor:
         """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
         if vote := self._last_votes.get(server):
             self._note(self._keeps_vote, server, disk, *vote)
-        # No leader from the term of its commit on can ask the server to drop an entry.
         confirmed = self._confirmations[server].items()
-        if safe := [last for last, term in confirmed if self._commit_terms.get(last, _FAR) <= term]:
+        if safe := [last for last, term in confirmed if self._is_safe(last, term)]:
             self._note(self._keeps_committed, server, disk, max(safe))
         if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
             self._note(self._keeps_entry, server, disk, request, "has confirmed")

@@ -284,7 +284,7 @@ class Run:
         """Tell from the messages of this tick which server leads."""
         self._quiet += 1
         members = self.world.referee.roster.members
-        for sender, _, message, _, _ in self.world.network.in_flight:
+        for sender, receiver, message, _, _ in self.world.network.in_flight:
             if sender in away:
                 continue
             if isinstance(message, LEADERS_MESSAGES):
@@ -301,9 +301,9 @@ class Run:
                 if isinstance(message, RequestVote) and sender in members:
                     self._quiet, self._rival = 0, f": the elections have reached term {message.term}"
                     self._note_haste(sender, tick)
-                elif isinstance(message, RequestVote):
+                elif isinstance(message, RequestVoteReply) and receiver not in members and not self._cause:
                     self._cause = (
-                        f". {name(sender)} is no member, but asks for votes, so see §4.2.3 of the thesis"
+                        f". {name(sender)} answers a RequestVote of {name(receiver)}, which is no member"
                     )
 
     def _note_haste(self, candidate: int, tick: int) -> None:

@@ -44,6 +44,11 @@ MAJORITY = Promise(
     "§5.2",
     "A candidate wins with the votes of a majority, all for the same term.",
 )
+UP_TO_DATE = Promise(
+    "The election restriction",
+    "§5.4.1",
+    "A server votes only for a log that is at least as up to date as its own.",
+)
 LOG_MATCHING = Promise(
     "Log Matching", "figure 3", "Logs that have an entry of the same index and term are identical up to it."
 )
@@ -316,6 +321,8 @@ class Referee:
             self._last_command = entry
             self.commands[command] = entry.index
         elif is_change:
+            if problem := self.roster.follows(entry, self.roster.members):
+                raise Broken(ONE_CHANGE, problem)
             self.roster.members = frozenset(members_of(entry.command))
         holders = self._holders[entry.index, entry.term] | {server}
         if not any(is_majority(holders, members) for members in self.roster.for_commit(entry)):

@@ -6,7 +6,7 @@ sent yet, so a check allows for each change that an operator has asked for.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Set
 
 from rusd.teaching.course.interface import Entry, members_of
 from rusd.teaching.course.wording import label, name, names
@@ -34,7 +34,7 @@ class Roster:
         self._founders = founders
         self._entries = entries
         self._requests: set[tuple[int, bool]] = set()  # a server, and whether it is to be added
-        self._changes: set[Entry] = set()  # that were sent
+        self._changes: dict[Entry, bool] = {}  # those that were sent, and whether each was checked
         self.members = founders  # of the latest change that was applied
 
     def peers(self, server: int) -> list[int]:
@@ -68,36 +68,42 @@ class Roster:
         A second change after it would have had to wait for its commit.
         """
         if self._requests and not members_of(entry.command):
-            return list(self._with_next([self.members]))
+            return [self.members, *self._next(self.members)]
         return [self.members]
 
     def for_read(self, members: Members, commit_index: int) -> Iterator[Members]:
         """Return the configurations that can confirm a read, given the state when the client asked."""
         later = (frozenset(members_of(each.command)) for each in self._changes if each.index > commit_index)
-        return self._with_next([members, *later])
+        for each in (members, *later):
+            yield each
+            yield from self._next(each)
 
-    def _with_next(self, configurations: Iterable[Members]) -> Iterator[Members]:
-        for members in configurations:
-            yield members
-            for server, adds in sorted(self._requests):
-                if (server in members) != adds and (adds or len(members) > FEWEST_MEMBERS):
-                    yield members ^ {server}
+    def _next(self, members: Members) -> Iterator[Members]:
+        for server, adds in self._requests:
+            if (server in members) != adds and (adds or len(members) > FEWEST_MEMBERS):
+                yield members ^ {server}
+
+    def follows(self, entry: Entry, before: Members) -> str:
+        """Return why a change must not follow the configuration ``before``, if so."""
+        if frozenset(members_of(entry.command)) in self._next(before):
+            return ""
+        return (
+            f"the change {label(entry)} follows a configuration of {names(before)}. A change must add or"
+            f" remove one server, as an operator has asked, and leave at least {FEWEST_MEMBERS} members"
+        )
 
     def change(self, leader: int, entry: Entry, holders: Callable[[Entry], Set[int]]) -> str:
         """Note a change that was sent, and return why its leader must not have appended it, if so."""
-        if entry in self._changes:
+        if self._changes.setdefault(entry, False):
             return ""
-        self._changes.add(entry)
         index, term = entry.index - 1, self._entries[entry.index, entry.term][1] or 0
-        before = self.of_log(index, term) if self._requests else self._founders
+        before = self.of_log(index, term)
         if before is None:
             return ""
+        self._changes[entry] = True
+        if problem := self.follows(entry, before):
+            return problem
         text = f"{name(leader)} has appended {label(entry)}"
-        if members_of(entry.command) not in list(self._with_next([before]))[1:]:
-            return (
-                f"{text} to a log whose members are {names(before)}. A change must add or remove one server,"
-                f" as an operator has asked, and leave at least {FEWEST_MEMBERS} members"
-            )
         for earlier in self._log(index, term):
             if earlier.term != entry.term:
                 break

@@ -503,6 +503,9 @@ def _arrivals(scene: Scene, age: str = "") -> str:
 
 def _calm_title(scene: Scene) -> str:
     away = scene.step.group if scene.step else ()
+    if scene.step and scene.step.kind is Kind.CHANGE:
+        member = name(scene.step.server)
+        return f"There are no faults from here on, and an operator wants to add or remove {member}."
     if away:
         return f"The network cuts {names(away)} off.  The others have no faults, and time passes."
     return "There are no faults from here on, and time passes on all servers."

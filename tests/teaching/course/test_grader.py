@@ -139,7 +139,11 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
 @pytest.mark.parametrize(
     ("old", "new", "said"),
     [
-        ("for peer in self.peers:\n            self.host.send(peer,", "self.host.send(self.me,", "its peers"),
+        (
+            "for peer in self.peers:\n            self.host.send(peer,",
+            "self.host.send(self.me,",
+            "another server",
+        ),
         ("prevLogTerm=self.term_at(previous)", "prevLogTerm=None", "prevLogTerm must be an int, not None"),
         ("self.log[previous - self.base :]", "None", "entries must be a list"),
         ("self.log[previous - self.base :]", "[(1, 'x')]", "must be an Entry"),
