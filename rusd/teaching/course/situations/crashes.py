@@ -15,25 +15,6 @@ def forgotten_vote(play: Director) -> None:
     play.spread(2)
 
 
-def _crash_in_save(play: Director, server: int, save: int, sender: int) -> None:
-    play.do(Kind.FAIL_SAVE, server, save)
-    play.do(Kind.DELIVER, sender, server)
-    play.do(Kind.RESTART, server)
-    play.do(Kind.FAIL_SAVE, server, 0)
-
-
-def vote_and_sync(save: int) -> Situation:
-    """Return the situation in which a voter crashes in its first or second save."""
-
-    def situation(play: Director) -> None:
-        play.campaign(1)
-        play.campaign(2)
-        _crash_in_save(play, 3, save, sender=1)
-        play.spread(2)
-
-    return situation
-
-
 def forgotten_candidacy(play: Director) -> None:
     """A leader restarts, and a rival asks for its vote in the same term."""
     play.campaign(2)
@@ -47,7 +28,7 @@ def forgotten_candidacy(play: Director) -> None:
     play.spread(2)
 
 
-def forgotten_entry(survivor: int, *, in_save: bool = False) -> Situation:
+def forgotten_entry(survivor: int) -> Situation:
     """Return the situation in which one of the two servers with a committed entry restarts, and must lead."""
 
     def situation(play: Director) -> None:
@@ -55,8 +36,6 @@ def forgotten_entry(survivor: int, *, in_save: bool = False) -> Situation:
         play.flush()
         play.cut_off(3)
         play.write(1)
-        if in_save:
-            _crash_in_save(play, 2, 1, sender=1)
         play.flush()
         play.reboot(survivor)
         play.cut_off(3 - survivor)
