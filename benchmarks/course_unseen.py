@@ -1,4 +1,4 @@
-"""Count how many of 30 mistakes of design `rusd course check` catches.
+"""Count how many of 60 mistakes of design `rusd course check` catches.
 
 usage: python -m benchmarks.course_unseen [--thorough]
 
