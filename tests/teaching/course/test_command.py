@@ -302,7 +302,8 @@ def test_a_raft_that_depends_on_the_outside_is_told_so(course: Course) -> None:
     ("line", "said"),
     [
         ("check missing.py", "cannot read missing.py"),
-        ("check raft.py --stage 8", "there is no stage '8'"),
+        ("check raft.py --stage 9", "there is no stage '9'"),
+        ("solution --mistake 3 --stage 8", "leave out --stage"),
         ("check raft.py --stage 1 --seed figure-8", "split-vote"),
         ("check raft.py --page raft.py", "would overwrite"),
         ("check raft.py --page no/story.html", "no/story.html"),
