@@ -44,6 +44,16 @@ class Audit(Enum):
     NEVER = auto()
     EACH_PROMISE = auto()
     EACH_SAVE = auto()  # also after each later save, which must not undo a promise
+    MINORITY = auto()  # the same, but only for the first servers, which are one short of a majority
+
+    @property
+    def sees_saves(self) -> bool:
+        """Whether copies are started after saves too."""
+        return self in {Audit.EACH_SAVE, Audit.MINORITY}
+
+    def servers(self, size: int) -> range:
+        """Return the servers whose promises are tested."""
+        return range(1, (size // 2 if self is Audit.MINORITY else size) + 1)
 
 
 class _Request(NamedTuple):
@@ -88,7 +98,6 @@ class Auditor:
     """Notes the promises of one call of the learner's code, and checks them when the call has returned.
 
     ``create`` is the learner's class.  ``lines`` returns the learner's lines that are running.
-    ``sees_saves`` says whether the caller calls :meth:`saved`.
     """
 
     def __init__(
@@ -98,13 +107,15 @@ class Auditor:
         roster: Roster,
         lines: Callable[[], list[str]],
         *,
-        sees_saves: bool,
+        audit: Audit,
+        size: int,
     ) -> None:
         self._program = program
         self._create = create
         self._roster = roster
         self._lines = lines
-        self._sees_saves = sees_saves
+        self._audited = audit.servers(size)
+        self._sees_saves = audit.sees_saves
         self.waiting: list[tuple[Callable[[], None], list[str]]] = []  # each check with the learner's lines
         self._work = 0
         self._requests: dict[int, _Request] = {}  # the latest of the highest term, by its receiver
@@ -153,6 +164,8 @@ class Auditor:
         elif isinstance(message, RequestVoteReply):
             if message.voteGranted:
                 self._compare_logs(server, receiver, message.term)
+                if message.term > 1 and (server, message.term) not in self._votes:
+                    self._note(self._keeps_term, server, disk, message.term, receiver, "votes for")
                 self._voted(server, disk, message.term, receiver)
         elif request := self._claim(server, receiver, message):
             self._confirmations[server][request.last] = request.term
@@ -166,7 +179,9 @@ class Auditor:
                 if candidate := self._votes.get((server, request.term)):  # following must not undo the vote
                     self._note(self._keeps_vote, server, disk, request.term, candidate)
                 elif request.term > 1:
-                    self._note(self._keeps_term, server, disk, request)
+                    self._note(
+                        self._keeps_term, server, disk, request.term, request.leader, "confirms entries to"
+                    )
 
     def _compare_logs(self, voter: int, candidate: int, term: int) -> None:
         """Check a vote against the entries that its voter confirmed in earlier terms, and must keep."""
@@ -206,12 +221,16 @@ class Auditor:
 
     def saved(self, server: int, disk: Disk) -> None:
         """Note a new disk, which must keep the latest promises.  Only a later leader may replace entries."""
-        if vote := self._last_votes.get(server):
+        if not self._sees_saves or server not in self._audited:
+            return
+        vote, request = self._last_votes.get(server), self._confirmed.get(server)
+        # With an entry of the vote's term, the copy would refuse any rival anyway.
+        if vote and not (request and request.last[0] >= vote[0]):
             self._note(self._keeps_vote, server, disk, *vote)
         confirmed = self._confirmations[server].items()
         if safe := [last for last, term in confirmed if self._is_safe(last, term)]:
             self._note(self._keeps_committed, server, disk, max(safe))
-        if (request := self._confirmed.get(server)) and request.term == self._requests[server].term:
+        if request and request.term == self._requests[server].term:
             self._note(self._keeps_entry, server, disk, request, "has confirmed")
 
     def committed(
@@ -222,7 +241,8 @@ class Auditor:
             self._commit_terms[entry.term, entry.index] = term
             if self._sees_saves and self._votes.get((server, entry.term)) == server:
                 self._note(self._counts_own_copy, server, disks[server], (entry.term, entry.index))
-        self._note(self._is_durable, server, entry, disks, self._roster.for_commit(entry), is_figure_8)
+        check = partial(self._is_durable, server, entry, disks, self._roster.for_commit(entry), is_figure_8)
+        self.waiting.append((check, self._lines()))
 
     def check(self) -> int:
         """Check all that was noted, and return the work in calls.  Raises :class:`Broken`."""
@@ -241,8 +261,9 @@ class Auditor:
             self._last_votes[server] = term, candidate
             self._note(self._keeps_vote, server, disk, term, candidate)
 
-    def _note(self, check: Callable[..., None], *arguments: Any) -> None:
-        self.waiting.append((partial(check, *arguments), self._lines()))
+    def _note(self, check: Callable[..., None], server: int, *arguments: Any) -> None:
+        if server in self._audited:
+            self.waiting.append((partial(check, server, *arguments), self._lines()))
 
     # -- the promises ------------------------------------------------------------------------
 
@@ -255,13 +276,11 @@ class Auditor:
             text = f"{name(server)} {act} term {term}, but a copy that starts from its disk"
             raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in this term")
 
-    def _keeps_term(self, server: int, disk: Disk, request: _Request) -> None:
-        old = self._other(server, request.leader)
-        if self._accepts(server, disk, old, AppendEntries(request.term - 1, old, 0, 0, [], 0)):
-            text = f"{name(server)} confirms entries to the leader of term {request.term}, but a copy"
-            raise Broken(
-                SAVE_FIRST, f"{text} that starts from its disk follows one of term {request.term - 1}"
-            )
+    def _keeps_term(self, server: int, disk: Disk, term: int, receiver: int, act: str) -> None:
+        old = self._other(server, receiver)
+        if self._accepts(server, disk, old, AppendEntries(term - 1, old, 0, 0, [], 0)):
+            text = f"{name(server)} {act} {name(receiver)} in term {term}, but a copy that starts from"
+            raise Broken(SAVE_FIRST, f"{text} its disk follows a leader of term {term - 1}")
 
     def _keeps_entry(self, server: int, disk: Disk, request: _Request, act: str = "confirms") -> None:
         if self._lacks(server, disk, request.last):

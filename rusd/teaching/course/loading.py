@@ -63,6 +63,8 @@ class Code(ABC):
     """Whether a server has ``on_ticks(most)``, which may let several ticks pass, and returns their number."""
     is_slow = False
     """Whether a call has run into a limit of real time or of output, so that no run should be repeated."""
+    can_be_forked = True
+    """Whether several processes may run the code at once."""
 
     @abstractmethod
     def load(self, seed: int | str) -> Callable[[int, list[int], Host], Any]:
@@ -83,6 +85,15 @@ class Code(ABC):
     def impatient(self) -> Code:
         """Return the same code with less time for a call, if that is counted."""
         return self
+
+    def forked(self) -> None:  # noqa: B027 - only a program in another language has a process
+        """Let go of what belongs to the parent of this process."""
+
+    def start(self) -> None:  # noqa: B027
+        """Start the code's own process, unless it runs.  Raises :class:`CodeError` from an ``OSError``."""
+
+    def close(self) -> None:  # noqa: B027
+        """End the code's own process, if it has one."""
 
 
 class _Endless(BaseException):

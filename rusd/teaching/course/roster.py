@@ -67,7 +67,7 @@ class Roster:
 
         A second change after it would have had to wait for its commit.
         """
-        if self._requests and not members_of(entry.command):
+        if not members_of(entry.command):
             return [self.members, *self._next(self.members)]
         return [self.members]
 

@@ -21,6 +21,7 @@ from rusd.teaching.course.world import Kind, Step
 
 _MOST_MOVES = 50  # in one run
 _LONGEST_PATH = 250  # in steps; a state that lies further away costs too much to get back to
+_MOST_MAIL = 24  # earlier messages to one server
 _MOST_SAVES = 3  # of one server in one move, each of which gets a crash
 
 
@@ -61,39 +62,44 @@ class Search:
         self._runs += 1
         play = Director(run)
         latest: dict[int, Hashable] = {}  # the last move on each server, and what the server did in it
-        moves = self._random.randint(0, _MOST_MOVES)
-        if self._scripts:
-            self._scripts.pop()(play)
-            self._prepare(play)
-            self._choose(run, view, latest)  # only to keep the moves from here
-            moves = 0
-        elif self._runs % 3 and (left := self._next_left()):
-            path, move, looks = left
-            for step in path:
-                run.do(step)
-            for machine in run.world.machines.values():
-                machine.unanswered = None  # the path has had its ticks
-            self._make(run, view, play, (move, looks), latest)
-            if move.crash:  # what the server has found on its disk shows best when it leads
-                moves = self._random.randint(0, 3)
-                play.cut_off()
-                play.spread(play.leader)
-                play.elect(move.crash[0])
-                play.commit(play.leader)
-        else:
-            Weather(run, f"search {self._runs}").wander(self._random.randint(0, 8))
-            self._prepare(play)
+        moves = self._begin(run, view, play, latest)
         for _ in range(moves):
             chosen = self._choose(run, view, latest)
             if chosen is None:
                 break
             self._make(run, view, play, chosen, latest)
-        view.is_paused = True
         if moves == 0 or self._random.random() < 0.3:
             _deliver_all(play, view)
         # Without the leader, the others must show what they have kept.
         away = [play.leader] if self._random.random() < 0.5 else []
         play.settle(*away, is_idle=self._random.random() < 0.5)
+
+    def _begin(self, run: Run, view: View, play: Director, latest: dict[int, Hashable]) -> int:
+        """Play a script, a move that was left for later, or random steps.  Return how many moves follow."""
+        moves = self._random.randint(0, _MOST_MOVES)
+        if self._scripts:
+            self._scripts.pop()(play)
+            self._prepare(play)
+            self._choose(run, view, latest)  # only to keep the moves from here
+            return 0
+        if not (self._runs % 3 and (left := self._next_left())):
+            Weather(run, f"search {self._runs}").wander(self._random.randint(0, 8))
+            self._prepare(play)
+            return moves
+        path, move, looks = left
+        for step in path:
+            run.do(step)
+        for machine in run.world.machines.values():
+            machine.unanswered = None  # the path has had its ticks
+        self._make(run, view, play, (move, looks), latest)
+        if not move.crash:
+            return moves
+        # What the server has found on its disk shows best when it leads.
+        play.cut_off()
+        play.spread(play.leader)
+        play.elect(move.crash[0])
+        play.commit(play.leader)
+        return self._random.randint(0, 3)
 
     def _prepare(self, play: Director) -> None:
         for server, machine in play.world.machines.items():
@@ -177,7 +183,7 @@ def _moves(run: Run, view: View, look: dict[int, Hashable], receiver: int) -> It
     """Return the moves that are possible now, each with its roughest description."""
     world, topics = run.world, run.topics
     servers, members = list(view.servers), world.referee.roster.members
-    for letter, place in view.servers[receiver].mail.values():
+    for letter, place in view.mail(world, receiver)[-_MOST_MAIL:]:
         yield Move("deliver", receiver, (letter.sender, *place)), view.news(world, letter)
     for server, guess in view.servers.items():
         machine = world.machines[server]
@@ -219,9 +225,8 @@ def _deliver_all(play: Director, view: View) -> None:
 
     An old message often changes nothing that can be seen.  In this way, each one follows each other one.
     """
-    play.cut_off()
-    for server, guess in view.servers.items():
-        mail = sorted((place, letter.sender) for letter, place in guess.mail.values())
+    for server in play.servers:
+        mail = sorted((place, letter.sender) for letter, place in view.mail(play.world, server)[-_MOST_MAIL:])
         for place, sender in [*mail, *reversed(mail)]:
             play.do(Kind.AGAIN, sender, server, place)
 
@@ -233,8 +238,6 @@ def _perform(play: Director, move: Move) -> None:
         play.do(Kind.FAIL_SAVE, *crash)
     match name:
         case "deliver":
-            if play.world.network.disconnected:
-                play.cut_off()
             play.do(Kind.AGAIN, group[0], server, group[1:])
         case "time out":
             play.do(Kind.TIMEOUT, server)

@@ -31,10 +31,11 @@ FEW_OR_ALL = pytest.mark.parametrize("seeds", [pytest.param(2, marks=pytest.mark
 
 
 def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> grader.Case | None:
-    """Grade with the situations and so many seeds of each stage, or with all."""
+    """Grade with the situations and so many seeds and absences of each stage, or with all runs."""
     program = Program("raft.py", source)
     for stage in ALL_STAGES[:stages]:
         runs = grader.seeds_of(stage)[: seeds and len(stage.situations) + seeds]
+        runs += [f"absence-{stage.number * 10 + number}" for number in range(min(seeds or 0, stage.absences))]
         if case := grader.grade(program, stage, runs):
             return case
     return None
@@ -183,7 +184,7 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
             "has voted for S\\d in term .* copy .* in this term",
         ),
         (mistakes.MISTAKES[24].edits, promises.SAVE_FIRST, "acts as the leader of term .* copy"),
-        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* follows one of term"),
+        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* follows a leader of term"),
         (mistakes.MISTAKES[23].edits, promises.COMMITMENT, "not on a majority of the disks"),
         (
             {

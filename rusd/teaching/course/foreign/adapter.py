@@ -76,7 +76,6 @@ class Foreign(Code):
         return {name: self.encoding.readable(saved.value) for name, saved in disk.items()}
 
     def start(self) -> None:
-        """Start the process, unless it runs.  Raises :class:`CodeError`, whose cause is an ``OSError``."""
         if self._process is None or not self._process.is_running:
             try:
                 self._process = self._start_process()
@@ -85,8 +84,10 @@ class Foreign(Code):
             self.starts += 1
             self.turns += _RESTART_TURNS
 
+    def forked(self) -> None:
+        self._process = None
+
     def close(self) -> None:
-        """End the process."""
         if self._process is not None:
             self._process.close()
 

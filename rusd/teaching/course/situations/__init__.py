@@ -1,11 +1,12 @@
-"""The runs of the course: scripted situations by topic, and random ones in ``weather``.
+"""The runs of the course: scripted situations by topic, and random ones in ``weather`` and ``absence``.
 
 A script is an adversary, not a test with expectations.  It tries to bring about a situation, and goes on if a
 Raft does not play along, for example because of a pre-vote.  Only the promises decide.  Each run ends with
 ``settle()``, which the scripts leave out.
 """
 
+from rusd.teaching.course.situations.absence import Absence
 from rusd.teaching.course.situations.director import Director, Situation
 from rusd.teaching.course.situations.weather import Weather
 
-__all__ = ["Director", "Situation", "Weather"]
+__all__ = ["Absence", "Director", "Situation", "Weather"]

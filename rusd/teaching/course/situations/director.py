@@ -77,7 +77,8 @@ class Director:
 
     def cut_off(self, *servers: int) -> None:
         """Let these servers reach only each other.  Without any, all are connected."""
-        self._run.do(Step(Kind.DISCONNECT, group=tuple(sorted(servers))))
+        group = sorted(set(servers))
+        self._run.do(Step(Kind.DISCONNECT, group=() if group == self.servers else tuple(group)))
 
     def flush(self) -> None:
         """Deliver messages and their replies, until none is left."""

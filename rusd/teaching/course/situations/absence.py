@@ -1,0 +1,355 @@
+"""Runs in which S1 is away for a while, and comes back to a cluster that has gone on without it.
+
+Many mistakes show only when several rare events hit the same server.  Faults that are spread over the cluster
+seldom bring that about.  So nearly all faults here hit S1, while the others make its log, its term and its
+messages as outdated as they can be.  Among five servers, S2 goes with it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+
+from rusd.teaching.course.interface import Message
+from rusd.teaching.course.outside import View
+from rusd.teaching.course.progress import Run, Topic
+from rusd.teaching.course.situations.director import Director
+from rusd.teaching.course.world import Kind, Mail, Step
+
+ABSENT = 1
+
+# How many commands come at once, in the first writes of a run.  Some mistakes need more than fit into a
+# message or into a pipeline.  Such runs take long, so they are rare.
+_BURSTS = {(): 6, (1, 1, 1, 2, 2, 2): 5, (1, 1, 2, 2, 3, 3): 4, (1, 2, 5, 9, 9): 4, (1, 12, 40): 1}
+_UNTIL_QUIET = 12  # deliveries
+_TALKS = (1, 2, 3, 4, 5, 7, _UNTIL_QUIET, _UNTIL_QUIET, 2 * _UNTIL_QUIET)
+_LONG_REIGN = 20  # heartbeats
+_MOST_MAIL = 12  # old messages in a row
+
+
+class Absence:
+    """One run.  As in :class:`~.weather.Weather`, each run lacks some kinds of faults altogether."""
+
+    def __init__(self, run: Run, view: View, seed: str) -> None:
+        self._run = run
+        self._view = view
+        self._world = run.world
+        self._random = choose = random.Random(seed)
+        bursts = choose.choices(list(_BURSTS), list(_BURSTS.values()))[0]
+        self._bursts = iter(choose.sample(bursts, len(bursts)))
+        self._withholds_ticks = False
+        self._play = Director(run, lambda: not self._withholds_ticks)
+        self._all = self._play.servers
+        self._voters = len(self._all) // 2  # that a candidate needs
+        self._side, self._rest = self._all[: self._voters], self._all[self._voters :]
+
+        def chance(topic: Topic, *choices: float) -> float:
+            return choose.choice(choices) if topic in run.topics else 0
+
+        self._reads = chance(Topic.READS, 0, 0.1, 0.5)
+        self._own_snapshots = chance(Topic.SNAPSHOTS, 0, 0.3, 0.7)
+        self._other_snapshots = chance(Topic.SNAPSHOTS, 0, 0.25, 0.5, 0.8)
+        self._restarts = chance(Topic.CRASHES, 0, 0, 0.05, 0.2)
+        self._old_mail = choose.choice((0, 0.1, 0.4))
+        self._timeouts = choose.choice((0, 0, 0, 0.4))
+        self._missing_ticks = choose.choice((0, 0.6))
+
+    def play(self) -> None:
+        """Play a few absences, and demand progress.  Raises :class:`Broken`."""
+        choose = self._random.choice
+        for at in range(choose((1, 1, 2, 2, 3))):
+            began = len(self._run.steps)
+            if self._happens(0.7):
+                self._lead(is_first=not at)
+                self._go_on(elections=choose((0, 0.7, 1)))
+            else:
+                if self._play.leader not in self._rest or not self._leads(self._play.leader):
+                    self._elect_any(self._rest)
+                self._commit(self._all)
+                self._go_on(elections=choose((0, 0, 0.5)), hears=choose((0, 0.5, 0.5)))
+            self._come_back(began)
+            choose((self._take_over, self._take_over, self._follow, self._challenge))()
+        self._heal()
+
+    # -- the parts of an absence ---------------------------------------------------------------
+
+    def _lead(self, *, is_first: bool) -> None:
+        """Let S1 lead, and leave its work unfinished."""
+        play = self._play
+        if is_first and self._happens(0.3):
+            self._elect_any(self._rest)
+            self._write(play.leader)
+        if not (self._leads(ABSENT) and play.leader == ABSENT) and not self._elect(ABSENT, self._all):
+            self._elect_any(self._all)
+        for _ in range(self._random.choice((0, 1, 1, 2))):
+            self._commit(self._all)
+        if self._happens(0.85):
+            self._write(play.leader)
+        if self._happens(self._reads):
+            play.do(Kind.READ, play.leader)
+        if self._side[1:] and self._happens(0.7):
+            self._talk(self._side, self._random.choice((1, 1, _UNTIL_QUIET)))
+        self._delay_all()
+
+    def _go_on(self, *, elections: float, hears: float = 0) -> None:
+        """Let the others elect, write and compact.  S1 ``hears`` some of it, but its replies are slow."""
+        play, rest = self._play, self._rest
+        commits = 1 if hears else self._random.choice((0, 0.6, 1))
+        for _ in range(self._random.choice((1, 2, 2, 3)) + bool(hears)):
+            if self._happens(self._timeouts):
+                self._start_election(self._random.choice(self._side))
+            if play.leader not in rest or self._happens(elections):
+                self._elect_any(rest)
+            mail = len(self._world.mail[ABSENT])
+            if self._happens(commits):
+                self._commit(rest)
+            else:
+                self._write(play.leader)
+            if self._happens(0.6):
+                play.do(Kind.TIMEOUT, play.leader)
+            if hears:
+                self._deliver(
+                    ABSENT, (each for each in self._world.mail[ABSENT][mail:] if self._happens(hears))
+                )
+                if self._happens(0.5):
+                    self._deliver(play.leader, self._mail(play.leader, ABSENT)[-2:])
+            elif self._happens(0.2):
+                self._add_faults(ABSENT)
+            self._delay_all()
+
+    def _come_back(self, began: int) -> None:
+        """Let the leader reach S1 again, perhaps only briefly, and depend on what it says."""
+        leader = self._play.leader
+        server = ABSENT if self._happens(0.7) else self._side[-1]
+        if self._happens(2 * self._restarts):
+            self._play.reboot(server)
+        if self._happens(2 * self._reads):
+            self._play.do(Kind.READ, server)
+        if self._happens(0.3):  # what was sent meanwhile comes first
+            waiting = [each for each in self._mail(server) if each[1][0] > began and self._happens(0.6)]
+            self._deliver(server, waiting[-_MOST_MAIL:])
+        elif self._happens(0.3):
+            self._add_faults(server)
+        for _ in range(self._random.choice((0, 1, 1, 1, 1, 2))):
+            if self._happens(0.3):
+                self._write(leader)
+            group = [server, *self._group(leader, self._rest, self._voters - 1 if self._happens(0.6) else 0)]
+            self._talk(group, self._random.choice(_TALKS), victims=(server, server, server, leader))
+            if self._happens(0.2):
+                self._commit(self._rest)
+
+    def _take_over(self) -> None:
+        """Let S1 lead, with what is left over from its past."""
+        if self._leads(ABSENT) or not self._elect(ABSENT, self._all):
+            return
+        if self._happens(2 * self._reads):
+            self._play.do(Kind.READ, ABSENT)
+        for _ in range(self._random.choice((1, 2))):
+            lagging = sorted(self._all[1:], key=lambda each: self._view.servers[each].last)
+            size = self._random.randint(1, self._voters)
+            group = [ABSENT, *lagging[:size]] if self._happens(0.7) else self._group(ABSENT, self._all, size)
+            if self._happens(0.5):
+                self._write(ABSENT)
+            elif self._happens(0.25):
+                for _ in range(_LONG_REIGN):
+                    self._talk(group, 2)
+            if self._happens(0.5):  # the talks of its earlier reigns go on
+                self._play.cut_off(*group)
+                for receiver, sender in ((group[1], ABSENT), (ABSENT, group[1])):
+                    mail = self._mail(receiver, sender)
+                    self._deliver(receiver, sorted(self._some(mail, _MOST_MAIL // 2), key=_place))
+            self._talk(group, self._random.choice(_TALKS), victims=(ABSENT, group[1]))
+
+    def _follow(self) -> None:
+        """Let S1 go on as a follower, and then get the messages of its term again."""
+        self._commit(self._all)
+        if self._happens(3 * self._restarts):
+            self._play.reboot(ABSENT)
+        if self._happens(2 * self._reads):
+            self._play.do(Kind.READ, ABSENT)
+        mail = self._some(self._of_its_term(ABSENT), _MOST_MAIL)
+        self._deliver(ABSENT, [*mail, *reversed(mail)])
+        self._delay_all()
+
+    def _challenge(self) -> None:
+        """Ask for the vote of S1, with the best of the logs that are worse than its own."""
+        last = {server: guess.last for server, guess in self._view.servers.items()}
+        if worse := [each for each in self._all if last[each] < last[ABSENT]]:
+            candidate = max(worse, key=last.__getitem__)
+            self._play.cut_off(candidate, ABSENT)
+            for _ in range(2):  # the first time, its term may be too low
+                self._play.do(Kind.TIMEOUT, candidate)
+                self._play.flush()
+
+    def _heal(self) -> None:
+        """Demand progress.  A calm takes long, so it is left out if all servers soon apply a command."""
+        play, world = self._play, self._world
+        if not self._leads(play.leader):
+            self._elect_any(self._all)
+        play.cut_off()
+        play.do(Kind.WRITE, play.leader, 1)
+        for _ in range(_UNTIL_QUIET):
+            play.flush()
+            index = list(world.referee.commands.values())[-1]
+            if index and all(machine.applied >= index for machine in world.machines.values()):
+                return
+            if not self._leads(play.leader):
+                break
+            play.do(Kind.TIMEOUT, play.leader)
+            for server in self._all:
+                play.do(Kind.TICK, server)
+        play.settle(is_idle=self._happens(0.5))
+
+    # -- the faults ----------------------------------------------------------------------------
+
+    def _add_faults(self, server: int) -> None:
+        """Let rare events happen to a server."""
+        play = self._play
+        self._may_compact(server, 0.3)
+        if self._happens(self._restarts):
+            play.reboot(server)
+        if self._happens(self._timeouts / 3):
+            self._start_election(server)
+        if self._happens(self._reads):
+            play.do(Kind.READ, server)
+        if self._happens(self._old_mail):
+            mail = self._of_its_term(server) if self._happens(0.6) else self._mail(server)
+            self._deliver(server, self._some(mail, self._random.choice((1, 3, _MOST_MAIL))))
+
+    def _start_election(self, server: int) -> None:
+        """Let a server begin an election that gets stuck."""
+        away = self._world.network.disconnected
+        self._delay_all()
+        self._play.cut_off(*self._group(server, self._all, self._random.randint(1, len(self._all) - 1)))
+        self._play.do(Kind.TIMEOUT, server)
+        for _ in range(self._random.randint(0, 3)):
+            self._play.do(Kind.DELIVER)
+        self._delay_all()
+        self._play.cut_off(*(each for each in self._all if each in away))
+
+    def _mail(self, receiver: int, sender: int = 0) -> list[Mail]:
+        mail = self._view.mail(self._world, receiver)
+        return sorted((each for each in mail if sender in (0, each[0].sender)), key=_place)
+
+    def _of_its_term(self, server: int) -> list[Mail]:
+        term = self._view.servers[server].term
+        return [
+            (letter, place)
+            for letter, place in self._mail(server)
+            if not isinstance(letter.message, Message) or letter.message.term == term
+        ]
+
+    def _some(self, mail: Sequence[Mail], most: int) -> list[Mail]:
+        return self._random.sample(mail, min(len(mail), most))
+
+    def _deliver(self, server: int, mail: Iterable[Mail]) -> None:
+        with self._perhaps_without_ticks([server]):
+            for letter, place in mail:
+                self._play.do(Kind.AGAIN, letter.sender, server, place)
+            if self._withholds_ticks:
+                self._may_compact(server)
+
+    @contextmanager
+    def _perhaps_without_ticks(self, servers: Sequence[int]) -> Iterator[None]:
+        """Sometimes give these servers their ticks only in the end, so that their work piles up."""
+        if self._withholds_ticks or not servers or not self._happens(self._missing_ticks):
+            yield
+            return
+        self._withholds_ticks = True
+        yield
+        self._withholds_ticks = False
+        for server in servers:
+            self._play.do(Kind.TICK, server)
+
+    # -- ordinary work ---------------------------------------------------------------------------
+
+    def _talk(self, group: Sequence[int], deliveries: int, victims: Sequence[int] = ()) -> None:
+        """Let the leader talk with ``group``.  After each delivery, one of ``victims`` gets faults."""
+        play, network = self._play, self._world.network
+        play.cut_off(*group)
+        heartbeats = 1 + deliveries // _UNTIL_QUIET if victims else 1
+        for _ in range(deliveries):
+            if not any(map(network.carries, network.in_flight)):
+                if not heartbeats:
+                    break
+                heartbeats -= 1
+                play.do(Kind.TIMEOUT, play.leader)
+            server = self._random.choice(victims) if victims else 0
+            if server and self._happens(self._restarts):
+                play.do(Kind.FAIL_SAVE, server, self._random.choice((1, 2, 2, 3)))
+            with self._perhaps_without_ticks(group if server else ()):
+                play.do(Kind.DELIVER)
+                if server:
+                    self._end_crash(server)
+                    self._add_faults(server)
+        self._delay_all()
+
+    def _end_crash(self, server: int) -> None:
+        machine = self._world.machines[server]
+        if machine.saves_left:
+            self._play.do(Kind.FAIL_SAVE if machine.is_up else Kind.RESTART, server)
+
+    def _write(self, leader: int) -> None:
+        self._play.do(Kind.WRITE, leader, next(self._bursts, 1))
+        if len(self._world.network.in_flight) > 2 * len(self._all):  # the next heartbeat will do
+            self._delay_all()
+
+    def _commit(self, among: Sequence[int]) -> None:
+        """Commit commands.  Half of the time, only the leader learns of the commit."""
+        play, leader = self._play, self._play.leader
+        if self._happens(0.7) or len(self._view.servers[leader].log) <= self._world.referee.commit_index:
+            self._write(leader)
+        group = among if self._happens(0.5) else self._group(leader, among, self._voters)
+        self._talk(group, _UNTIL_QUIET)
+        play.do(Kind.TICK, leader)
+        if self._happens(0.5):
+            self._talk(group, 1)
+        self._delay_all()
+        for server in among:
+            self._may_compact(server)
+
+    def _may_compact(self, server: int, factor: float = 1) -> None:
+        if self._happens(factor * (self._own_snapshots if server == ABSENT else self._other_snapshots)):
+            self._run.do(Step(Kind.SNAPSHOT, server))  # without the tick that the director would give
+
+    def _elect_any(self, among: Sequence[int]) -> None:
+        candidates = [each for each in among if len(self._supporters(each, among)) >= self._voters]
+        candidate = self._random.choice(candidates)
+        if self._leads(candidate):
+            if Topic.CRASHES not in self._run.topics:
+                return
+            self._play.reboot(candidate)
+        self._elect(candidate, among)
+
+    def _elect(self, candidate: int, among: Sequence[int]) -> bool:
+        """Elect a server with a bare majority, if it can win.  No server hears from it as a leader yet."""
+        supporters = self._supporters(candidate, among)
+        if len(supporters) < self._voters:
+            return False
+        self._delay_all()
+        self._play.cut_off(candidate, *self._random.sample(supporters, self._voters))
+        self._play.elect(candidate)
+        self._delay_all()
+        return self._play.leader == candidate
+
+    def _supporters(self, candidate: int, among: Sequence[int]) -> list[int]:
+        servers = self._view.servers
+        return [each for each in among if each != candidate and servers[each].last <= servers[candidate].last]
+
+    def _leads(self, server: int) -> bool:
+        return self._view.servers[server].role == "leader"
+
+    def _group(self, server: int, among: Sequence[int], others: int) -> list[int]:
+        return [server, *self._random.sample([each for each in among if each != server], others)]
+
+    def _delay_all(self) -> None:
+        if self._world.network.in_flight:
+            self._play.do(Kind.DELAY)
+
+    def _happens(self, chance: float) -> bool:
+        return self._random.random() < chance
+
+
+def _place(mail: Mail) -> tuple[int, int]:
+    return mail[1]

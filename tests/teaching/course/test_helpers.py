@@ -1,0 +1,68 @@
+"""Other processes make some of the runs of a check, and never change its result."""
+
+from __future__ import annotations
+
+import multiprocessing
+from multiprocessing.connection import wait
+from pathlib import Path
+
+import pytest
+
+from rusd.teaching.course import grader, mistakes
+from rusd.teaching.course.foreign.adapter import Foreign
+from rusd.teaching.course.foreign.languages import opened
+from rusd.teaching.course.helpers import helped
+from rusd.teaching.course.loading import Code, Program
+from rusd.teaching.course.stages import STAGES
+from tests.teaching.course.test_foreign import speaking
+
+STAGE, SEEDS = STAGES[0], range(1, 25)
+
+
+def left_by_a_helper(program: Code) -> list[int]:
+    """Return the seeds that are left for the check when a helper has done all that it can."""
+    before = set(multiprocessing.active_children())
+    with helped(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as left:
+        for helper in set(multiprocessing.active_children()) - before:
+            wait([helper.sentinel])
+        return list(left(STAGE))
+
+
+def test_a_run_that_a_helper_has_passed_is_skipped() -> None:
+    assert left_by_a_helper(Program("raft.py", mistakes.source())) == []
+
+
+def test_a_failure_is_left_to_the_check_with_all_runs_before_it() -> None:
+    program = Program("raft.py", mistakes.source(2))
+    failing = [seed for seed in SEEDS if grader.search(program, STAGE, [seed])]
+    assert left_by_a_helper(program) == list(range(1, failing[-1] + 1))
+
+
+def test_a_helper_that_dies_leaves_its_runs() -> None:
+    assert left_by_a_helper(Program("raft.py", "import os; os._exit(0)")) == list(SEEDS)
+
+
+def test_a_helper_that_hangs_is_ended() -> None:
+    program = Program("raft.py", "import queue; queue.Queue().get()")
+    before = set(multiprocessing.active_children())
+    with helped(program, [STAGE], {STAGE.number: SEEDS}, helpers=2) as left:
+        assert len(set(multiprocessing.active_children()) - before) == 2
+        assert list(left(STAGE)) == list(SEEDS)
+    assert set(multiprocessing.active_children()) <= before
+
+
+@pytest.mark.full
+def test_a_helper_starts_its_own_process_of_a_program(tmp_path: Path) -> None:
+    with speaking(mistakes.source(), tmp_path) as program:
+        assert isinstance(program, Foreign)
+        program.can_be_forked = True
+        assert grader.search(program, STAGE, [1]) is None
+        assert left_by_a_helper(program) == []
+        assert grader.search(program, STAGE, [2]) is None
+        assert program.starts == 1
+
+
+def test_a_command_is_started_only_once(tmp_path: Path) -> None:
+    with opened(str(tmp_path), "cat") as program:
+        assert left_by_a_helper(program) == list(SEEDS)
+        assert not program.can_be_forked
