@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NoReturn
 
+from rusd.environment.system.usage import usable_cores
 from rusd.teaching.course import grader
 from rusd.teaching.course.loading import Code
 from rusd.teaching.course.stages import Seed, Stage
@@ -35,7 +36,7 @@ def helped(
     ``seeds`` has the seeds by the number of the stage.
     """
     if helpers is None:
-        helpers = min(_cores() - 1, _MOST_HELPERS)
+        helpers = min(usable_cores() - 1, _MOST_HELPERS)
     if sum(map(len, seeds.values())) not in _RUNS or not program.can_be_forked:
         yield lambda stage: iter(seeds[stage.number])
         return
@@ -65,11 +66,6 @@ def helped(
             process.join()
         for each in marks.values():
             each.close()
-
-
-def _cores() -> int:
-    allowed = getattr(os, "sched_getaffinity", None)  # macOS has none
-    return len(allowed(0)) if allowed else os.cpu_count() or 1
 
 
 def _help(

@@ -12,7 +12,7 @@ from rusd.teaching.course.stages import STAGES
 from rusd.teaching.course.world import Kind, Step, Witness, World
 
 INDEPENDENT = Path(__file__).with_name("independent")
-ABSENCES = [f"absence-{number}" for number in range(1, STAGES[6].absences + 1)]
+ABSENCES = STAGES[6].absence_names
 SLOW_STATE_MACHINE = {"self.commitIndex if knows_commit": "self.lastApplied if knows_commit"}
 RARE = {
     "a read does not wait for the leader's backlog": ("lazy", SLOW_STATE_MACHINE, promises.FRESH_READS),
