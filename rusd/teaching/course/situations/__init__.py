@@ -1,8 +1,8 @@
 """The runs of the course: scripted situations by topic, and random ones in ``weather`` and ``absence``.
 
 A script is an adversary, not a test with expectations.  It tries to bring about a situation, and goes on if a
-Raft does not play along, for example because of a pre-vote.  Only the promises decide.  Each run ends with
-``settle()``, which the scripts leave out.
+Raft does not play along, for example because of a pre-vote.  Only the promises decide.  The grader ends each
+script with ``settle()``.
 """
 
 from rusd.teaching.course.situations.absence import Absence
