@@ -196,7 +196,8 @@ class JsonGateway:
                 return HttpResponse(200)
             except StatusError as error:
                 return _error_response(error, in_stream=True)
-            return HttpResponse(200, [_JSON, _GRPC], _Body(first, lines, "\n", resources.pop_all()))
+            parts = _Body(first, lines, "\n", resources.pop_all())
+            return HttpResponse(200, [_JSON, _GRPC], parts, whole_lines=True)
         raise AssertionError("the resources don't suppress exceptions")
 
     async def _lines(self, method: Method, stream: ClientStream) -> Texts:

@@ -79,12 +79,16 @@ class HttpResponse:
 
     ``held_bytes`` is the memory that such a body holds.  It counts towards the limit on what clients
     can make a server keep.
+
+    With ``whole_lines``, an HTTP/1.1 chunk ends only where a part ends in a newline.  etcd sends each message
+    of a stream in one chunk, and etcd3gw relies on that.
     """
 
     status: int
     headers: Sequence[Header] = ()
     body: bytes | Parts = b""
     held_bytes: int = 0
+    whole_lines: bool = False
 
 
 class WebSocket(Protocol):

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import math
 import re
+from collections import deque
 from contextlib import aclosing, suppress
 from http import HTTPStatus
+from typing import cast
 from wsgiref.handlers import format_date_time
 
 import h11
@@ -37,6 +39,18 @@ _WHOLE_URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://(?:[^/?@]*@)?([^/?]*)/?(.*)"
 
 class _TooLargeError(Exception):
     """The body of a request exceeds ``ConnectionLimits.max_body_bytes``."""
+
+
+class _Chunk:
+    """The parts of one chunk.  They are not joined, because a large copy would block the event loop."""
+
+    def __init__(self) -> None:
+        self.parts: deque[bytes] = deque()
+        self.size = 0
+
+    def __len__(self) -> int:
+        """Return the size in bytes, which is all that h11 asks of data."""
+        return self.size
 
 
 class HttpConnection:
@@ -247,7 +261,7 @@ class HttpConnection:
         body = response.body
         if not isinstance(body, bytes):
             if request.method != "HEAD":
-                await self._stream(response.status, headers, body)
+                await self._stream(response, headers, body)
                 return
             await body.aclose()
             body = b""
@@ -257,15 +271,14 @@ class HttpConnection:
         content = b"" if request.method == "HEAD" else self._encode(h11.Data(data=body))
         await self._send_all(head + content + self._encode(h11.EndOfMessage()))
 
-    async def _stream(self, status: int, headers: list[Header], body: Parts) -> None:
+    async def _stream(self, response: HttpResponse, headers: list[Header], body: Parts) -> None:
         """Send a body of unknown length.  Cancel ``body`` when the client closes the connection."""
         try:
             async with trio.open_nursery() as nursery, aclosing(body) as parts:
                 nursery.start_soon(self._cancel_when_closed, nursery.cancel_scope)
                 try:
-                    await self._send(self._head(status, headers))
-                    async for part in parts:
-                        await self._send(h11.Data(data=part))
+                    await self._send(self._head(response.status, headers))
+                    await self._send_parts(parts, whole_lines=response.whole_lines)
                     await self._send(h11.EndOfMessage())
                 except (OSError, trio.ClosedResourceError):
                     # The client has gone.  In an exception group, the error would keep the connection in
@@ -276,6 +289,38 @@ class HttpConnection:
             # The status has been sent.  Closing in the middle of the body is how HTTP/1.1 reports an error.
             self._log.error("http handler failed", error=error)
             self.close()
+
+    async def _send_parts(self, parts: Parts, *, whole_lines: bool) -> None:
+        chunk = _Chunk()
+        async for part in parts:
+            # If memory is scarce, a cut line is better than an eviction, because most clients can read it.
+            goes_on = whole_lines and not part.endswith(b"\n") and not self._is_memory_scarce()
+            if not chunk and not goes_on:
+                await self._send(h11.Data(data=part))
+                continue
+            chunk.parts.append(part)
+            chunk.size += len(part)
+            self._hold(self._held_bytes + len(part))
+            if not goes_on:
+                await self._send_chunk(chunk)
+        if chunk:
+            await self._send_chunk(chunk)
+
+    def _is_memory_scarce(self) -> bool:
+        return self._budget is not None and self._budget.total > self._budget.limit * 3 // 4
+
+    async def _send_chunk(self, chunk: _Chunk) -> None:
+        """Send ``chunk``, one part in each turn, and leave it empty."""
+        content = cast("bytes", chunk)
+        for data in self._h11.send_with_data_passthrough(h11.Data(data=content)) or ():
+            if data is not content:
+                await self._send_all(data)
+                continue
+            while chunk.parts:
+                await self._send_all(chunk.parts[0])
+                self._hold(self._held_bytes - len(chunk.parts.popleft()))
+                await trio.lowlevel.checkpoint()
+        chunk.size = 0
 
     async def _cancel_when_closed(self, scope: trio.CancelScope) -> None:
         await self._wait_closed()

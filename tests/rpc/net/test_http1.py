@@ -25,6 +25,8 @@ class Site:
             raise RuntimeError("broken")
         if request.target == "/parts":
             return HttpResponse(200, [(b"content-type", b"text/plain")], self.parts())
+        if request.target == "/lines":
+            return HttpResponse(200, (), self.lines(), whole_lines=True)
         if request.target == "/endless":
             return HttpResponse(200, (), self.endless())
         if request.target == "/half":
@@ -33,6 +35,10 @@ class Site:
 
     async def parts(self) -> AsyncGenerator[bytes, None]:
         for part in (b"one ", b"two ", b"three"):
+            yield part
+
+    async def lines(self) -> AsyncGenerator[bytes, None]:
+        for part in (b"a", b"b\n", b"c\n", *[bytes(1 << 18)] * 16):
             yield part
 
     async def half(self) -> AsyncGenerator[bytes, None]:
@@ -102,6 +108,22 @@ async def test_a_connection_is_kept_for_further_requests(running: Any, site: Sit
     assert (await on(channel, get(b"/a") + get(b"/b"))).count(b"nothing") == 2, "pipelined"
     assert len(site.requests) == 5
     channel.close()
+
+
+@pytest.mark.parametrize(("buffered_bytes", "is_whole"), [(8 << 20, True), (3 << 20, False)])
+async def test_a_line_is_one_chunk_unless_memory_is_scarce(
+    serve: Any, site: Site, network: Any, buffered_bytes: int, is_whole: bool
+) -> None:
+    limits = ConnectionLimits(buffered_bytes=buffered_bytes)
+    async with serve(None, site, transport=network, limits=limits, clock=ManualClock()) as running:
+        channel = await running.connect()
+        answer = await on(channel, get(b"/lines"))
+        while more := await on(channel, b""):
+            answer += more
+        channel.close()
+    assert b"\r\n\r\n3\r\nab\n\r\n2\r\nc\n\r\n" in answer
+    assert answer.count(0) == 4 << 20
+    assert (b"\r\n400000\r\n" in answer) is is_whole
 
 
 async def test_connection_close_is_honoured(running: Any) -> None:
