@@ -214,6 +214,7 @@ class WatchHub:
     def go_live(self, watcher: Watcher) -> None:
         """Tell ``watcher`` of revisions as they are published."""
         watcher.state = WatcherState.LIVE
+        watcher.live_from = watcher.next
         watcher.prompt = False
         watcher.buffered = 0
         if self._joined is not None:

@@ -359,10 +359,17 @@ class WatchStream:
 
         It is not if its watcher was cancelled, or if another watcher of the stream has started since then
         and still reads older revisions.
+
+        A watcher can also be ahead of the mark, because "created" and the history don't wait in the queue.
+        Clients resume from the latest response, and would get events twice.  So a newer mark replaces it.
         """
         concerned = self.watchers.values() if mark.watcher is None else (mark.watcher,)
-        if all(watcher.state is WatcherState.LIVE for watcher in concerned):
+        if not all(watcher.state is _LIVE for watcher in concerned):
+            return
+        if all(watcher.live_from <= mark.revision + 1 for watcher in concerned):
             messages.append(self._progress(mark))
+        elif all(map(self._is_synced, concerned)):
+            self._mark_progress(mark.watcher)
 
     def _progress(self, mark: ProgressMark) -> bytes:
         watch_id = NO_WATCH_ID if mark.watcher is None else mark.watcher.id

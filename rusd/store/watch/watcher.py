@@ -56,6 +56,7 @@ class Watcher:
         "id_field",
         "key",
         "last_hit",
+        "live_from",
         "next",
         "notify",
         "prev_kv",
@@ -77,6 +78,7 @@ class Watcher:
         self.start = start_revision  # as requested; 0 means the next revision
         self.next = start_revision
         self.last_hit = 0
+        self.live_from = 0  # `next` when it last became live
         self.state = WatcherState.LIVE
         self.accepts = PUTS | DELETES
         self.notify = Notify.OFF

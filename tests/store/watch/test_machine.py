@@ -121,6 +121,7 @@ class Client:
             if not heard.created:  # asked for progress first, and created then
                 continue
             assert not heard.over
+            assert response.header.revision >= heard.last_header  # or the client would resume too early
             unsent = self.machine.all_expected(heard)
             assert not unsent or min(unsent) > response.header.revision
 

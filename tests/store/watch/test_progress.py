@@ -72,6 +72,18 @@ def test_progress_is_dropped_if_a_watcher_with_older_events_joins_before_it_is_o
     assert all(response.watch_id != -1 for response in client.drain())
 
 
+@pytest.mark.parametrize("start", [0, 3])
+@pytest.mark.parametrize("budget", [1, 1 << 20])
+def test_progress_that_a_newer_watcher_has_passed_is_renewed(world, start: int, budget: int) -> None:
+    client = world.client()
+    client.watch(b"k")
+    world.put(b"k")
+    client.stream.request_progress()
+    world.put(b"new")
+    client.watch(b"new", start_revision=start)
+    assert [each.header.revision for each in client.drain(budget=budget) if each.watch_id == -1] == [3]
+
+
 def test_unread_progress_answers_are_bounded(world) -> None:
     client = world.client()
     client.watch(b"k")
