@@ -76,6 +76,9 @@ _TURN_DECOMPRESSED_BYTES: Final = 64 * 1024
 _USUAL_HEADER_BYTES: Final = 2048
 """Up to this size, the budget's lump sum for a stream includes its headers."""
 
+_YIELDED_TURNS: Final = 4
+"""So many passes of the event loop are enough for a stream's task to start and to carry out a request."""
+
 
 class Host(Protocol):
     """The owner of a :class:`ServerConnection`, which has the sockets, the tasks and the time."""
@@ -154,6 +157,13 @@ class ServerConnection:
         self._slow_calls = slow_calls
         self._web_bytes = web_bytes
         self._unarmed: list[ServerCall] = []  # calls of this turn whose deadline is not in the heap yet
+        self.streams_go_first = False
+        """Set when a request is left to a stream's task.  The next unary call then yields to that task.
+
+        Otherwise a put, which needs no task, would overtake the watch that was sent before it.
+        """
+        self._yielding: tuple[ServerCall, bytes] | None = None  # that call, and its request
+        self._yielded_turns = 0
         self._in_turn = False
         self._last_stream_id = 0
         self._decompressed = 0  # bytes since they last ended a turn
@@ -162,11 +172,13 @@ class ServerConnection:
     # -- turns ---------------------------------------------------------------------------
 
     def receive(self, data: bytes = b"", max_frames: int = 256) -> bool:
-        """Serve the connection for one turn; return whether complete frames are left.
+        """Serve the connection for one turn; return whether it needs another, after other tasks have run.
 
         Handlers are called from within.  Their answers leave when the owner sends, at the end of the turn.
         """
         self._in_turn = True
+        if self._yielding is not None and not self._resume(*self._yielding):
+            max_frames = 0
         more = self.http2.receive(data, max_frames)
         self._in_turn = False
         if len(self.sender.streams) > self.held.most_streams:
@@ -177,7 +189,17 @@ class ServerConnection:
                 if call.open and call.deadline is not None:
                     call.entry = self.deadlines.add(call.deadline, call.expire)
             self._unarmed.clear()
-        return more
+        return more or self._yielding is not None
+
+    def _resume(self, call: ServerCall, payload: bytes) -> bool:
+        """Dispatch a call that has yielded to streams for long enough.  Return whether it has."""
+        self._yielded_turns += 1
+        if self._yielded_turns < _YIELDED_TURNS:
+            return False
+        self._yielding, self._yielded_turns, self.streams_go_first = None, 0, False
+        if call.open:
+            self.dispatch(call, payload)
+        return True
 
     def count_decompressed(self, size: int) -> None:
         """Note that a request of ``size`` bytes was decompressed, and end the turn after many such bytes."""
@@ -328,6 +350,10 @@ class ServerConnection:
     def dispatch(self, call: ServerCall, payload: bytes) -> None:
         """Decode the complete request of a unary call, and have it answered."""
         call.served = True
+        if self.streams_go_first:
+            self._yielding = (call, payload)
+            self.http2.end_turn()
+            return
         method = call.method
         method.counts.received += 1
         method.counts.received_bytes += len(payload)
@@ -536,6 +562,7 @@ class ServerConnection:
     def lost(self) -> None:
         """Drop all calls, because the connection is gone or soon will be."""
         calls = list(self._calls.values())
+        self._yielding = None
         self._lingering.clear()
         self._draining.stop()
         for call in calls:

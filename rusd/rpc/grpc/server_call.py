@@ -323,6 +323,8 @@ class StreamCall(ServerCall):
             or not self.is_one_message(data)
             or not self.on_message(data[PREFIX_SIZE:])
         ):
+            if self.method.shortcut is None:  # a request that a shortcut has refused must wait anyway
+                self.connection.streams_go_first = True
             self.reader.feed(data)
             self._report_held()
             self._acknowledge()

@@ -584,3 +584,15 @@ async def test_streams_share_the_room_for_large_backlogs() -> None:
                     assert await first_response(crowded) < 12
             await trio.testing.wait_all_tasks_blocked()
             assert await first_response(other) == 12
+
+
+@pytest.mark.parametrize("watches", [1, 50])
+async def test_a_put_does_not_overtake_a_watch_on_its_connection(watches: int) -> None:
+    async with running() as etcd:
+        for _ in range(50 // watches):
+            async with etcd.client.stream("/etcdserverpb.Watch/Watch") as stream:
+                for number in range(watches):
+                    stream.send_nowait(create(b"%d" % number).SerializeToString())
+                    revision = await etcd.put(b"other")
+                    created = rpc_pb2.WatchResponse.FromString(await stream.receive())
+                    assert created.header.revision == revision - 1
