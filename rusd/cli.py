@@ -17,6 +17,7 @@ from importlib.util import find_spec
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, NoReturn
 
+from rusd.isolation import restart
 from rusd.version import platform_problem, version_text
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         sys.exit(problem)
     if _is_command() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # see the top of rusd/__init__.py
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see _restart() and scripts/launcher.c
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see restart() and scripts/launcher.c
     _open_standard_streams()
     argv = list(sys.argv if arguments is None else arguments)
     first, *rest = argv[1:] or [""]
@@ -181,21 +182,14 @@ def _restart_in_utf8_mode() -> None:
     in an ASCII locale, nor open such a path from the configuration file.
     """
     if _is_command() and sys.getfilesystemencoding() != "utf-8" and "utf8" not in sys._xoptions:
-        _restart(["-X", "utf8"], {})
+        restart(["-X", "utf8"], dict(os.environ))
 
 
 def _restart_with_fixed_hashes() -> None:
     """Replace the process by one in which a learner's sets of strings have the same order each time."""
     is_debugged = "bdb" in sys.modules or "pydevd" in sys.modules
     if _is_command() and os.environ.get("PYTHONHASHSEED") != "0" and not is_debugged:
-        _restart([], {"PYTHONHASHSEED": "0"})
-
-
-def _restart(options: Sequence[str], variables: dict[str, str]) -> NoReturn:
-    """Replace the process.  Ctrl-C waits for main(), because a starting Python would print a traceback."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
-    command = [sys.executable, *options, *sys.orig_argv[1:]]
-    os.execve(sys.executable, command, os.environ | variables)  # noqa: S606
+        restart([], os.environ | {"PYTHONHASHSEED": "0"})
 
 
 def _is_command() -> bool:

@@ -213,7 +213,7 @@ class Cluster:
             member.cache = member.cache or PageCache(member.data_dir)
         if self._equipment.clocks:
             member.clocks = member.clocks or Clocks(member.folder)
-            variables |= member.clocks.variables(self.server.environment)
+            variables |= member.clocks.variables(self.server.variables())
         if self._equipment.crash_points:
             member.gofail_port = member.gofail_port or free_port()
             variables |= {"GOFAIL_HTTP": f"127.0.0.1:{member.gofail_port}", "GOFAIL_FAILPOINTS": crash_points}

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 from rusd.base.guessing import did_you_mean
+from rusd.isolation import caller_environment
 from rusd.testing.process import Program, ServerProcess, this_rusd
 
 from ..etcd import NoEtcdError, find_etcd
@@ -52,7 +53,10 @@ def is_rusd(server: Program) -> bool:
 def _says_rusd(command: tuple[str, ...], variables: tuple[tuple[str, str], ...]) -> bool:
     try:
         return b"(rusd " in subprocess.check_output(
-            [*command, "--version"], env=os.environ | dict(variables), stderr=subprocess.STDOUT, timeout=30
+            [*command, "--version"],
+            env=caller_environment() | dict(variables),
+            stderr=subprocess.STDOUT,
+            timeout=30,
         )
     except (OSError, subprocess.SubprocessError):
         return False

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import attrs
 
+from rusd.isolation import allow_imports_of_project
+
 from .base import Scenario, ScenarioError
 from .scene import Scene
 
@@ -21,6 +23,7 @@ def load(path: str) -> dict[str, Scenario]:
     for name, module in list(sys.modules.items()):
         if __name__.startswith("chaos.") and name.partition(".")[0] == "chaos":
             sys.modules.setdefault(f"rusd.{name}", module)
+    allow_imports_of_project()
     try:
         found = runpy.run_path(path).values()
     except (Exception, SystemExit) as error:

@@ -305,8 +305,8 @@ def _drop_unusable_old_names(
             values[old] = value
 
 
-def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) -> Config:
-    """Return the configuration with the values in ``given``, by flag name, not validated yet.
+def with_present_names(given: Mapping[str, Any], notices: list[Notice]) -> dict[str, Any]:
+    """Return the values in ``given`` under the names of ``FLAGS``, and warn of those without an effect.
 
     Raises :class:`UsageError` with exit code 1 if a flag is given under its old and its present name.
     """
@@ -319,6 +319,12 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
             values[name] = FLAGS[name].default
     replace_old_flags(values, notices)
     _warn_of_flags(values, notices)
+    return values
+
+
+def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) -> Config:
+    """Return the configuration with the ``given`` values, not validated yet.  Raises :class:`UsageError`."""
+    values = with_present_names(given, notices)
     fields = {FLAGS[name].attribute: value for name, value in values.items()}
     if not from_file and "listen-client-urls" in values and "advertise-client-urls" not in values:
         fields["advertise_client_urls"] = _advertised(values["listen-client-urls"])

@@ -22,7 +22,7 @@ from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
 from rusd.testing.machine import Machines
 from rusd.testing.member import START_SECONDS, Member
-from rusd.testing.member_environment import Place, peer_url
+from rusd.testing.member_environment import Place, listen_peer_url, peer_url
 from rusd.testing.with_block import WithBlock
 from rusd.testing.with_data import WithData
 
@@ -65,6 +65,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         super().__init__(EventLoop())
         self._credentials = Credentials(tls=tls, auth=auth)
         network, names = MemoryTransport(), [_name(index) for index in range(size)]
+        if size == 1:
+            names = [settings.get("name", names[0])]
         self._places = [Place(index, names, network) for index in range(size)]
         self._members = [
             Member(
@@ -405,8 +407,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         _, voters = max((member.known_voters() for member in self), key=lambda known: known[0])
         if not voters:
             return len(indexes) > len(self) // 2
-        names = {_name(index) for index in indexes}
-        urls = {peer_url(index) for index in indexes}
+        names = {self[index].name for index in indexes}
+        urls = {url for index in indexes for url in (peer_url(index), listen_peer_url(index))}
         # Clients can change peer URLs, so those only identify a new member, which has no name yet.
         votes = sum(
             voter.name in names if voter.name else bool(urls & set(voter.peer_urls)) for voter in voters

@@ -7,27 +7,32 @@ process removes its certificates and dies by that signal.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import functools
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
+import attrs
 import trio
 
 import rusd
 from rusd.base.arguments import Parser
 from rusd.base.logs import make_logger
-from rusd.config import FLAGS, UsageError
-from rusd.config.parsing import KINDS, read_arguments
+from rusd.base.printable import printable
+from rusd.config import Url, parse_url, parse_urls
+from rusd.config.parsing import KINDS
 from rusd.control.api import ControlPort
 from rusd.control.crash_points import crash_points
 from rusd.control.routes import Command, Routes
-from rusd.environment import SocketTransport, real_environment
+from rusd.environment import LogOutputs, SocketTransport, real_environment
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.server.server import RemovedError
 from rusd.testing.cluster import Cluster
 from rusd.testing.member import Member
+from rusd.testing.member_flags import read_settings
+from rusd.testing.ports import free_port
 from rusd.testing.variables import MOST_MEMBERS, describe_port_error
 
 DESCRIPTION = """\
@@ -53,26 +58,51 @@ A test steers the cluster with POST requests to control_url. Members are numbere
 The commands of `rusd --control`, such as /fail, /hold and /restore, act on the whole cluster. \
 For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md."""
 
-_OWN_FLAGS = ("name", "data-dir", "wal-dir", "initial-cluster", "initial-advertise-peer-urls")
-"""Together with the flags for addresses, these differ between the members, so the command sets them."""
+_FOR_LOG = ("log_outputs", "log_level", "log_format")
+"""With one of these settings, the members write their log as a plain server does."""
 
 
 class ServedCluster(Cluster):
     """A cluster in whose event loop ``port`` serves the control API.
 
-    With a ``client_port``, the first member listens there.
+    With a ``client_port``, the first member listens there.  ``warnings`` are about the ``settings``.
     """
 
     def __init__(
-        self, port: ControlPort, size: int, settings: Mapping[str, Any], client_port: int = 0
+        self,
+        port: ControlPort,
+        size: int,
+        settings: Mapping[str, Any],
+        client_port: int = 0,
+        warnings: Sequence[str] = (),
     ) -> None:
         super().__init__(size, **settings)
+        self.warnings = list(warnings)
+        self._settings = settings
+        self._log_files = contextlib.ExitStack()
         self._port = port
         self._client_port = client_port
+        urls = settings.get("listen_client_urls")
         if client_port:
-            url = f"{'https' if self.ca_file else 'http'}://127.0.0.1:{client_port}"
+            urls = parse_urls(f"{'https' if self.ca_file else 'http'}://127.0.0.1:{client_port}")
+        if urls:
+            urls = [
+                attrs.evolve(url, port=free_port()) if url.has_any_port else url for url in urls
+            ]  # for restarts
+            advertised = settings.get("advertise_client_urls") or [_reachable(url) for url in urls]
             # With SO_REUSEPORT, it would share the port and the clients with another rusd.
-            self[0].configure(listen_client_urls=url, advertise_client_urls=url, socket_reuse_port=False)
+            self[0].configure(
+                listen_client_urls=urls, advertise_client_urls=advertised, socket_reuse_port=False
+            )
+
+    @property
+    def urls(self) -> list[str]:
+        return [str(_reachable(parse_url(url))) for url in super().urls]
+
+    @property
+    def uses(self) -> int:
+        """A number that grows with each connection and each call of a client."""
+        return self.timeline.last_number + sum(place.transport.connections for place in self._places)
 
     @property
     def control_env(self) -> dict[str, str]:
@@ -89,6 +119,8 @@ class ServedCluster(Cluster):
     async def _open(self) -> None:
         if self._client_port:
             await _check_port(self._client_port)
+        if any(name in self._settings for name in _FOR_LOG):
+            self._open_log()
         await super()._open()
         env = self._credentials.env
         members = [Routes(member.faults, member.data, _commands(member), env=env) for member in self]
@@ -98,6 +130,23 @@ class ServedCluster(Cluster):
             await self._loop.nursery.start(self._port.serve_control, routes, name="control API")
         except OSError as error:
             raise rusd.StartError(f"cannot listen at --control: {error}") from error
+        if path := self._settings.get("ready_file"):
+            write_ready_file(path, self.describe())
+
+    def _open_log(self) -> None:
+        config = rusd.Config(**{name: value for name, value in self._settings.items() if "log_" in name})
+        try:
+            outputs = self._log_files.enter_context(LogOutputs(config.log_outputs, config.log_rotation))
+        except (OSError, ValueError) as error:
+            self.warnings.append(f"--log-outputs has no effect: {error}")
+            return
+        for member in self:
+            member.configure(log_format=config.log_format)
+            member.copy_log_to(outputs)
+
+    def _close(self) -> None:
+        super()._close()
+        self._log_files.close()
 
     def describe(self) -> dict[str, object]:
         """Return the content of the ready file."""
@@ -119,6 +168,11 @@ class ServedCluster(Cluster):
             "password": self.password,
         }
         return {name: value for name, value in content.items() if value is not None}
+
+
+def _reachable(url: Url) -> Url:
+    """Return the URL for the clients of a member that listens at ``url``."""
+    return attrs.evolve(url, host="127.0.0.1") if url.host in ("0.0.0.0", "::") else url  # noqa: S104
 
 
 async def _check_port(port: int) -> None:
@@ -242,18 +296,23 @@ def make_cluster(
     ``is_quiet``.  Raises :class:`ValueError`.
     """
     environment = real_environment()
-    settings = _read_settings(flags)
-    settings |= {"frozen_time": options.frozen_time, "tls": options.tls, "auth": options.auth}
+    settings, warnings = read_settings(flags, options.members, tls=options.tls)
+    if client_port and "listen_client_urls" in settings:
+        raise ValueError("give either --port or --listen-client-urls")
+    control, token = settings.pop("control", "") or control, settings.pop("control_token", token)
+    is_frozen = options.frozen_time or settings.get("frozen_time", False)
+    settings |= {"frozen_time": is_frozen, "tls": options.tls, "auth": options.auth}
     level = "error" if is_quiet else settings.get("log_level", "info")
     log = make_logger(environment.log_sink, environment.clock, level=level)
     port = ControlPort(control, token, settings.get("host_whitelist", ()), environment, log)
-    return ServedCluster(port, options.members, settings, client_port)
+    return ServedCluster(port, options.members, settings, client_port, warnings)
 
 
 async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
     """Serve until a signal comes, and return its number."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         async with cluster:
+            sys.stderr.writelines(f"rusd cluster: {printable(text)}\n" for text in cluster.warnings)
             write_ready_file(options.ready_file, cluster.describe())
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(end_with_parent, options.ready_file, options.end_with_parent)
@@ -261,20 +320,6 @@ async def _serve(cluster: ServedCluster, options: argparse.Namespace) -> int:
                 nursery.cancel_scope.cancel()
             cluster.clear_faults()  # a fault that no call has met is no error of this process
     return received
-
-
-def _read_settings(words: Sequence[str]) -> dict[str, Any]:
-    """Return the fields of :class:`rusd.Config` for flags of rusd.  Raises :class:`ValueError`."""
-    try:
-        given, rest = read_arguments(words)
-    except UsageError as error:
-        raise ValueError(f"{error.message}; `rusd --help` lists the flags for members") from None
-    if rest:
-        raise ValueError(f'"{rest[0]}" is not a flag; for five members, use --members 5')
-    for name in given:
-        if name not in FLAGS or name in _OWN_FLAGS or name.endswith("-urls"):
-            raise ValueError(f"--{name} can't be used: the members are in memory, and get free ports")
-    return {FLAGS[name].attribute: value for name, value in given.items()}
 
 
 def make_parser() -> Parser:

@@ -18,6 +18,8 @@ from typing import Any
 
 from rusd.environment import system
 from rusd.environment.system import processes
+from rusd.isolation import caller_environment, own_environment
+from rusd.testing.etcdctl import without_leftovers
 
 _END_SECONDS = 2.0
 
@@ -48,22 +50,21 @@ class Family:
 
     def options(self, variables: Mapping[str, str]) -> dict[str, Any]:
         """Return arguments for :class:`subprocess.Popen`, with further ``variables`` for the command."""
+        inherited = without_leftovers(caller_environment(), variables)
         # Python would hold back what it prints to a pipe, and lose it if the command is stopped.
-        environment = {"PYTHONUNBUFFERED": "1", **os.environ, **variables, **self.variables}
+        environment = {"PYTHONUNBUFFERED": "1", **inherited, **variables, **self.variables}
         return {"env": environment, "start_new_session": True}
 
     def guard(self) -> None:
         """Have the processes killed if this process ends before :meth:`close`.  Raises :class:`OSError`."""
         if self._guard is None:
-            from rusd.testing.process import this_rusd
-
             self._guard = subprocess.Popen(  # noqa: S603 - a constant
                 ["/bin/sh", "-c", _GUARD, "guard", sys.executable, "-P", "-m", __name__, str(self._mark)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 bufsize=0,
-                env={**os.environ, **this_rusd().environment},
+                env=own_environment(),
                 start_new_session=True,
             )
             _guards.add(self._guard)

@@ -10,7 +10,7 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.explorable import Explorable
 from rusd.testing.kit import member_settings
 from rusd.testing.member import Member
-from rusd.testing.member_environment import MemberTransport, peer_url
+from rusd.testing.member_environment import MemberTransport, listen_peer_url, peer_url
 from rusd.testing.with_block import WithBlock
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
@@ -37,6 +37,7 @@ class Etcd(Member, Explorable, WithBlock):
         self, *, frozen_time: bool = False, tls: bool = False, auth: bool = False, **settings: Any
     ) -> None:
         defaults = member_settings(settings.get("name", "default"), "http://127.0.0.1:0", peer_url(0))
+        defaults["listen_peer_urls"] = listen_peer_url(0)
         transport = MemberTransport(MemoryTransport())
         credentials = Credentials(tls=tls, auth=auth)
         settings = credentials.settings(defaults, settings)

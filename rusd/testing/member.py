@@ -12,7 +12,7 @@ import trio
 import rusd
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.control.data import Backend
-from rusd.environment import Environment, RealClock, Transport
+from rusd.environment import Environment, LogSink, RealClock, Transport
 from rusd.environment.memory import MemoryDisk
 from rusd.member.replica import Replica
 from rusd.store.state import members
@@ -22,7 +22,7 @@ from rusd.testing.event_loop import EventLoop
 from rusd.testing.faulty import FaultyServer, UnmetFaultError
 from rusd.testing.kit import local_config
 from rusd.testing.machine import Machine
-from rusd.testing.member_environment import PausableClock, Pause
+from rusd.testing.member_environment import PausableClock, Pause, PeerResolver
 from rusd.testing.threads import EndingThreads
 from rusd.testing.with_data import WithData
 
@@ -49,9 +49,13 @@ class RecentLines:
 
     def __init__(self, most: int = LOG_LINES) -> None:
         self._lines: deque[str] = deque(maxlen=most)
+        self.copies: list[LogSink] = []
+        """Other sinks that get each line."""
 
     def write(self, line: str) -> None:
         self._lines.append(line)
+        for sink in self.copies:
+            sink.write(line)
 
     def clear(self) -> None:
         """Forget all lines."""
@@ -245,6 +249,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         if power_loss and self._disk is not None:
             self._disk.allow_crash()
 
+    def copy_log_to(self, sink: LogSink) -> None:
+        """Write the log to ``sink`` too."""
+        self._log.copies.append(sink)
+
     def configure(self, **settings: Any) -> None:
         """Change settings.  They take effect at the next start."""
         self._settings = self._settings | settings
@@ -278,6 +286,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             clock=self._clock,
             disk=self._disk,
             transport=self._transport,
+            resolver=PeerResolver(),
             random=random.SystemRandom(),
             log_sink=self._log,
             hooks=self._hooks,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import attrs
 
 import rusd
 from rusd.config import FLAGS
+from rusd.isolation import caller_environment, own_environment, python_variables
 from rusd.testing.kit import member_settings
 from rusd.testing.ports import free_port
 
@@ -22,8 +22,11 @@ POLL_SECONDS = 0.01
 STOP_SECONDS = 120.0
 UNKNOWN_FLAG = "flag provided but not defined"
 
-_FOR_OTHERS = ("ETCD", "NOTIFY_SOCKET")
-"""Variables of our environment that a server would take for its flags, or for a request of systemd."""
+_RUSD = (sys.executable, "-P", "-m", "rusd")
+"""-P ignores the current folder, which may be a checkout with another build of rusd."""
+
+_FOR_OTHERS = ("ETCD", "GOFAIL_HTTP", "NOTIFY_SOCKET")
+"""Variables of our environment that a server would take for its settings, or for a request of systemd."""
 
 GUARD = ("/bin/sh", "-c", "trap '' HUP; read -r line; kill -s KILL 0")
 """Kills its process group when its standard input is closed, which happens however this process ends.
@@ -41,16 +44,16 @@ class Program:
     command: tuple[str, ...]
     environment: Mapping[str, str] = attrs.Factory(dict)
 
+    def variables(self) -> dict[str, str]:
+        """Return the whole environment of its processes.  A user's own program may need the project's."""
+        inherited = own_environment() if self.command == _RUSD else caller_environment()
+        kept = {name: value for name, value in inherited.items() if not name.startswith(_FOR_OTHERS)}
+        return {**kept, **self.environment}
+
 
 def this_rusd() -> Program:
     """Return the rusd that this process has imported."""
-    own = str(Path(rusd.__file__).resolve().parent.parent)
-    # -P ignores the current folder, which may be a checkout with another build of rusd.
-    command = (sys.executable, "-P", "-m", "rusd")
-    if sys.flags.isolated:  # as in the archive, where the user's variables are for another Python
-        return Program("rusd", command, {"PYTHONPATH": own, "PYTHONHOME": ""})
-    paths = filter(None, [own, os.environ.get("PYTHONPATH")])
-    return Program("rusd", command, {"PYTHONPATH": os.pathsep.join(paths)})
+    return Program("rusd", _RUSD, python_variables())
 
 
 @attrs.define(eq=False, kw_only=True)
@@ -153,7 +156,6 @@ class ServerProcess:
         if self.running:
             raise rusd.StartError(f"{self.program.name} is running already")
         command = [*self.program.command, *self.flags(more)]
-        ours = {name: value for name, value in os.environ.items() if not name.startswith(_FOR_OTHERS)}
         self.folder.mkdir(parents=True, exist_ok=True)
         nothing = subprocess.DEVNULL
         with self.log_path.open("ab") as log:
@@ -166,7 +168,7 @@ class ServerProcess:
                     stdin=nothing,
                     stdout=log,
                     stderr=log,
-                    env={**ours, **self.program.environment},
+                    env=self.program.variables(),
                     process_group=guard.pid,
                     preexec_fn=prepare,  # noqa: PLW1509 - see above
                 )

@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 import errno
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from rusd.base.guessing import did_you_mean
 
@@ -21,8 +22,8 @@ PARTS = (
 _PART = re.compile(r"\{(\w+)\}")
 
 
-def add_address_flags(group: argparse._ActionsContainer) -> None:
-    """Add ``--port`` and ``--env``."""
+def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = PARTS) -> None:
+    """Add ``--port`` and ``--env``, which knows these ``parts``."""
     group.add_argument(
         "--port",
         metavar="N",
@@ -33,16 +34,19 @@ def add_address_flags(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--env",
         metavar="NAME[=TEXT]",
-        type=_own_variable,
+        type=partial(_own_variable, parts),
         action="append",
         default=[],
         help="put the address into this variable, as host:port; for another form, write NAME={url}, or use"
-        f" {', '.join(f'{{{part}}}' for part in PARTS if part != 'url')}; can be repeated",
+        f" {', '.join(f'{{{part}}}' for part in parts if part != 'url')}; can be repeated",
     )
 
 
-def with_addresses(etcdctl: Mapping[str, str], own: Iterable[tuple[str, str]]) -> dict[str, str]:
-    """Return the variables for ``etcdctl``, with ``RUSD_ENDPOINT`` and the ``own`` ones of ``--env``."""
+def with_addresses(etcdctl: Mapping[str, str], own: Iterable[tuple[str, str]], **more: str) -> dict[str, str]:
+    """Return the variables for ``etcdctl``, with ``RUSD_ENDPOINT`` and the ``own`` ones of ``--env``.
+
+    These may also use ``more`` parts.
+    """
     urls = etcdctl["ETCDCTL_ENDPOINTS"].split(",")
     endpoints = [url.partition("://")[2] for url in urls]
     host, _, port = endpoints[0].rpartition(":")
@@ -60,8 +64,12 @@ def with_addresses(etcdctl: Mapping[str, str], own: Iterable[tuple[str, str]]) -
         "user": user,
         "password": password,
     }
-    filled = {name: _PART.sub(lambda found: parts[found[1]], text) for name, text in own}
-    return {**etcdctl, "RUSD_ENDPOINT": parts["endpoints"], **filled}
+    return {**etcdctl, "RUSD_ENDPOINT": parts["endpoints"], **fill(own, parts | more)}
+
+
+def fill(own: Iterable[tuple[str, str]], parts: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables of ``--env``, with the values of ``parts`` in place of their names."""
+    return {name: _PART.sub(lambda found: parts[found[1]], text) for name, text in own}
 
 
 def describe_port_error(port: int, error: OSError) -> str:
@@ -77,13 +85,13 @@ def _port(text: str) -> int:
     return int(text)
 
 
-def _own_variable(word: str) -> tuple[str, str]:
+def _own_variable(parts: Sequence[str], word: str) -> tuple[str, str]:
     name, equals, text = word.partition("=")
     if not re.fullmatch(r"[A-Za-z_][\w.-]*", name):
         raise argparse.ArgumentTypeError(f"give the name of a variable, such as ETCD_ADDR, not {name!r}")
     for part in _PART.findall(text):
-        if part not in PARTS:
+        if part not in parts:
             raise argparse.ArgumentTypeError(
-                f"there is no {{{part}}}; choose from {', '.join(PARTS)}{did_you_mean(part, PARTS)}"
+                f"there is no {{{part}}}; choose from {', '.join(parts)}{did_you_mean(part, parts)}"
             )
     return name, text if equals else "{endpoints}"

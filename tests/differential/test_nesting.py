@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from unittest import mock
 
+import attrs
 import grpc
 import pytest
 
@@ -21,11 +20,13 @@ Two = tuple[Client, Client]
 @pytest.fixture(scope="module")
 def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
     """Clients of the reference and of the server under test."""
+    actual = Server(kind_under_test(), tmp_path_factory.mktemp("actual"), sync=False)
+    # This ends a compiled server that damages its memory when it frees deep objects (see setup.py).
+    variables = {**actual.program.environment, "PYTHONMALLOC": "debug"}
+    actual.program = attrs.evolve(actual.program, environment=variables)
     with (
-        # This ends a compiled server that damages its memory when it frees deep objects (see setup.py).
-        mock.patch.dict(os.environ, PYTHONMALLOC="debug"),
         Server("etcd", tmp_path_factory.mktemp("reference"), sync=False) as reference,
-        Server(kind_under_test(), tmp_path_factory.mktemp("actual"), sync=False) as actual,
+        actual,
         Client(reference.target) as one,
         Client(actual.target) as other,
     ):

@@ -112,6 +112,15 @@ def _find_with_psutil(session: int, mark: int) -> Iterator[Process]:
         yield Process(pid, name, has_ended)
 
 
+def is_stopped(pid: int) -> bool:
+    """Return whether a signal such as SIGSTOP has stopped the process."""
+    with contextlib.suppress(OSError):
+        if system.HAS_PROC:
+            return _read(pid, "stat").rpartition(b") ")[2][:1] in (b"T", b"t")
+        return any(row.pid == pid and row.state == "T" for row in list_under(pid))
+    return False
+
+
 def _is_in(pid: int, session: int) -> bool:
     try:
         return bool(session) and os.getsid(pid) == session

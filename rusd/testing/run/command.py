@@ -9,16 +9,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NoReturn
 
 from rusd.base.arguments import Parser
 from rusd.base.printable import printable
+from rusd.isolation import caller_environment
+from rusd.testing import etcdctl
 from rusd.testing.run.job import FAILED, Job, RunError
-from rusd.testing.run.programs import write_programs
+from rusd.testing.run.programs import ETCD_VARIABLES, has_started_etcd, write_programs
 from rusd.testing.run.signals import Signals, describe_status, exit_as
-from rusd.testing.variables import MOST_MEMBERS, add_address_flags, with_addresses
+from rusd.testing.variables import MOST_MEMBERS, PARTS, add_address_flags, fill, with_addresses
 
 DESCRIPTION = """\
 Start a server in memory, run a command, clean up, and end with the status of the command. For the command, \
@@ -38,6 +41,7 @@ The command gets these variables:
   ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY       with --tls
   ETCDCTL_USER                                    with --auth, as user:password
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for causing faults, as `rusd cluster --help` describes
+  TEST_ASSET_ETCD, KWOK_ETCD_BINARY               the path of rusd's `etcd`, for envtest and kwok
 
 If rusd itself fails, the exit status is 125. It is 126 if the command can't be run, and 127 if it is not \
 found."""
@@ -45,8 +49,24 @@ found."""
 SHOWN_LINES = 30
 """How many calls, or lines of ``--setup``, are shown after a failure."""
 
+MOMENT_SECONDS = 1.0
+"""A command that ends sooner is hardly a test, so it need not use the server."""
+
+_UNUSED = (
+    "the command has neither called rusd's server nor started rusd's `etcd`. To point it there, use "
+    "--port 2379 for a fixed address, --env NAME for a variable with the address, or --env 'NAME={etcd}' "
+    "for one with the program."
+)
+_NOT_STARTED = (
+    "the command has not started rusd's `etcd`. If it takes the program from a variable, use "
+    "--env 'NAME={etcd}'. If it needs a running server, leave out --members 0."
+)
+_TWO_SERVERS = (
+    "the command has started an `etcd` beside rusd's server. If it is to use only its own, write --members 0."
+)
+
 _WITH_VALUE = ("--members", "--port", "--env", "--setup", "--flag")
-_FOR_SERVER = ("port", "env", "tls", "auth", "frozen_time", "flag", "verbose")
+_FOR_SERVER = ("port", "tls", "auth", "frozen_time", "flag", "verbose")
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -76,20 +96,48 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
         if not options.members:
             raise RunError(problem)
         _say(f"`etcd` on the path is not rusd's, because {problem}")
-    variables = job.wait_until_ready()
-    if options.members:
-        variables = with_addresses(variables, options.env)
-    variables["PATH"] = f"{programs}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+    of_cluster = job.wait_until_ready()
+    for warning in job.warnings:
+        _say(warning)
+    variables = _environment(options, of_cluster, programs)
     if options.setup:
         _set_up(job, options.setup, variables)
-        if options.verbose:
-            job.take_calls(0)
+        job.take_calls(0)
+    began = time.monotonic()
     status = job.run(options.command, variables)
+    is_long = time.monotonic() - began > MOMENT_SECONDS and status >= 0 and not job.interruption
     if status > 0 or (status and options.verbose):
         calls = job.take_calls(SHOWN_LINES)  # this also reports a server that has died
         if options.verbose:
             _show_calls(calls, status)
+            is_long = False  # it has said so if there were no calls
+    elif is_long:
+        with contextlib.suppress(RunError):  # the command has passed
+            job.take_calls(0)
+    if has_started_etcd(programs):
+        if status > 0 and (job.was_server_used or options.port):
+            _say(_TWO_SERVERS)
+    elif is_long and not job.was_server_used:
+        _say(_UNUSED if options.members else _NOT_STARTED)
     return status
+
+
+def _environment(
+    options: argparse.Namespace, of_cluster: Mapping[str, str], programs: Path
+) -> dict[str, str]:
+    """Return all variables of the command, and write its ``etcdctl``."""
+    etcd = str(programs / "etcd")
+    variables = etcdctl.without_leftovers(caller_environment(), of_cluster)
+    if os.access(etcd, os.X_OK):
+        variables |= dict.fromkeys(ETCD_VARIABLES, etcd)
+    if options.members:
+        ours = with_addresses(of_cluster, options.env, etcd=etcd)
+        etcdctl.write_wrapper(programs, ours, are_exported=not options.no_etcdctl_env)
+        left_out = etcdctl.FLAGS.keys() - dict(options.env) if options.no_etcdctl_env else ()
+        variables |= {name: value for name, value in ours.items() if name not in left_out}
+    else:
+        variables |= fill(options.env, {"etcd": etcd})
+    return variables | {"PATH": f"{programs}{os.pathsep}{os.environ.get('PATH', os.defpath)}"}
 
 
 def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
@@ -143,6 +191,8 @@ def _parse(parser: Parser, arguments: Sequence[str]) -> argparse.Namespace:
     for name in () if options.members else _FOR_SERVER:
         if getattr(options, name):
             parser.error(f"--{name.replace('_', '-')} needs a server, but --members 0 starts none")
+    if not options.members and any(f"{{{part}}}" in text for _, text in options.env for part in PARTS):
+        parser.error("--env needs a server for an address, but --members 0 starts none")
     return options
 
 
@@ -171,7 +221,12 @@ def make_parser() -> Parser:
         default=1,
         help="the number of members; with 0, no server is started (default: 1)",
     )
-    add_address_flags(parser)
+    add_address_flags(parser, (*PARTS, "etcd"))
+    add(
+        "--no-etcdctl-env",
+        action="store_true",
+        help="leave out the variables ETCDCTL_*, for a command that gives flags to its own copy of etcdctl",
+    )
     add("--tls", action="store_true", help="serve https, with generated certificates")
     add("--auth", action="store_true", help="enable access control, with a user who may do everything")
     add("--frozen-time", action="store_true", help="stop the clock of leases; a test moves it with /advance")

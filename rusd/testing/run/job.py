@@ -46,6 +46,11 @@ class Job:
         self._has_server = bool(options.members)
         self._statuses: dict[int, int] = {}
         self._is_running = False
+        self._was_woken = False
+        self.warnings: list[str] = []
+        """What the cluster says about its flags."""
+        self.was_server_used = False
+        """Whether a client may have used the server between the last two calls of :meth:`take_calls`."""
         self.interruption = 0
         """The latest SIGHUP, SIGINT or SIGTERM that a command has got and may have handled, or 0."""
 
@@ -62,11 +67,15 @@ class Job:
             raise ValueError(message["usage"])
         if "variables" not in message:
             self._report_death(message)
+        self.warnings = message.get("warnings", [])
         return dict(message["variables"])
 
     def run(self, command: Sequence[str], variables: Mapping[str, str], **streams: Any) -> int:
-        """Run a command, and return its exit status, or minus its signal.  Raises :class:`RunError`."""
-        process = self._start(command, {**os.environ, **variables, **self._family.variables}, streams)
+        """Run a command with only these ``variables``.  Return its exit status, or minus its signal.
+
+        Raises :class:`RunError`.
+        """
+        process = self._start(command, {**variables, **self._family.variables}, streams)
         self._family.adopt(process.pid)
         self._is_running = True
         line = self.keeper.line
@@ -76,8 +85,8 @@ class Job:
                 self._notice_children(process.pid)
             elif number:
                 self._pass_on(number, is_for_group, process.pid)
-            elif "calls" not in (message := line.receive() or {}):  # else it is an answer that came too late
-                self._report_death(message)
+            else:
+                self._receive()  # the server's death, or an answer that came too late
         self._is_running = False
         self._family.forget_leader()
         process.returncode = self._statuses.pop(process.pid)
@@ -90,9 +99,10 @@ class Job:
         """
         if not self._has_server:
             return []
+        self.was_server_used = True
         self.keeper.line.send(calls=most)
-        if (message := self.keeper.line.receive(ANSWER_SECONDS)) is None or "error" in message:
-            self._report_death(message or {})
+        message = self._receive()
+        self.was_server_used = message.get("was_used", True)
         return message.get("calls")
 
     def close(self) -> None:
@@ -103,6 +113,12 @@ class Job:
             self._wait_for_family(STOP_SECONDS)
             self._family.kill()
         self.keeper.close()
+
+    def _receive(self) -> dict[str, Any]:
+        """Return the keeper's next answer, or ``{}`` if none comes.  Raises :class:`RunError`."""
+        if (message := self.keeper.line.receive(ANSWER_SECONDS)) is None or "error" in message:
+            self._report_death(message or {})
+        return message
 
     def _start(
         self, command: Sequence[str], variables: Mapping[str, str], streams: Mapping[str, Any]
@@ -134,6 +150,9 @@ class Job:
         self._signals.restore()
 
     def _pass_on(self, number: int, is_for_group: bool, pid: int) -> None:
+        if number == signal.SIGCONT and self._was_woken:  # the command may have been stopped again since
+            self._was_woken = False
+            return
         if number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM) and number not in self._signals.ignored:
             self.interruption = number
         with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -151,7 +170,14 @@ class Job:
                     if pid in (command, self.keeper.pid):
                         self._statuses[pid] = os.waitstatus_to_exitcode(status)
                 elif pid == command and _has_terminal():  # otherwise, no shell would let this process go on
-                    stop_by(os.WSTOPSIG(status))
+                    self._stop_with(pid, os.WSTOPSIG(status))
+
+    def _stop_with(self, command: int, number: int) -> None:
+        """Stop for as long as the command does.  If it alone gets SIGCONT, the keeper wakes this process."""
+        self.keeper.line.send(stopped=command)
+        stop_by(number)
+        self.keeper.line.send(stopped=0)
+        self._was_woken = self._receive().get("has_woken", False)
 
     def _wait_for_family(self, seconds: float) -> bool:
         """Wait until the processes of the commands have ended.  Return whether some are left."""

@@ -3,6 +3,7 @@
 The two exchange lines of JSON.  The keeper first sends ``{"variables": …}``, or else ``{"usage": …}`` or
 ``{"error": …}``.  It sends ``{"error": …}`` also if a member dies later.  It receives ``{"pid": …}`` for each
 command that starts, and answers ``{"calls": N}`` with the last N calls since the previous such question.
+``{"stopped": PID}`` says that ``rusd run`` stops together with its command, and ``{"stopped": 0}`` ends that.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ import os
 import resource
 import select
 import shutil
+import signal
 import socket
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rusd.environment.system.process_name import show_as
+from rusd.environment.system.processes import is_stopped
 from rusd.testing.commands import Family
 from rusd.testing.run.signals import Signals, end_child
 
@@ -68,7 +71,7 @@ class Keeper:
             _keep(Line(theirs), options, folder, family)
 
         with theirs:
-            self.pid = signals.fork(work)
+            self.pid = signals.fork(work, keeps_output=bool(options.flag))  # for --log-outputs=stdout
         self.line = Line(ours)
 
     def close(self) -> None:
@@ -79,29 +82,42 @@ class Keeper:
 def _keep(line: Line, options: argparse.Namespace, folder: Path, family: Family) -> None:
     """Serve until ``rusd run`` has gone.  Unless that was killed, it kills this process first."""
     show_as(["rusd", "run", "(keeper)"])
+    parent = os.getppid()
     tempfile.tempdir = str(folder)  # for the certificates
     if options.members:
         cluster = _start_cluster(line, options)
     else:
         cluster = None
         line.send(variables={})
-    last_number = 0
-    while (message := line.receive(CHECK_SECONDS if cluster else None)) is not None:
+    last_number, uses = 0, cluster.uses if cluster else 0
+    if cluster:
+        line.send(variables=cluster.env | cluster.control_env, warnings=cluster.warnings)
+    stopped, has_woken = 0, False
+    while (message := line.receive(CHECK_SECONDS if cluster or stopped else None)) is not None:
+        if not message and stopped and not is_stopped(stopped) and is_stopped(parent):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(parent, signal.SIGCONT)
+            has_woken = True
         if "pid" in message:
             family.adopt(message["pid"])
+        elif "stopped" in message:
+            if not (stopped := message["stopped"]):
+                line.send(has_woken=has_woken)
+            has_woken = False
         elif cluster and (reason := cluster.find_death()):
             line.send(error=f"the server has died: {reason}")
             cluster = None
         elif cluster and "calls" in message:
             lines = cluster.timeline.text(last=message["calls"], since=last_number).splitlines()
             last_number = cluster.timeline.last_number
-            line.send(calls=lines)
+            before, uses = uses, cluster.uses
+            line.send(calls=lines, was_used=uses != before)
     family.kill()
     shutil.rmtree(folder, ignore_errors=True)
 
 
 def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | None:
-    """Start the cluster, and report its variables or why it can't start."""
+    """Start the cluster, or report why it can't start."""
     gc.disable()  # imports make many objects and no garbage
     from rusd import StartError
     from rusd.testing.cluster_command import make_cluster
@@ -119,7 +135,6 @@ def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | N
         reason = str(error) if options.verbose else str(error).partition("\n\n")[0]  # then comes the log
         line.send(error=f"the server can't start: {reason}")
         return None
-    line.send(variables=cluster.env | cluster.control_env)
     gc.freeze()
     gc.enable()
     return cluster

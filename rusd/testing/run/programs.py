@@ -8,8 +8,17 @@ import sys
 from pathlib import Path
 
 import rusd
+from rusd.isolation import FOR_PROJECT
 
 MODULES = {"etcd": "rusd.cli", "etcdutl": "rusd.rusdutl.command"}
+
+ETCD_VARIABLES = ("TEST_ASSET_ETCD", "KWOK_ETCD_BINARY")
+"""Where envtest and kwok look for etcd.  They ignore the path."""
+
+_STARTS = "starts"
+_NOTE_START = (
+    "case ${{1-}} in -h | -help | --help | -version | --version) ;; *) echo 2>/dev/null >>{} ;; esac"
+)
 
 
 def write_programs(folder: Path) -> Path:
@@ -19,17 +28,29 @@ def write_programs(folder: Path) -> Path:
     files, because the line after ``#!`` can't name a Python whose path is long or has spaces.
     """
     programs, sources = folder / "bin", folder / "python"
-    inherited = sys.path if sys.flags.safe_path else sys.path[1:]  # the first is the user's current folder
-    paths = [*map(os.path.abspath, inherited)]
+    paths = [os.path.abspath(path) for path in sys.path if path]
     if (own := str(Path(rusd.__file__).parent.parent)) not in paths:
         paths.insert(0, own)
     programs.mkdir()
     sources.mkdir()
+    ours = [f"export {name}={shlex.quote(os.environ[name])}" for name in FOR_PROJECT if name in os.environ]
     for name, module in MODULES.items():
         source = f"import sys\nsys.path[:] = {paths!a}\nfrom {module} import main\nsys.exit(main())\n"
         (sources / name).write_text(source)
         start = shlex.join([sys.executable, "-I", str(sources / name)])
-        (programs / name).write_bytes(os.fsencode(f'#!/bin/sh\nexec {start} "$@"\n'))
+        note = _NOTE_START.format(shlex.quote(str(folder / _STARTS))) if name == "etcd" else ""
+        lines = ["#!/bin/sh", f"unset {' '.join(FOR_PROJECT)}", *ours, note, f'exec {start} "$@"\n']
+        (programs / name).write_bytes(os.fsencode("\n".join(lines)))
     for path in (folder, *folder.rglob("*")):
         path.chmod(0o755)  # a command may start etcd as another user
+    (folder / _STARTS).touch()
+    (folder / _STARTS).chmod(0o622)
     return programs
+
+
+def has_started_etcd(programs: Path) -> bool:
+    """Return whether the ``etcd`` in ``programs`` was started for more than its version or its help."""
+    try:
+        return (programs.parent / _STARTS).stat().st_size > 0
+    except OSError:  # the command has emptied the temporary folder
+        return False

@@ -51,7 +51,7 @@ class Signals:
         with theirs:
             self._witness_pid = self.fork(lambda: _be_witness(theirs))
 
-    def fork(self, work: Callable[[], None]) -> int:
+    def fork(self, work: Callable[[], None], *, keeps_output: bool = False) -> int:
         """Call ``work`` in a new process whose signals are blocked, and return its id."""
         with self.blocked():
             if pid := os.fork():
@@ -59,7 +59,7 @@ class Signals:
             try:
                 signal.set_wakeup_fd(-1)
                 self._witness.close()
-                for descriptor in (0, 1):
+                for descriptor in (0,) if keeps_output else (0, 1):
                     os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
                 work()
             except BaseException:

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from rusd.environment.system.processes import is_stopped
 from rusd.testing.ports import free_port
 from rusd.testing.run.command import main
 from tests.support.client import eventually
@@ -86,7 +87,8 @@ def run(start):
     def run(*words, text="", **options):
         with start(*words, **options) as process:
             output, errors = process.communicate(text, DEADLINE)
-        return process.returncode, output, errors
+        # On a busy machine, any command may take so long that it is told of the unused server.
+        return process.returncode, output, re.sub("rusd run: the command has (neither|not) .*\n", "", errors)
 
     return run
 
@@ -170,8 +172,11 @@ except OSError:
 def test_etcd_on_the_path_is_rusd_whatever_python_the_command_prefers(run, tmp_path) -> None:
     (tmp_path / "other").mkdir()
     (tmp_path / "other" / "rusd.py").write_text("raise SystemExit('another module')")
-    script = "export PYTHONPATH=other PYTHONHOME=/nowhere; etcd --version && etcdutl version"
-    status, output, errors = run(NO_SERVER, "--", "sh", "-c", script)
+    script = """
+        export PYTHONPATH=other PYTHONHOME=/nowhere PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION=none
+        [ "$TEST_ASSET_ETCD" = "$(command -v etcd)" ] && "$MINE" --version && etcdutl version
+    """
+    status, output, errors = run(NO_SERVER, "--env=MINE={etcd}", "--", "sh", "-c", script)
     assert (status, errors) == (0, "")
     assert re.fullmatch(r"etcd Version: .*\(rusd .*rusdutl version.*", output, re.DOTALL)
 
@@ -180,6 +185,42 @@ def test_a_script_without_a_first_line_runs_as_in_a_shell(run, tmp_path) -> None
     (tmp_path / "script").write_text('echo "$1"')
     (tmp_path / "script").chmod(0o755)
     assert run(NO_SERVER, "--", "./script", "a b") == (0, "a b\n", "")
+
+
+def test_the_variables_of_etcdctl_can_be_left_out_and_flags_get_their_warnings(run, variables) -> None:
+    variables["ETCDCTL_ENDPOINTS"] = "another.invalid:2379"
+    flags = ("--no-etcdctl-env", "--flag=--peer-auto-tls", "--flag=--log-outputs=stdout")
+    _, output, errors = run(*flags, "env")
+    assert "ETCDCTL_ENDPOINTS=" not in output
+    assert "RUSD_ENDPOINT=" in output
+    assert "ready to serve client requests" in output
+    assert re.fullmatch("rusd run: --peer-auto-tls has no effect: .*\n", errors)
+
+
+HEALTH = shlex.join(client("urllib.request.urlopen(os.environ['ETCDCTL_ENDPOINTS'] + '/version')"))
+OWN_ETCD = "etcd --wrong 2>/dev/null"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("flag", "script", "status", "advice"),
+    [
+        (f"--setup={HEALTH}", "etcd --version", 0, "rusd run: .* neither called .*--port.*--env.*\n"),
+        (NO_SERVER, "false", 1, "rusd run: .* not started .*\n"),
+        ("--members=1", HEALTH, 0, ""),
+        ("--members=1", OWN_ETCD, 2, ""),
+        ("--members=1", f"{HEALTH}; {OWN_ETCD}", 2, "rusd run: .* write --members 0.\n"),
+    ],
+    ids=["unused", "not started", "called", "started", "both"],
+)
+def test_a_command_that_misses_rusd_is_told_so(variables, flag, script, status, advice) -> None:
+    code = "import sys, rusd.testing.run.command as run; run.MOMENT_SECONDS = 0; run.main(sys.argv[1:])"
+    command = [sys.executable, "-c", code, flag, "sh", "-c", script]
+    done = subprocess.run(
+        command, env=variables, capture_output=True, text=True, timeout=DEADLINE, check=False
+    )
+    assert done.returncode == status
+    assert re.fullmatch(advice, done.stderr)
 
 
 # -- errors -----------------------------------------------------------------------------------------
@@ -242,6 +283,7 @@ def test_the_death_of_the_server_ends_the_command(start) -> None:
         ("", "give a command"),
         ("--members 26 true", "--members must be 0 to 25"),
         ("--members 0 --tls true", "--tls needs a server"),
+        ("--members 0 --env ADDRESS true", "--env needs a server"),
         ("--max-txn-ops=5 true", "write --flag=--max-txn-ops=5"),
         ("--flag max-txn-ops true", "needs a whole flag"),
         ("--port 70000 true", "a port is a number up to 65535"),
@@ -321,6 +363,25 @@ def test_a_signal_during_the_setup_keeps_the_command_from_starting(start) -> Non
     with start(NO_SERVER, "--setup", setup, "--", "echo", "started") as process:
         assert process.communicate(timeout=DEADLINE) == ("", "")
     assert process.returncode == -signal.SIGTERM
+
+
+@pytest.mark.parametrize(("number", "status"), [(signal.SIGCONT, 3), (signal.SIGKILL, -signal.SIGKILL)])
+def test_in_a_terminal_rusd_stops_only_as_long_as_its_command(variables, number, status) -> None:
+    ours, theirs = pty.openpty()
+    login = python("import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])")
+    command = [*login, *RUN, NO_SERVER, "sh", "-c", "echo $$; kill -STOP $$; exit 3"]
+    with (
+        open(ours) as terminal,
+        open(theirs),
+        subprocess.Popen(command, stdin=theirs, env=variables) as process,
+    ):
+        try:
+            pid = int(terminal.readline())
+            eventually(lambda: is_stopped(process.pid), "rusd has stopped")
+            os.kill(pid, number)
+            assert process.wait(DEADLINE) == status
+        finally:
+            process.kill()
 
 
 class Terminal:

@@ -1,0 +1,69 @@
+"""Lets a user's command call ``etcdctl`` both with rusd's variables and with flags of its own."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+
+FLAGS = {f"ETCDCTL_{flag.upper()}": f"--{flag}" for flag in ("endpoints", "cacert", "cert", "key", "user")}
+"""The variables that rusd may set, with their flags."""
+
+_WRAPPER = """\
+#!/bin/sh
+{defaults}
+rusd_words=
+for rusd_word do
+    case $rusd_word in
+        --) break ;;
+        snapshot | save) rusd_words="$rusd_words $rusd_word" ;;
+        {cases}
+    esac
+done
+if [ "$rusd_words" = " snapshot save" ] && [ "${{ETCDCTL_ENDPOINTS-}}" = {urls} ]; then
+    ETCDCTL_ENDPOINTS=${{ETCDCTL_ENDPOINTS%%,*}}
+fi
+exec {real} "$@"
+"""
+
+
+def write_wrapper(folder: Path, variables: Mapping[str, str], *, are_exported: bool = True) -> None:
+    """Write an ``etcdctl`` into ``folder`` that starts the one on the path, if there is one.
+
+    etcdctl refuses a flag whose variable is set, so the wrapper drops those of rusd's ``variables`` that a
+    flag replaces.  It does so whatever their value is, because a script's own ``ETCDCTL_USER=…`` is exported
+    only due to rusd.  ``snapshot save`` gets the first member, because it refuses several.
+    """
+    if not (real := shutil.which("etcdctl")):
+        return
+    ours = {name: shlex.quote(variables[name]) for name in FLAGS if name in variables}
+    defaults = [f'[ "${{{name}+set}}" ] || export {name}={value}' for name, value in ours.items()]
+    script = _WRAPPER.format(
+        defaults="" if are_exported else "\n".join(defaults),
+        cases="\n        ".join(f"{FLAGS[name]} | {FLAGS[name]}=*) unset {name} ;;" for name in ours),
+        urls=ours["ETCDCTL_ENDPOINTS"],
+        real=shlex.quote(os.path.abspath(real)),
+    )
+    (folder / "etcdctl").write_bytes(os.fsencode(script))
+    (folder / "etcdctl").chmod(0o755)
+
+
+def without_leftovers(caller: Mapping[str, str], ours: Mapping[str, str]) -> dict[str, str]:
+    """Return the ``caller``'s variables, without those that keep etcdctl from the server of ``ours``."""
+    if "ETCDCTL_ENDPOINTS" not in ours:
+        return dict(caller)
+    unfit = {"ETCDCTL_DISCOVERY_SRV", *ours}
+    if caller.get("ETCDCTL_API") == "2":
+        unfit.add("ETCDCTL_API")
+    if "ETCDCTL_USER" in ours:
+        unfit |= {"ETCDCTL_PASSWORD", "ETCDCTL_AUTH_JWT_TOKEN"}
+    for names in (["ETCDCTL_CACERT"], ["ETCDCTL_CERT", "ETCDCTL_KEY"]):
+        if not all(_is_readable(caller.get(name, "")) for name in names):
+            unfit.update(names)
+    return {name: value for name, value in caller.items() if name not in unfit}
+
+
+def _is_readable(path: str) -> bool:
+    return os.path.isfile(path) and os.access(path, os.R_OK)

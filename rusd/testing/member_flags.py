@@ -1,0 +1,106 @@
+"""What the flags of a plain server mean for the members of ``rusd cluster`` and ``rusd run``."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Any
+
+from rusd.config import FLAGS, ExitRequest, UsageError, validate
+from rusd.config.errors import Notice
+from rusd.config.old_flags import check_new_member
+from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_present_names
+from rusd.testing.kit import local_config
+
+_PEERS = "the members reach each other through memory"
+_FOUNDING = "rusd founds a new cluster, whose size is --members"
+_PRINTS = "it starts no server; give it to plain `rusd`"
+
+_REFUSED = {
+    "data-dir wal-dir": "the members are in memory",
+    "listen-peer-urls initial-advertise-peer-urls": _PEERS,
+    "initial-cluster initial-cluster-state discovery-srv discovery-endpoints discovery-token": _FOUNDING,
+}
+"""Patterns of flags → the reason.  So are the following tables."""
+
+_ONLY_ALONE = {"name *-urls": "each member needs its own, so it works only with --members 1"}
+_WITHOUT_EFFECT = {
+    "unsafe-no-fsync": "the members are in memory, and never wait for a disk",
+    "peer-*": f"{_PEERS}, without TLS",
+    "discovery-*": _FOUNDING,
+    "auto-tls self-signed-cert-validity": "--tls makes the certificates",
+    "socket-reuse-port": "rusd reserves the ports of the members",
+}
+_ONLY_WITH_TLS = {"*-file client-cert-* cipher-suites tls-*": "the members serve http; add --tls"}
+
+_ALWAYS = {"data-dir": ":memory:", "initial-cluster-state": "new"}
+"""Values that say what holds anyway."""
+
+
+def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[str, Any], list[str]]:
+    """Return the fields of :class:`rusd.Config` for a cluster of ``size`` members, and the warnings.
+
+    Raises :class:`ValueError`.
+    """
+    notices: list[Notice] = []
+    given = _read_flags(words, notices)
+    urls = [url for name, value in given.items() if fnmatchcase(name, "listen-*-urls") for url in value]
+    has_tls = tls or any(url.is_tls for url in urls)
+    refused = _REFUSED | (_ONLY_ALONE if size > 1 else {})
+    idle = _WITHOUT_EFFECT | ({} if has_tls else _ONLY_WITH_TLS)
+    settings = {}
+    for name, value in given.items():
+        if _ALWAYS.get(name) == value or (_reason(name, _REFUSED) and not value):
+            continue
+        if reason := _reason(name, refused):
+            raise ValueError(f"--{name} can't be used: {reason}")
+        if name != "ready-file" and not FLAGS[name].no_effect and (reason := _reason(name, idle)):
+            notices.append(Notice("warn", f"--{name} has no effect: {reason}"))
+        else:
+            settings[FLAGS[name].attribute] = value
+    if given.get("feature-gates", {}).get("SetMemberLocalAddr"):
+        notices.append(Notice("warn", f"feature gate SetMemberLocalAddr has no effect: {_PEERS}"))
+    if tls and "listen-client-urls" in given and not any(url.is_tls for url in given["listen-client-urls"]):
+        raise ValueError("with --tls, --listen-client-urls needs a URL with https")
+    if settings:
+        with contextlib.suppress(UsageError):  # the start reports it
+            validate(local_config(**settings | {"name": "member"}), notices)
+        settings["explicit"] = frozenset(given)
+    warnings = [each for each in notices if each.level == "warn"]
+    return settings, [
+        ", ".join([each.msg, *(f"{k}={v}" for k, v in each.fields.items())]) for each in warnings
+    ]
+
+
+def _read_flags(words: Sequence[str], notices: list[Notice]) -> dict[str, Any]:
+    """Return the values of the flags or of their configuration file, by the flags' present names."""
+    try:
+        given, rest = read_arguments(words)
+    except UsageError as error:
+        raise ValueError(f"{error.message}; `rusd --help` lists the flags for members") from None
+    except ExitRequest:
+        raise ValueError(f"--help can't be used: {_PRINTS}") from None
+    if rest:
+        raise ValueError(f'"{rest[0]}" is not a flag; for five members, use --members 5')
+    if given.pop(VERSION, False):
+        raise ValueError(f"--version can't be used: {_PRINTS}")
+    try:
+        if path := given.pop(CONFIG_FILE, ""):
+            from rusd.config import yaml_file
+
+            notices += [
+                Notice("warn", f"--{name} has no effect: --config-file replaces it") for name in given
+            ]
+            given = yaml_file.read_settings(path, lambda name: Path(name).read_bytes(), KINDS, notices)
+        check_new_member(given)
+        return with_present_names(given, notices)
+    except UsageError as error:
+        raise ValueError(error.message) from None
+
+
+def _reason(name: str, table: Mapping[str, str]) -> str:
+    """Return the first reason in ``table`` that is about this flag, or an empty text."""
+    found = (why for patterns, why in table.items() for each in patterns.split() if fnmatchcase(name, each))
+    return next(found, "")
