@@ -285,7 +285,7 @@ sys.addaudithook(interrupt)
     [
         (SERVER, "rusd.old_paths"),
         (SERVER, "rusd.config"),
-        ("rusd explore", "rusd.base.printable"),
+        ("rusd learn", "rusd.base.arguments"),
         ("rusd.rusdutl version", "rusd.old_paths"),
         ("rusd.rusdutl version", "rusd.config"),
     ],
