@@ -21,6 +21,7 @@ from json import JSONEncoder
 from typing import TYPE_CHECKING, NamedTuple
 
 from rusd.base.durations import format_duration
+from rusd.environment.log_outputs import LogOutputs
 from rusd.environment.log_rotation import LogRotation as LogRotation  # noqa: PLC0414 - old path
 
 if TYPE_CHECKING:
@@ -177,7 +178,11 @@ class _Core:
             fields=bound + _rendered(fields),
             stack=_stack(fields) if rank >= _ERROR else "",
         )
-        self._sink.write(_console_line(event) if self._console else _json_line(event))
+        as_line = _console_line if self._console else _json_line
+        if isinstance(self._sink, LogOutputs) and (dropped := self._sink.take_dropped()):
+            text, count = "dropped log lines because they were not read", _rendered({"count": dropped})
+            self._sink.write(as_line(_Event("warn", event.ts, "base/logs.py", text, count, "")))
+        self._sink.write(as_line(event))
 
     def _drops(self, rank: int, msg: str) -> bool:
         """Count this line, and return whether sampling leaves it out."""

@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import io
+import os
 import re
+import stat
 import sys
 from collections.abc import Iterable
 from types import TracebackType
 from typing import BinaryIO, Self, TextIO
 from urllib.parse import unquote
 
+from rusd.environment.log_pipe import LogPipe
 from rusd.environment.log_rotation import LogRotation, RotatingFile
 
 _URL = r"(?s)(?:([A-Za-z][A-Za-z0-9+.-]*):)?(?://([^/?#]*))?([^?#]*)\??([^#]*)#?(.*)"
+_FLUSH_SECONDS = 0.5
 _BAD_ESCAPE = r"%(?![0-9A-Fa-f]{2}).{0,2}"
 
 
@@ -62,6 +67,7 @@ class LogOutputs:
     An output is ``stderr`` (also called ``default``), ``stdout``, or a file's path or ``file:`` URL.
     Files are made if they are missing, and appended to, so a tool like logrotate may truncate them.  With
     ``rotation``, a new file is started when one is full.  As in etcd, ``/dev/null`` silences all outputs.
+    If the reader of a pipe is more than 1 MiB behind, lines are dropped.
 
     Raises :class:`OSError` if a file can't be opened, and :class:`ValueError` for a wrong URL.  Use it as a
     context manager, or call :meth:`close`, to close the files.
@@ -72,6 +78,7 @@ class LogOutputs:
         names = set() if "/dev/null" in given else {path_of(output) for output in given}
         self._streams = sorted(names & {"stderr", "stdout"})
         self._files: list[BinaryIO | RotatingFile] = []
+        self._pipes: dict[int, LogPipe] = {}  # by descriptor
         try:
             for path in sorted(names - {"stderr", "stdout"}):
                 # Without a buffer, a line is one write, and none is kept when the disk is full.
@@ -86,13 +93,37 @@ class LogOutputs:
         """Write one line.  Errors are ignored, because a full disk must not stop the server."""
         for name in self._streams:
             with contextlib.suppress(OSError, ValueError):  # ValueError: the stream is closed
-                _write_utf8(getattr(sys, name), line + "\n")  # looked up each time, because tests replace it
+                stream = getattr(sys, name)  # looked up each time, because tests replace it
+                if (pipe := self._pipe_of(stream)) is not None:
+                    pipe.write(line.encode("utf-8") + b"\n")
+                else:
+                    _write_utf8(stream, line + "\n")
         for file in self._files:
             with contextlib.suppress(OSError, ValueError):
-                file.write(line.encode("utf-8") + b"\n")
+                (self._pipe_of(file) or file).write(line.encode("utf-8") + b"\n")
+
+    def _pipe_of(self, output: object) -> LogPipe | None:
+        """Return the writer for an output that can block, or None for a file and for a stream in memory."""
+        if not isinstance(output, io.TextIOWrapper | io.FileIO):
+            return None
+        try:
+            descriptor = output.fileno()
+        except io.UnsupportedOperation:
+            return None
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):
+            return None
+        if descriptor not in self._pipes:
+            self._pipes[descriptor] = LogPipe(descriptor)
+        return self._pipes[descriptor]
+
+    def take_dropped(self) -> int:
+        """Return how many lines were dropped for readers that have caught up since the last call."""
+        return sum(pipe.take_dropped() for pipe in list(self._pipes.values()))
 
     def close(self) -> None:
-        """Close the files."""
+        """Give slow readers half a second for the last lines, and close the files."""
+        for pipe in self._pipes.values():
+            pipe.flush(_FLUSH_SECONDS)
         for file in self._files:
             file.close()
 

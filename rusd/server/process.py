@@ -118,6 +118,8 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
             raise
         log.fatal("discovery failed", error=str(cause))
         sys.exit(1)
+    finally:
+        log_outputs.close()
     _end(received)
 
 
