@@ -172,7 +172,7 @@ def _show_name_of_command() -> None:
     if isinstance(command, str):
         from rusd.environment.system.process_name import show_as
 
-        show_as([command, *sys.argv[1:]])
+        show_as([command, *sys.argv[1:]], exactly=True)
 
 
 def _restart_in_utf8_mode() -> None:

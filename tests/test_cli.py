@@ -367,9 +367,9 @@ def test_the_process_has_the_name_and_the_arguments_that_it_was_started_with(nam
     with running(tmp_path, "--log-level", "info", program=[sys.executable, tmp_path / name]) as server:
         process = Path(f"/proc/{server.process.pid}")
         assert (process / "comm").read_text() == f"{name}\n"
-        assert (process / "cmdline").read_text().rstrip("\0").split("\0") == [
-            *map(str, server.process.args[1:])
-        ]
+        words = [*map(str, server.process.args), ""]
+        can_be_shortened = Path("/proc/sys/kernel/ns_last_pid").exists()  # by the same option of the kernel
+        assert (process / "cmdline").read_text().split("\0") == (words[1:] if can_be_shortened else words)
         assert "PYTHONPATH=" in (process / "environ").read_text()
 
 

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from collections.abc import Sequence
 
 _ARGUMENTS_FIELD = 48  # of /proc/PID/stat: the address of the arguments.  The next field is their end.
 _FIELD_AFTER_NAME = 3
+_PR_SET_MM, _PR_SET_MM_MAP = 35, 14
 
 
-def show_as(command: Sequence[str]) -> None:
+def show_as(command: Sequence[str], *, exactly: bool = False) -> None:
     """Show ``command`` as the command line of this process, and its first word as the name.
 
     ``command`` must be shorter than the real command line.  Without a writable ``/proc``, this does nothing.
+    Empty words fill the rest, unless it is shown ``exactly``, so that a script can run it again.  If the
+    kernel doesn't allow that, only the name changes.
 
     The library setproctitle doesn't fit, because it joins all arguments into one.  Scripts tell members apart
     by their arguments in ``/proc/PID/cmdline``.
@@ -23,9 +27,31 @@ def show_as(command: Sequence[str]) -> None:
         name.write(os.path.basename(words[0]))
     with contextlib.suppress(OSError, ValueError):
         with open("/proc/self/stat", "rb") as stat:
-            fields = stat.read().rpartition(b")")[2].split()
-        start, end = map(int, fields[_ARGUMENTS_FIELD - _FIELD_AFTER_NAME :][:2])
+            fields = [b""] * _FIELD_AFTER_NAME + stat.read().rpartition(b")")[2].split()
+        start, end = map(int, fields[_ARGUMENTS_FIELD:][:2])
         line = b"\0".join(words)
         if len(line) < end - start:
             with open("/proc/self/mem", "r+b", buffering=0) as memory:
-                os.pwrite(memory.fileno(), line.ljust(end - start, b"\0"), start)
+                if not exactly or _end_arguments_at(start + len(line) + 1, fields):
+                    os.pwrite(memory.fileno(), line.ljust(end - start, b"\0"), start)
+
+
+def _end_arguments_at(end: int, stat: Sequence[bytes]) -> bool:
+    """Tell Linux where the command line ends.  Return whether it has agreed.
+
+    Without privileges, a process can only set its whole ``struct prctl_mm_map``.  So the other addresses are
+    copied from ``stat``, the fields of ``/proc/PID/stat`` by their numbers.
+    """
+    import ctypes
+
+    libc, word = ctypes.CDLL(None), ctypes.c_ulong
+    prctl, sbrk = libc.prctl, libc.sbrk
+    prctl.argtypes, sbrk.argtypes, sbrk.restype = [ctypes.c_int, word, word, word, word], [word], word
+    # Code, data and heap; the stack's start; arguments and environment.
+    addresses = [int(stat[number]) for number in (26, 27, 45, 46, 47, 47, 28, 48, 49, 50, 51)]
+    keep_auxv_and_executable = int.from_bytes(bytes(4) + b"\xff" * 4, sys.byteorder)
+    layout = (ctypes.c_uint64 * 13)(*addresses, 0, keep_auxv_and_executable)
+    heap_end, arguments_end = 5, 8
+    layout[arguments_end] = end
+    layout[heap_end] = sbrk(0)  # last, because an allocation can move it
+    return not prctl(_PR_SET_MM, _PR_SET_MM_MAP, ctypes.addressof(layout), ctypes.sizeof(layout), 0)
