@@ -423,6 +423,16 @@ class Elections(Reads):
         self._elapsed = 0
         self._hand_over_if_ready(target)
 
+    def give_way(self, target: int, ticks: int) -> None:
+        """Step down, tell ``target`` to start an election, and start none here for ``ticks``.
+
+        This is for a leader that can't deliver its entries, so that a transfer would never end.
+        Its log is the longest, so it would win the next election if it took part.
+        """
+        self.send(Message(type=MessageType.TIMEOUT_NOW, from_=self.id, to=target, term=self.term))
+        self.become_follower(self.term, NOBODY)
+        self._timeout = ticks
+
     def on_append_response(self, message: Message) -> None:
         super().on_append_response(message)
         if message.from_ == self._transfer_target:

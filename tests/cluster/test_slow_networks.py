@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 import random
+from contextlib import suppress
 
 import pytest
 import trio
 
 from chaos.certificates import Authority
 from etcdpb import rpc_pb2
+from rusd.member.replica.errors import ReplicaError
 from rusd.store.state import RequestKind
 from rusd.testing import MemoryTransport
 from tests.support.cluster import running_cluster
@@ -27,12 +29,23 @@ class Links(MemoryTransport):
         self.rate, self.delay = math.inf, 0.0
         self.barred = set()  # (calling machine, peer port)
         self.drops = False  # whether barred attempts get no answer, instead of a refusal
+        self.loses = lambda _machine, _data: False  # as with TCP, nothing arrives behind a lost packet
 
     async def connect(self, host, port, *, machine=""):
         if (machine, port) in self.barred:
             await trio.sleep(math.inf if self.drops else 0)
             raise ConnectionRefusedError
-        return await super().connect(host, port, machine=machine)
+        channel = await super().connect(host, port, machine=machine)
+        send = channel.try_send
+
+        def send_or_lose(data):
+            if self.loses(machine, data):
+                channel.try_send = len
+                return len(data)
+            return send(data)
+
+        channel.try_send = send_or_lose
+        return channel
 
 
 def peer_port(name):
@@ -47,6 +60,11 @@ async def put(machine, key, data):
     """Write without a client, whose own connection would be slow too."""
     request = rpc_pb2.PutRequest(key=key, value=data)
     await machine.replica.propose_and_wait(RequestKind.PUT, request)
+
+
+async def try_to_put(machine, size):
+    with suppress(ReplicaError):
+        await put(machine, b"k", value(size))
 
 
 def peer(member, other):
@@ -131,14 +149,69 @@ async def test_entries_are_not_sent_again_because_the_heartbeats_have_lost_their
         assert sent_bytes(leader, follower) < 900_000
 
 
-async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, tmp_path):
+@pytest.mark.parametrize("names", ["abc", "abcde"])
+async def test_a_leader_whose_large_packets_are_lost_gives_way(autojump_clock, names):
+    links = Links()
+    async with running_cluster(*names, network=links) as cluster, trio.open_nursery() as nursery:
+        leader, (follower, *_) = await cluster.leader(), await cluster.followers()
+        links.loses = lambda machine, data: machine == leader.name and len(data) > 1400
+        nursery.start_soon(try_to_put, leader, 5000)
+        with trio.fail_after(8):
+            await cluster.until(lambda: follower.replica.leader_id not in (0, leader.id))
+            await put(follower, b"k", value(5000))
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("trouble", ["slow links", "slow disks", "no successor"])
+async def test_a_leader_whose_entries_take_long_stays(autojump_clock, trouble):
+    links = Links(LARGE_BUFFERS)
+    async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
+        leader, followers = await cluster.leader(), await cluster.followers()
+        term = leader.replica.term
+        if trouble == "slow links":
+            links.rate = MBIT / 4
+        elif trouble == "slow disks":
+            for follower in followers:
+                await cluster.stop(follower.name)
+                follower.syncs_in_thread = True
+                await cluster.start(follower.name)
+            await cluster.agree()
+            for follower in followers:
+                follower.thread_seconds = lambda: 15.0
+        else:
+            await cluster.stop(followers[0].name)
+            links.loses = lambda _, data: len(data) > 1400
+        nursery.start_soon(try_to_put, leader, 500_000)
+        await trio.sleep(1)
+        for follower in followers:
+            links.reset_connections(leader.name, follower.name)
+        await trio.sleep(11)
+        assert (leader.replica.is_leader, leader.replica.term) == (True, term)
+
+
+@pytest.mark.parametrize("seconds", [7, 9])
+async def test_a_swallowed_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds):
+    links = Links()
+    async with running_cluster("a", "b", network=links, **peer_tls) as cluster:
+        links.loses = lambda *_: True
+        await trio.sleep(seconds)
+        links.loses = lambda *_: False
+        await trio.sleep(1.5)
+        assert peer(cluster["a"], cluster["b"]).entries.is_accepted
+
+
+@pytest.fixture
+def peer_tls(tmp_path):
     authority = Authority(tmp_path)
     issued = authority.issue("member")
     tls = {"peer_cert_file": issued.cert, "peer_key_file": issued.key, "peer_trusted_ca_file": authority.cert}
+    return {name: str(path) for name, path in tls.items()}
+
+
+async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, peer_tls):
     links = Links()
     links.delay = 0.6
-    settings = {name: str(path) for name, path in tls.items()}
-    settings |= {"heartbeat_interval": 1000, "election_timeout": 10_000}
+    settings = peer_tls | {"heartbeat_interval": 1000, "election_timeout": 10_000}
     async with running_cluster("a", "b", network=links, **settings) as cluster:
         await put(cluster["a"], b"k", b"v")
         assert not complaints(cluster)

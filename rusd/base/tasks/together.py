@@ -68,5 +68,8 @@ async def with_background(background: Callable[[], Awaitable[None]], work: Calla
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
-        raise failure
+        try:
+            raise failure
+        finally:
+            del failure  # its traceback refers to this frame, which would be a cycle
     return result

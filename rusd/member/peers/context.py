@@ -64,6 +64,8 @@ class PeerContext:
     """Whether a peer that can't call this member may send its messages as answers to this member's calls."""
     has_plain_port: bool = True
     """Whether peers can call this member without TLS."""
+    on_entries_lost: Callable[[int], bool] = lambda _peer: False
+    """Called when a stream with entries has ended.  Returns whether this member has given way as leader."""
 
     def metadata(self, to: int) -> tuple[tuple[str, bytes], ...]:
         """Return the metadata for a call to the member ``to``."""

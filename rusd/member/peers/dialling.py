@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 
-from rusd.member.peers.address import address_of
+import trio
+
+from rusd.base.tasks.together import with_background
+from rusd.environment import Channel
+from rusd.member.peers.address import PeerAddress, address_of
 from rusd.member.peers.context import PeerContext
 from rusd.member.replica.peers import PeerError
 from rusd.rpc.net.client import Client, over
@@ -26,8 +31,8 @@ class Dialling(AbstractAsyncContextManager[Client]):
         try:
             with context.within(context.timing.connect_timeout):
                 channel = await address.open(environment.transport, context.dialer)
-            with context.within(context.timing.handshake_timeout):
-                channel = await address.start_tls(channel, context.dialer, HTTP2)
+            if address.secure:
+                channel = await _Handshakes(address, context).secure(channel)
         except OSError as error:
             raise PeerError(f"{self._url}: {_reason(error)}") from None
         self._connection = over(
@@ -44,6 +49,45 @@ class Dialling(AbstractAsyncContextManager[Client]):
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.__aexit__(None, None, None)
+
+
+class _Handshakes:
+    """One TLS handshake that may be slow, and short attempts on fresh connections beside it.
+
+    A proxy may have swallowed the first one's bytes.  The peer must then be reached as soon as that fault is
+    over, and not only after ``handshake_timeout``.
+    """
+
+    def __init__(self, address: PeerAddress, context: PeerContext) -> None:
+        self._address = address
+        self._context = context
+        self._secured: list[Channel] = []
+
+    async def secure(self, channel: Channel) -> Channel:
+        """Return the first connection that is secured.  Raises :class:`OSError` if ``channel`` fails."""
+        try:
+            with trio.CancelScope() as race:
+                await with_background(partial(self._try_others, race), partial(self._try_first, channel))
+            return self._secured.pop(0)
+        finally:
+            for unused in self._secured:
+                unused.close()
+
+    async def _try_first(self, channel: Channel) -> None:
+        with self._context.within(self._context.timing.handshake_timeout):
+            self._secured.append(await self._address.start_tls(channel, self._context.dialer, HTTP2))
+
+    async def _try_others(self, race: trio.CancelScope) -> None:
+        context = self._context
+        interval, began = context.timing.connect_timeout / 2, context.now()
+        while not self._secured:
+            await context.sleep_until(began + interval)
+            began = context.now()
+            with suppress(OSError), context.within(interval):
+                self._secured.append(
+                    await self._address.connect(context.environment.transport, context.dialer, HTTP2)
+                )
+        race.cancel()
 
 
 def _reason(error: OSError) -> str:

@@ -138,6 +138,9 @@ class Peer:
                 self._log.warn("peer became inactive (message send to peer failed)", error=reason)
         elif way is self.entries and way.is_accepted and is_active:
             self._context.on_connected()
+        has_lost_entries = way.has_entries and not way.is_accepted
+        if has_lost_entries and self._context.on_entries_lost(self.id):
+            self._log.warn("gave up leadership, because heartbeats arrive but entries don't; check the MTU")
         # Not if only the heartbeats have lost their stream, because Raft would send all entries again.
-        if (way.has_entries and not way.is_accepted) or (was_connected and not self._is_connected):
+        if has_lost_entries or (was_connected and not self._is_connected):
             self._unreachable(self.id)

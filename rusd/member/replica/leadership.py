@@ -14,6 +14,11 @@ leases.
 **Handing over.**  A leader that is about to stop makes another member the leader first
 (:meth:`Leadership.hand_over`).  Otherwise, the other members would notice only after an election timeout that
 the leader is gone, and the cluster could not accept writes in the meantime.
+
+**Giving way.**  A network that loses only large packets lets heartbeats pass, but not entries.  The leader
+would stay, and no write would succeed.  It can't go by time alone, because a slow link or disk also delays
+entries.  But those keep their connections.  So the leader gives way when its entries have been stuck for a
+while, and their connections then break (:meth:`Leadership.entries_lost`).
 """
 
 from __future__ import annotations
@@ -29,6 +34,7 @@ from rusd.base.tasks.timeouts import finish_by
 from rusd.member.replica.errors import BadTransfereeError, NotLeaderError, ReplicaError, TransferTimeoutError
 from rusd.member.replica.future import Future
 from rusd.raft import NOBODY, ChangeRefused, NotLeader, Role, has_majority
+from rusd.raft.progress import Progress
 
 if TYPE_CHECKING:
     from rusd.environment import Clock
@@ -37,6 +43,21 @@ if TYPE_CHECKING:
 
 LATE_TICKS: Final = 3
 """The process counts as paused after this many heartbeat intervals without a tick (as in etcd)."""
+
+STUCK_TIMEOUTS: Final = 3
+"""Entries are stuck if a peer has acknowledged none of them for this many election timeouts."""
+
+ABSTAINING_TIMEOUTS: Final = 6
+"""A leader that has given way starts no election for this many election timeouts."""
+
+
+class _Stall:
+    """The time during which a peer lacks the entries after ``match``, and acknowledges none of them."""
+
+    def __init__(self, match: int) -> None:
+        self.match = match
+        self.ticks = 0
+        self.is_lost = False  # the connection has broken while they were stuck
 
 
 class Leadership:
@@ -68,6 +89,7 @@ class Leadership:
         self._change = trio.Event()  # set by changed(), which then makes a new one
         self.late_heartbeats = 0
         """How often this member was paused for so long that its heartbeats came late."""
+        self._stalls: dict[Progress, _Stall] = {}  # each term has new keys
         self._last_leader = NOBODY
         self.leaders_seen = 0
         """How often a member has become the leader, as far as this one knows."""
@@ -104,6 +126,9 @@ class Leadership:
         self._last_tick = now
         if self._is_doubted() and not self._asking:
             self._ask()
+        self._update_stalls()
+        for stall in self._stalls.values():
+            stall.ticks += 1
 
     def is_certain(self) -> bool:
         """Return whether this member is certainly the leader.
@@ -156,6 +181,42 @@ class Leadership:
 
     def _is_doubted(self) -> bool:
         return self._doubted_term == self._node.term and self._node.role is Role.LEADER
+
+    # -- giving way ------------------------------------------------------------------------
+
+    def entries_lost(self, peer: int) -> bool:
+        """Called when the connection with the entries for ``peer`` has broken.
+
+        Give way if the entries can't reach a majority, and the other voters can elect a leader by themselves.
+        Return whether this member has given way.
+        """
+        node = self._node
+        self._update_stalls()
+        stall = self._stalls.get(node.progress[peer]) if peer in node.progress else None
+        if stall is None or stall.ticks < STUCK_TIMEOUTS * node.options.election_ticks:
+            return False
+        stall.is_lost = True
+        voters, lost = node.configuration.voters, {key for key, each in self._stalls.items() if each.is_lost}
+        alive = {voter for voter in voters - {node.id} if self._is_alive(voter)}
+        reached = {voter for voter in alive if node.progress[voter] not in lost}
+        if has_majority(voters, reached | {node.id}) or not has_majority(voters, alive):
+            return False
+        node.give_way(self._choose_successor(alive), ABSTAINING_TIMEOUTS * node.options.election_ticks)
+        self._wake()
+        return True
+
+    def _update_stalls(self) -> None:
+        before, self._stalls = self._stalls, {}
+        for progress in self._node.progress.values():
+            if progress.match < self._node.log.last_index:
+                stall = before.get(progress)
+                if stall is None or stall.match != progress.match:
+                    stall = _Stall(progress.match)
+                self._stalls[progress] = stall
+
+    def _is_alive(self, peer: int) -> bool:
+        progress = self._node.progress[peer]
+        return progress.active or progress.was_active
 
     # -- handing over ----------------------------------------------------------------------
 
@@ -222,7 +283,7 @@ class Leadership:
         progress = self._node.progress
         return max(
             voters,
-            key=lambda peer: (progress[peer].active or progress[peer].was_active, progress[peer].match),
+            key=lambda peer: (self._is_alive(peer), progress[peer].match),
             default=NOBODY,
         )
 
