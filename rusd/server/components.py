@@ -299,6 +299,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         formats=formats,
         member_of=machine.members.get,
         on_connected=replica.leadership.peer_connected,
+        on_entries_lost=replica.leadership.entries_lost,
         takes_answers=not config.peer_crl_file,  # only the certificates of callers are looked up in that list
         has_plain_port=not all(url.is_tls for url in config.listen_peer_urls),
     )
@@ -484,7 +485,7 @@ def _build_client_servers(  # noqa: PLR0917 - one function calls this
     # As in etcd, a client may stop reading for any time, for example in a debugger.  The budget still holds.
     limits = attrs.evolve(_client_limits(config), stall_timeout=math.inf)
     budget = Budget(limits.buffered_bytes)
-    slots = Slots(inputs.listeners.shares().clients)
+    slots = Slots(inputs.listeners.shares().clients, closes_idle=True, grace_seconds=2.0, spares_active=True)
 
     def make_server(
         grpc: Registry | None, http: HttpHandler | None, endpoint: Endpoint | None = None

@@ -27,19 +27,12 @@ def octets(data: bytes) -> Iterator[bytes]:
 # The bytes that are sent at once, those that are sent one each second, the latest end in seconds, and the
 # reason.
 DAWDLERS: dict[str, tuple[bytes, Callable[[], Iterator[bytes]], int, tuple[int, str] | None]] = {
-    "silence": (b"", lambda: iter(()), 11, None),
     "a preface octet by octet": (b"", lambda: octets(FRAMES.preface), 11, None),
     "settings octet by octet": (
         FRAMES.preface,
         lambda: octets(FRAMES.settings(*[(4, 65_535)] * 10)),
         12,
         (TIMEOUT, "no SETTINGS frame in time"),
-    ),
-    "no answer to our settings": (
-        OPENING,
-        lambda: iter(()),
-        42,
-        (TIMEOUT, "SETTINGS not acknowledged in time"),
     ),
     "a frame octet by octet": (
         OPENED,

@@ -112,7 +112,7 @@ def test_crowds_leave_room_for_members_health_checks_and_the_log(stack: ExitStac
         warnings = [f'allow more","address":"127.0.0.1:{port}"' for port in ports]
         until(lambda: any(warning in log.read_text() for warning in warnings))  # noqa: B023 - called at once
 
-    for url in (f"{urls(metrics)}/health", f"{urls(peer)}/version"):
+    for url in (f"{urls(metrics)}/health", f"{urls(peer)}/version", f"{urls(http)}/version"):
         with urllib.request.urlopen(url, timeout=NEVER) as response:
             assert response.status == 200
     assert len(os.listdir(f"/proc/{pid}/fd")) < FILES - 40

@@ -137,6 +137,10 @@ class GrpcConnection:
         """Return whether a handler has a call of this connection."""
         return self.engine.has_served_call()
 
+    def activity(self) -> int:
+        """Return how many times the client has sent something, or has made room in a full socket."""
+        return self.link.turns + self.link.relieved
+
     def end_leaderless(self) -> None:
         """:meth:`rusd.rpc.grpc.server.ServerConnection.end_leaderless`."""
         self.engine.end_leaderless()

@@ -87,6 +87,7 @@ class HttpConnection:
         self._idle = True  # waits for the first byte of a request
         self._answering = False  # has a complete request
         self._draining = False
+        self._reads = 0
 
     async def run(self, initial: bytes) -> None:
         """Answer requests until either side closes the connection.  ``initial`` was read from it before."""
@@ -112,6 +113,10 @@ class HttpConnection:
     def is_busy(self) -> bool:
         """Return whether a request is being answered."""
         return self._answering
+
+    def activity(self) -> int:
+        """Return how many times something was read."""
+        return self._reads
 
     def close(self) -> None:
         """Close at once."""
@@ -171,6 +176,8 @@ class HttpConnection:
         return self._h11.our_state is h11.DONE and self._h11.their_state is h11.DONE
 
     async def _receive_request(self) -> HttpRequest | None:
+        if not self._received and not await self._receive_more():  # an idle connection has no deadline
+            return None
         deadline = self._clock.monotonic() + self._limits.http_idle_timeout
         entry = self._deadlines.add(deadline, self.close)
         try:
@@ -230,6 +237,7 @@ class HttpConnection:
         while data is None:
             await self._channel.wait_readable()
             data = self._channel.try_receive(self._limits.receive_bytes)
+        self._reads += 1
         self._received.add(data)
         self._hold(self._held_bytes)
         return bool(data)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 from rusd.base.values import frozen
@@ -51,11 +52,11 @@ class ConnectionLimits:
     buffered_bytes: int = 512 * 1024 * 1024
     """The most that all connections together hold for their clients; see :mod:`rusd.rpc.grpc.budget`."""
     first_bytes_timeout: float = 10.0
-    """From accepting a connection to knowing its protocol."""
+    """From a connection's first byte to knowing its protocol, or to the end of its TLS handshake."""
     opening_timeout: float = 10.0
     """From there to the client's first SETTINGS frame."""
-    settings_timeout: float = 30.0
-    """From there to its acknowledgement of ours."""
+    settings_timeout: float = math.inf
+    """From there to its acknowledgement of ours.  Some clients read nothing before their first request."""
     frame_timeout: float = 30.0
     """From the first to the last byte of an HTTP/2 frame, or of a header block."""
     keepalive_min_time: float | None = 5.0
@@ -78,7 +79,7 @@ class ConnectionLimits:
     pings while it receives.  These count as taking bytes, because buffers hide a slow reader's progress.
     """
     http_idle_timeout: float = 300.0
-    """From the end of one HTTP/1.1 response to the end of the next request."""
+    """From the first to the last byte of an HTTP/1.1 request."""
     max_body_bytes: int = 4 * 1024 * 1024
     """The largest body of an HTTP/1.1 request."""
     goodbye_timeout: float = 1.0

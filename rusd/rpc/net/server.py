@@ -31,7 +31,7 @@ from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.pace import Pace
 from rusd.rpc.net.poller import Poller
 from rusd.rpc.net.slots import Slots
-from rusd.rpc.net.sniff import Protocol, sniff, wait_readable
+from rusd.rpc.net.sniff import Protocol, WaitReadable, receive_some, sniff, wait_readable
 from rusd.rpc.net.timer import Timer
 
 if TYPE_CHECKING:
@@ -43,6 +43,7 @@ _ACCEPTING_SECONDS = 0.0003
 _ACCEPT_BACKOFF_SECONDS = 0.05
 _ACCEPT_BACKOFF_LIMIT_SECONDS = 1.0
 _WARNING_SECONDS = 60.0
+_LOOK_FOR_IDLE_SECONDS = 0.25
 
 
 async def _wait_for_turn(poller: Poller, channel: Channel) -> None:
@@ -62,6 +63,9 @@ class _Connection(Interface):
     def is_busy(self) -> bool:
         """Return whether a handler has a request or a stream of this connection."""
 
+    def activity(self) -> int:
+        """Return a number that grows whenever the client uses this connection."""
+
     def close(self) -> None:
         """Close at once."""
 
@@ -77,6 +81,9 @@ class _NewConnection:
 
     def is_busy(self) -> bool:
         return False
+
+    def activity(self) -> int:
+        return 0
 
     def close(self) -> None:
         self._scope.cancel()
@@ -292,7 +299,7 @@ class Server:
             await self._room.wait()
             return
         slots.make_room(now)
-        entry = self._timer.deadlines.add(now + slots.grace_seconds, self._room.set)
+        entry = self._timer.deadlines.add(now + _LOOK_FOR_IDLE_SECONDS, self._room.set)
         try:
             await self._room.wait()
         finally:
@@ -334,14 +341,8 @@ class Server:
     async def _serve_protocol(self, channel: Channel) -> None:
         """Find out which protocol the client speaks, and serve that."""
         client = None
-        with trio.CancelScope() as scope:
-            deadline = self._clock.monotonic() + self._limits.first_bytes_timeout
-            entry = self._timer.deadlines.add(deadline, scope.cancel)
-            try:
-                with self._listed(_NewConnection(scope)):
-                    client = await self._meet(channel, scope)
-            finally:
-                self._timer.deadlines.cancel(entry)
+        with trio.CancelScope() as scope, self._listed(_NewConnection(scope)):
+            client = await self._meet(channel, scope)
         if client is None or client.protocol is Protocol.NONE:
             return
         if client.protocol is Protocol.HTTP2 and self._registry is not None:
@@ -363,19 +364,39 @@ class Server:
 
         ``scope`` is cancelled if this takes too long.
         """
-        protocol, first = await sniff(channel, partial(_wait_for_turn, self._newcomers))
+        protocol, first = await self._sniff(channel, partial(_wait_for_turn, self._newcomers), scope)
         if self._tls is None or protocol is Protocol.NONE:
             return _Client(protocol, channel, first)
         if protocol is Protocol.TLS:
-            secured = await self._secure(self._tls, channel, first, scope)
+            with self._in_time(scope):
+                secured = await self._secure(self._tls, channel, first, scope)
             if secured is None:
                 return None
-            protocol, first = await sniff(secured, wait_readable)
+            protocol, first = await self._sniff(secured, wait_readable, scope)
             return _Client(protocol, secured, first, is_secure=True, identity=secured.identity)
         if not self.plain:
             self._tls.report_refusal(channel, "tls: first record does not look like a TLS handshake")
             return None
         return _Client(protocol, channel, first)
+
+    async def _sniff(
+        self, channel: Channel, wait: WaitReadable, scope: trio.CancelScope
+    ) -> tuple[Protocol, bytes]:
+        # The first byte has no deadline, because pools open their connections ahead of time.
+        first = await receive_some(channel, wait)
+        if not first:
+            return Protocol.NONE, first
+        with self._in_time(scope):
+            return await sniff(channel, wait, first)
+
+    @contextmanager
+    def _in_time(self, scope: trio.CancelScope) -> Iterator[None]:
+        deadline = self._clock.monotonic() + self._limits.first_bytes_timeout
+        entry = self._timer.deadlines.add(deadline, scope.cancel)
+        try:
+            yield
+        finally:
+            self._timer.deadlines.cancel(entry)
 
     async def _secure(
         self, tls: TlsListener, channel: Channel, first: bytes, scope: trio.CancelScope

@@ -6,6 +6,7 @@ a crowd of clients locks out neither other members nor health checks.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from typing import Final, Protocol
 
 from rusd.base.tasks.signal import Signal
@@ -19,6 +20,9 @@ _USUAL_LIMIT: Final = 1024
 _USUAL_LISTENERS: Final = 4
 _DESCRIPTORS_PER_LISTENER: Final = 4
 """Its socket, two epolls, and a connection that it accepts while another listener takes the last slot."""
+
+_LOOKS_AT_ONCE: Final = 2000
+"""Looking at so many connections for an idle one takes about 2 ms."""
 
 
 @frozen
@@ -52,6 +56,9 @@ class Occupant(Protocol):
     def is_busy(self) -> bool:
         """Return whether a handler has a request or a stream of this connection."""
 
+    def activity(self) -> int:
+        """Return a number that begins at 0, and grows whenever the client uses this connection."""
+
     def close(self) -> None:
         """Close at once."""
 
@@ -62,15 +69,27 @@ class Slots:
     If all slots are taken, new connections wait in their listener's backlog.  With ``closes_idle``, the
     oldest connection that is not busy makes room for them.  It is spared for its first ``grace_seconds``,
     because a member needs a few round trips to open its stream.
+
+    With ``spares_active``, the connection must also have been silent for that long.  That protects a client
+    between two calls.  It doesn't suit a few slots, which a crowd could then hold with a trickle of bytes.
     """
 
-    def __init__(self, most: int | None, *, closes_idle: bool = False, grace_seconds: float = 0.25) -> None:
+    def __init__(
+        self,
+        most: int | None,
+        *,
+        closes_idle: bool = False,
+        grace_seconds: float = 0.25,
+        spares_active: bool = False,
+    ) -> None:
         self.most = most
         self.closes_idle = closes_idle
         self.grace_seconds = grace_seconds
         self._taken = 0
         self._signals: list[Signal] = []
-        self._since: dict[Occupant, float] = {}  # oldest first
+        # When each was added or last spared, oldest first, and its activity then.
+        self._since: OrderedDict[Occupant, tuple[float, int]] = OrderedDict()
+        self._spares_active = spares_active
 
     @property
     def is_full(self) -> bool:
@@ -95,7 +114,7 @@ class Slots:
     def add(self, occupant: Occupant, now: float) -> None:
         """Let :meth:`make_room` consider ``occupant``, until :meth:`discard`."""
         if self.closes_idle:
-            self._since[occupant] = now
+            self._since[occupant] = (now, 0)
 
     def discard(self, occupant: Occupant) -> None:
         """Forget ``occupant``."""
@@ -103,10 +122,13 @@ class Slots:
 
     def make_room(self, now: float) -> None:
         """Close the oldest connection that is neither busy nor new, if there is one."""
-        for occupant, since in self._since.items():
+        for _ in range(min(len(self._since), _LOOKS_AT_ONCE)):
+            occupant, (since, before) = next(iter(self._since.items()))
             if now - since < self.grace_seconds:
                 break
-            if not occupant.is_busy():
-                self.discard(occupant)
+            self.discard(occupant)
+            activity = occupant.activity() if self._spares_active else 0
+            if activity == before and not occupant.is_busy():
                 occupant.close()
                 break
+            self._since[occupant] = (now, activity)

@@ -45,20 +45,22 @@ async def wait_readable(channel: Channel) -> None:
     await channel.wait_readable()
 
 
-async def sniff(channel: Channel, wait: WaitReadable) -> tuple[Protocol, bytes]:
+async def receive_some(channel: Channel, wait: WaitReadable) -> bytes:
+    """Return the next bytes, or ``b""`` if the client has closed the connection."""
+    while (data := channel.try_receive(_RECEIVE_BYTES)) is None:
+        await wait(channel)
+    return data
+
+
+async def sniff(channel: Channel, wait: WaitReadable, data: bytes = b"") -> tuple[Protocol, bytes]:
     """Read until the protocol is known; return it with all bytes read.  Raises what the channel raises.
 
     ``wait`` is only called if nothing has come yet.  Most clients send something before they are served.
+    ``data`` was read before.
     """
-    data = b""
-    while True:
-        more = channel.try_receive(_RECEIVE_BYTES)
-        if more is None:
-            await wait(channel)
-            continue
+    while (protocol := classify(data)) is None:
+        more = await receive_some(channel, wait)
         if not more:
             return Protocol.NONE, data
         data += more
-        protocol = classify(data)
-        if protocol is not None:
-            return protocol, data
+    return protocol, data

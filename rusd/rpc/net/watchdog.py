@@ -110,8 +110,8 @@ class Watchdog:
     def _check_opening(self) -> None:
         if not self._http2.opened:
             self._end(ErrorCode.SETTINGS_TIMEOUT, "no SETTINGS frame in time")
-            return
-        self._schedule("opening", self._limits.settings_timeout, self._check_settings)
+        elif self._limits.settings_timeout < math.inf:
+            self._schedule("opening", self._limits.settings_timeout, self._check_settings)
 
     def _check_settings(self) -> None:
         if self._http2.settings_acknowledged:

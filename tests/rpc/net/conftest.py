@@ -15,6 +15,7 @@ from google.protobuf.wrappers_pb2 import StringValue
 from rusd.base.logs import Logger, make_logger
 from rusd.environment import Clock, Environment, RealClock, RealDisk, SocketTransport, Transport
 from rusd.environment.memory_network import MemoryTransport
+from rusd.environment.threads import Threads, WorkerThreads
 from rusd.rpc.grpc import Call, Code, EndOfRequests, PendingAnswer, Registry, Requests, Responses, StatusError
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler, Server
 from rusd.rpc.net.certificates import TlsSettings
@@ -186,6 +187,7 @@ async def serving(
     tls: TlsSettings | None = None,
     plain: bool = False,
     max_waiting: int = 1000,
+    threads: Threads | None = None,
 ) -> AsyncIterator[Running]:
     sink = Lines()
     environment = Environment(
@@ -194,6 +196,7 @@ async def serving(
         transport=transport or SocketTransport(),
         random=random.Random(1),
         log_sink=sink,
+        threads=threads or WorkerThreads(),
     )
     log = make_logger(sink, environment.clock, level="debug")
     flusher = Flusher()

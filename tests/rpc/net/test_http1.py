@@ -199,9 +199,9 @@ async def test_a_client_that_goes_ends_the_making_of_its_body(running: Any, site
     assert running.server.connections == 0
 
 
-async def test_an_idle_connection_is_closed_in_the_end(running: Any) -> None:
+async def test_a_connection_with_half_a_request_is_closed_in_the_end(running: Any) -> None:
     channel = await running.connect()
-    await on(channel, get(b"/"))
+    await on(channel, get(b"/")[:-1])
     running.environment.clock.advance(300)
     await trio.testing.wait_all_tasks_blocked()
     assert channel.try_receive(10) == b""

@@ -89,7 +89,7 @@ async def test_tls_and_unserved_protocols_are_turned_away(serve: Any, service: A
         assert [line["protocol"] for line in rejected] == ["tls", "http1"]
 
 
-async def test_a_silent_client_is_disconnected_after_ten_seconds(
+async def test_half_a_preface_is_disconnected_after_ten_seconds_but_silence_is_not(
     serve: Any, service: Any, network: Any
 ) -> None:
     clock = ManualClock()
@@ -101,10 +101,9 @@ async def test_a_silent_client_is_disconnected_after_ten_seconds(
         await trio.testing.wait_all_tasks_blocked()
         assert running.server.connections == 2
         clock.advance(0.1)
-        assert await read_all(silent) == b""
         assert await read_all(half) == b""
         await trio.testing.wait_all_tasks_blocked()
-        assert running.server.connections == 0
+        assert silent.try_receive(1) is None
 
 
 async def test_garbage_closes_its_connection_with_a_reason(

@@ -12,6 +12,10 @@ from rusd.rpc.net.slots import Slots, share_descriptors
 class Connection:
     busy: bool = False
     closed: bool = False
+    reads: int = 0
+
+    def activity(self) -> int:
+        return self.reads
 
     def is_busy(self) -> bool:
         return self.busy
@@ -37,3 +41,16 @@ def test_the_oldest_idle_connection_makes_room_but_no_new_one() -> None:
     slots.make_room(3.5)
     slots.make_room(3.5)
     assert [connection.closed for connection in connections] == [False, True, True, False]
+
+
+def test_a_client_between_two_calls_is_spared_until_it_falls_silent() -> None:
+    slots = Slots(1, closes_idle=True, grace_seconds=1.0, spares_active=True)
+    connection = Connection()
+    slots.add(connection, 0)
+    for now in range(5):
+        connection.reads += 1
+        slots.make_room(now)
+    slots.make_room(4.5)
+    assert not connection.closed
+    slots.make_room(5)
+    assert connection.closed

@@ -20,10 +20,12 @@ from chaos.certificates import CLIENT, SERVER, Authority, Issued
 from rusd.base.logs import make_logger
 from rusd.environment import Channel
 from rusd.environment.memory_network import channel_pair
+from rusd.rpc.http2 import PREFACE
 from rusd.rpc.net import ConnectionLimits, HttpRequest, HttpResponse
 from rusd.rpc.net.certificates import TlsSettings
-from rusd.rpc.net.tls import TlsListener
+from rusd.rpc.net.tls import TlsDialer, TlsListener
 from rusd.testing import ListSink, ManualClock, make_environment
+from rusd.testing.threads import InlineThreads
 
 REFUSED = "rejected connection on client endpoint"
 
@@ -499,3 +501,47 @@ async def test_no_session_is_resumed(
     async with serve(service.registry, health, tls=mutual) as running:
         with ExitStack() as stack:
             await trio.to_thread.run_sync(ask, await trio.to_thread.run_sync(ask, None))
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+@pytest.mark.parametrize(
+    ("protocol", "requests"),
+    [
+        ("http/1.1", [b"GET /health HTTP/1.1\r\nhost: x\r\n\r\n"] * 2),
+        (
+            "h2",
+            [PREFACE + bytes.fromhex("000000040000000000"), bytes.fromhex("000008060000000000") + bytes(8)],
+        ),
+    ],
+    ids=["HTTP", "gRPC"],
+)
+async def test_a_connection_may_be_idle_at_each_stage(
+    serve, service, network, mutual: TlsSettings, is_secure: bool, protocol: str, requests: list[bytes]
+) -> None:
+    clock = ManualClock()
+
+    async def idle() -> None:
+        for _ in range(5):
+            await trio.testing.wait_all_tasks_blocked()
+            clock.advance(200)
+
+    async with serve(
+        service.registry,
+        health,
+        transport=network,
+        clock=clock,
+        tls=mutual,
+        plain=True,
+        threads=InlineThreads(),
+    ) as running:
+        channel = await running.connect()
+        if is_secure:
+            await idle()
+            dialer = TlsDialer(mutual, running.environment, running.log)
+            channel = await dialer.secure(channel, "127.0.0.1", protocol)
+        for request in requests:
+            await idle()
+            assert channel.try_receive(1000) is None
+            channel.try_send(request)
+            await trio.testing.wait_all_tasks_blocked()
+            assert channel.try_receive(1000)
