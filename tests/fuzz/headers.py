@@ -101,7 +101,7 @@ class Both:
             assert self.ours.unsound == (not all(is_sound(name, value) for name, value in ours))
         self.ours.check()
         table = self.theirs.header_table
-        dynamic = [entry.field for entry in reversed(self.ours._dynamic)]
+        dynamic = [entry.field for entry in self.ours._table[62:]]
         assert dynamic == [(bytes(name), bytes(value)) for name, value in table.dynamic_entries]
         assert self.ours._used == table._current_size
         assert self.ours._table_size == table.maxsize

@@ -40,6 +40,7 @@ _REQUIRED: Final = _METHOD | _SCHEME | _PATH
 
 REGULAR: Final = 16
 UNCOMMON: Final = 32
+UNSOUND: Final = 64
 """Traits of a field, see :func:`traits`.  The lower bits stand for the pseudo-headers."""
 
 COMMON_REQUESTS: Final = frozenset({_REQUIRED | REGULAR, _REQUIRED | _AUTHORITY | REGULAR})
@@ -71,7 +72,7 @@ _VALUE: Final = re.compile(rb"(?:[^\x00\r\n \t](?:[^\x00\r\n]*[^\x00\r\n \t])?)?
 
 def is_sound(name: bytes, value: bytes) -> bool:
     """Return whether a single field is well-formed: a lower-case name or known pseudo-header, and a value."""
-    return _NAME(name) is not None and _VALUE(value) is not None
+    return (name in _COMMON_NAMES or _NAME(name) is not None) and is_sound_value(value)
 
 
 def is_sound_value(value: bytes) -> bool:

@@ -2,8 +2,9 @@
 
 The static table and the Huffman code come from the ``hpack`` library.  The library's own decoder takes five
 to ten times as long, most of it in calls for each field.  Here a table entry is found by one list index,
-sizes are kept with the entries, and Huffman strings are decoded byte by byte.  Whole blocks are not cached,
-because a client that sends a deadline changes the dynamic table with each call.
+sizes are kept with the entries, and Huffman strings are decoded byte by byte.  A block that repeats the one
+before it is not decoded again.  That does not help a client that sends a deadline, because such a client
+changes the dynamic table with each call.
 
 The encoder uses only the static table and literals without indexing.  So a block can be encoded once and sent
 on any connection, in any order.
@@ -11,7 +12,9 @@ on any connection, in any order.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from itertools import islice
 from typing import Any, Final
 
 from hpack.exceptions import HPACKDecodingError
@@ -19,7 +22,7 @@ from hpack.huffman_table import HUFFMAN_COMPLETE, HUFFMAN_EMIT_SYMBOL, HUFFMAN_F
 from hpack.table import HeaderTable
 
 from rusd.rpc.http2.errors import ConnectionViolationError, ErrorCode
-from rusd.rpc.http2.fields import REGULAR, UNCOMMON, is_sound, is_sound_value, traits
+from rusd.rpc.http2.fields import REGULAR, UNCOMMON, UNSOUND, is_sound, traits
 
 Field = tuple[bytes, bytes]
 
@@ -27,7 +30,6 @@ FIELD_OVERHEAD: Final = 32
 """Added to the lengths of name and value in the size of an entry (§4.1), and of a list (RFC 9113 §6.5.2)."""
 
 DEFAULT_TABLE_SIZE: Final = 4096
-_LAST_STATIC: Final = 61
 _FIRST_DYNAMIC: Final = 62
 _MAX_INTEGER_SHIFT: Final = 28  # an integer of five bytes, larger than every length in use
 
@@ -40,24 +42,43 @@ _STATIC_NAME: Final[dict[bytes, int]] = {
 }
 
 
-class _Entry:
-    """A field, its traits, and its size in the table and in a list.
+_WHOLE_INDEX: Final = [octet - 0x80 if 0x80 < octet < 0xFF else 0 for octet in range(256)]
+"""The index for each octet that is a whole indexed field (§6.1), and 0 for all other octets."""
 
-    The compiled build would make a new tuple for each reading of ``field`` if its type were known.
+_REMEMBERED_LIST_BYTES: Final = 2048
+_TIMEOUT_BYTES: Final = 9  # eight digits and a unit
+
+
+def _add_traits(seen: int, one: int) -> int:
+    """Return the traits of a list of fields with one more.  A pseudo-header that is misplaced is uncommon."""
+    if one < REGULAR and (seen >= REGULAR or seen & one):
+        return seen | UNCOMMON
+    return seen | one
+
+
+_TRAITS_AFTER: Final = {
+    1 << bit: [_add_traits(seen, 1 << bit) for seen in range(2 * UNSOUND)]
+    for bit in range(UNSOUND.bit_length())
+}
+
+
+class _Entry:
+    """A field, and its size in the table and in a list.
+
+    ``traits_after[seen]`` are the traits of a list with the traits ``seen``, once this field is added.  The
+    compiled build would make a new tuple for each reading of ``field`` if its type were known.
     """
 
-    __slots__ = ("field", "size", "traits")
+    __slots__ = ("field", "size", "traits_after")
 
     def __init__(self, name: bytes, value: bytes) -> None:
         self.field: Any = (name, value)
-        self.traits = traits(name, value)
+        self.traits_after = _TRAITS_AFTER[traits(name, value) if is_sound(name, value) else UNSOUND]
         self.size = FIELD_OVERHEAD + len(name) + len(value)
 
 
-_STATIC_ENTRIES: Final[list[_Entry]] = [
-    _Entry(b"", b""),  # index 0 is not used (§6.1)
-    *[_Entry(name, value) for name, value in _STATIC_FIELDS],
-]
+_NO_ENTRY: Final = _Entry(b"", b"")  # at index 0, which is not used (§6.1)
+_STATIC_ENTRIES: Final[list[_Entry]] = [_NO_ENTRY, *[_Entry(name, value) for name, value in _STATIC_FIELDS]]
 _SENSITIVE: Final = frozenset({b"authorization", b"cookie", b"proxy-authorization", b"set-cookie"})
 
 TABLE_SIZE_ZERO: Final = b"\x20"
@@ -74,11 +95,12 @@ class Decoder:
     """
 
     __slots__ = (
-        "_dynamic",
+        "_last_block",
+        "_last_fields",
         "_limit",
         "_must_shrink",
+        "_table",
         "_table_size",
-        "_unsound_entries",
         "_used",
         "list_size",
         "max_list_size",
@@ -93,169 +115,143 @@ class Decoder:
         self.unsound = False
         self.traits = 0
         self.list_size = 0
-        self._dynamic: list[_Entry] = []  # the newest at the end, which has the index _FIRST_DYNAMIC
+        self._table = _STATIC_ENTRIES.copy()  # by index, so the dynamic entries follow, the newest first
         self._used = 0  # size of the dynamic entries
         self._table_size = DEFAULT_TABLE_SIZE  # as last set by the encoder
         self._limit = DEFAULT_TABLE_SIZE  # the most that the encoder may set
         self._must_shrink = False
-        self._unsound_entries = 0
+        self._last_block: bytes | None = None  # None unless it would give the same fields again
+        self._last_fields: list[Field] = []
 
     def set_limit(self, limit: int) -> None:
         """Apply our SETTINGS_HEADER_TABLE_SIZE, which the peer has acknowledged (§4.2)."""
         self._limit = limit
         self._must_shrink = self._table_size > limit
+        self._last_block = None
 
-    def decode(self, block: bytes) -> list[Field]:  # noqa: PLR0912, PLR0915
+    def decode(self, block: bytes) -> list[Field]:
         """Return the fields of one whole header block.
 
         Raises :class:`ConnectionViolationError` (COMPRESSION_ERROR, or ENHANCE_YOUR_CALM for a list that is
         far too large).  The table is unusable then.
         """
-        # One straight loop, because it runs for each field of each request.  The eight fields of a gRPC
-        # request take 2 µs if all are indexed, 5 µs with a new grpc-timeout (the library takes 20 µs).
-        self.oversized = self.unsound = False
-        fields: list[Field] = []
-        static, dynamic = _STATIC_ENTRIES, self._dynamic
-        position = 0
-        end = len(block)
-        room = self.max_list_size
-        seen = 0
+        if block == self._last_block:
+            return self._last_fields.copy()
+        self._last_block = block
         if self._must_shrink and (not block or block[0] & 0xE0 != 0x20):
             raise _broken("no table size update after our limit went down")
+        fields: list[Field] = []
+        table, most = self._table, self.max_list_size
+        size = seen = 0
+        octets = iter(block)
         try:
-            while position < end:
-                octet = block[position]
-                position += 1
-                if octet >= 0x80:  # indexed field (§6.1)
-                    if octet == 0xFF:
-                        index, position = _integer(block, position, 0x7F)
-                    else:
-                        index = octet & 0x7F
-                    entry = static[index] if index < _FIRST_DYNAMIC else dynamic[_LAST_STATIC - index]
-                    room -= entry.size
-                    if room >= 0:
-                        fields.append(entry.field)
-                    elif room < -self.max_list_size:
-                        raise _too_large()
-                    if not index:
-                        raise _broken("index 0")
-                    seen = _add_traits(seen, entry.traits)
-                    continue
-                if octet & 0xE0 == 0x20:  # table size update (§6.3)
-                    size, position = _prefixed(block, position, octet, 0x1F)
-                    if fields or room != self.max_list_size:
-                        raise _broken("table size update after a field")
-                    self._resize(size)
-                    continue
-
-                # A literal: the name by index or as a string, then the value (§6.2).
-                mask = 0x3F if octet >= 0x40 else 0x0F
-                index = octet & mask
-                if index == mask:
-                    index, position = _integer(block, position, mask)
-                if index:
-                    named = static[index] if index < _FIRST_DYNAMIC else dynamic[_LAST_STATIC - index]
-                    name = named.field[0]
-                else:
-                    name, position = _string(block, position)
-                value, position = _string(block, position)
-                entry = _Entry(name, value)
-                seen = _add_traits(seen, entry.traits)
-                room -= entry.size
-                if room >= 0:
+            # Most fields are one octet.  They take no call here, which halves the time for a block.
+            for octet in octets:
+                entry = table[_WHOLE_INDEX[octet]]
+                if entry is _NO_ENTRY:
+                    if octet & 0xE0 == 0x20:
+                        self._read_table_size(octet, octets, is_first=not size)
+                        continue
+                    entry = self._read_field(octet, octets)
+                seen = entry.traits_after[seen]
+                size += entry.size
+                if size <= most:
                     fields.append(entry.field)
-                elif room < -self.max_list_size:
+                elif size > 2 * most:
                     raise _too_large()
-                # A name from the table was checked when it entered the table.
-                sound = (
-                    is_sound_value(value) if index and not self._unsound_entries else is_sound(name, value)
-                )
-                if not sound:
-                    self.unsound = True
-                if octet >= 0x40:
-                    self._add(entry, sound)
-        except IndexError:  # every read past the end of the block, and every index past the table
+        except (IndexError, StopIteration):
             raise _broken("header block cut short, or an index beyond the table") from None
         except HPACKDecodingError:
             raise _broken("bad Huffman code") from None
         self.traits = seen
-        self.list_size = self.max_list_size - room
-        if room < 0:
-            self.oversized = True
-        if self._unsound_entries and not self.unsound:
-            self.unsound = not all(is_sound(*field) for field in fields)
+        self.unsound = seen >= UNSOUND
+        self.list_size = size
+        self.oversized = size > most
+        if size > _REMEMBERED_LIST_BYTES:
+            self._last_block = None
+        elif self._last_block is not None:
+            self._last_fields = fields.copy()
         return fields
 
-    def _add(self, entry: _Entry, sound: bool) -> None:
-        """Put ``entry`` into the dynamic table (§4.4); one larger than the table empties it."""
-        self._used += entry.size
-        self._dynamic.append(entry)
-        if not sound:
-            self._unsound_entries += 1
-        if self._used > self._table_size:
-            self._evict()
+    def _read_field(self, octet: int, octets: Iterator[int]) -> _Entry:
+        """Read a field that begins with ``octet``, and goes on in ``octets``."""
+        table = self._table
+        if octet >= 0x80:  # indexed field (§6.1)
+            if octet == 0x80:
+                raise _broken("index 0")
+            return table[_integer(octets, 0x7F)]
+        # A literal: the name by index or as a string, then the value (§6.2).
+        mask = 0x3F if octet >= 0x40 else 0x0F
+        index = octet & mask
+        if index == mask:
+            index = _integer(octets, mask)
+        name: bytes = table[index].field[0] if index else _string(next(octets), octets)
+        head = next(octets)
+        if name == b"grpc-timeout" and head & 0x7F <= _TIMEOUT_BYTES:
+            entry = _timeout_entry(head, *islice(octets, head & 0x7F))
+        else:
+            entry = _Entry(name, _string(head, octets))
+        if octet >= 0x40:  # it enters the dynamic table; one larger than the table empties it (§4.4)
+            table.insert(_FIRST_DYNAMIC, entry)
+            self._evict(self._used + entry.size)
+        return entry
 
-    def _resize(self, size: int) -> None:
+    def _read_table_size(self, octet: int, octets: Iterator[int], *, is_first: bool) -> None:
+        """Read a table size update (§6.3)."""
+        size = octet & 0x1F
+        if size == 0x1F:
+            size = _integer(octets, 0x1F)
+        if not is_first:
+            raise _broken("table size update after a field")
         if size > self._limit:
             raise _broken("table size update beyond our limit")
         self._must_shrink = False
         self._table_size = size
-        self._evict()
+        self._evict(self._used)
 
-    def _evict(self) -> None:
-        """Drop the oldest entries until the rest fits (§4.3)."""
-        while self._used > self._table_size:
-            entry = self._dynamic.pop(0)
-            self._used -= entry.size
-            if self._unsound_entries and not is_sound(*entry.field):
-                self._unsound_entries -= 1
+    def _evict(self, used: int) -> None:
+        """Drop the oldest entries of a changed table of ``used`` bytes, until the rest fits (§4.3)."""
+        while used > self._table_size:
+            used -= self._table.pop().size
+        self._used = used
+        self._last_block = None
 
     def check(self) -> None:
         """Verify the invariants."""
-        dynamic = self._dynamic
-        assert self._used == sum(entry.size for entry in dynamic)
+        assert self._used == sum(entry.size for entry in self._table[_FIRST_DYNAMIC:])
         assert self._used <= self._table_size
-        assert self._unsound_entries == sum(not is_sound(*entry.field) for entry in dynamic)
 
 
-def _add_traits(seen: int, one: int) -> int:
-    """Return the traits of a list of fields with one more.  A pseudo-header that is misplaced is uncommon."""
-    if one < REGULAR and (seen >= REGULAR or seen & one):
-        return seen | UNCOMMON
-    return seen | one
+@lru_cache(maxsize=2048)
+def _timeout_entry(head: int, *octets: int) -> _Entry:
+    """Return the entry for a ``grpc-timeout`` with this string literal.
+
+    A client sends its usual timeout, less the microseconds that it took to begin the call.  So the same
+    values come again and again, though too rarely for the dynamic table.  This saves a tenth of a Get.
+    """
+    return _Entry(b"grpc-timeout", _string(head, iter(octets)))
 
 
-def _string(block: bytes, position: int) -> tuple[bytes, int]:
-    """Return the string literal at ``position`` (§5.2) and the position after it."""
-    length = block[position]
-    position += 1
-    is_huffman = length & 0x80
-    length &= 0x7F
+def _string(head: int, octets: Iterator[int]) -> bytes:
+    """Read the string literal that begins with the octet ``head`` (§5.2)."""
+    length = head & 0x7F
     if length == 0x7F:
-        length, position = _integer(block, position, 0x7F)
-    stop = position + length
-    raw = block[position:stop]
+        length = _integer(octets, 0x7F)
+    raw = bytes(islice(octets, length))
     if len(raw) != length:
         raise _broken("string longer than its block")
-    return (decode_huffman(raw) if is_huffman else raw), stop
+    return decode_huffman(raw) if head & 0x80 else raw
 
 
-def _prefixed(block: bytes, position: int, octet: int, mask: int) -> tuple[int, int]:
-    """Return the integer that begins in ``octet``, just before ``position``, and the position after it."""
-    value = octet & mask
-    return _integer(block, position, mask) if value == mask else (value, position)
-
-
-def _integer(block: bytes, position: int, prefix: int) -> tuple[int, int]:
-    """Return an integer whose prefix was all ones (§5.1), and the position after it."""
+def _integer(octets: Iterator[int], prefix: int) -> int:
+    """Read the rest of an integer whose prefix was all ones (§5.1)."""
     value = prefix
     shift = 0
     while True:
-        octet = block[position]
-        position += 1
+        octet = next(octets)
         value += (octet & 0x7F) << shift
         if octet < 0x80:
-            return value, position
+            return value
         shift += 7
         if shift > _MAX_INTEGER_SHIFT:
             raise _broken("integer too long")
