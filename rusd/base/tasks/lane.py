@@ -35,6 +35,11 @@ class Lane:
         self._wake_at = 0.0
         self.is_asleep = False
 
+    @property
+    def has_queue(self) -> bool:
+        """Whether other steps wait behind those that run or sleep now."""
+        return len(self._work) > 1
+
     def do(self, steps: Iterator[str]) -> None:
         """Run ``steps``, which yield the names of their points.  Only a sleep delays them or their rest."""
         self._work.append(steps)

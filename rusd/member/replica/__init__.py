@@ -57,7 +57,10 @@ These words have the same meaning in all modules:
     One heartbeat interval, 100 ms by default.  Raft measures time in ticks.
 
 ==============================  ======================================================================
-:mod:`~.replica`                :class:`Replica`, which the rest of the server calls.  Start here
+:mod:`~.write_loop`             send, write and sync, acknowledge, apply.  Start here
+:mod:`~.replica`                :class:`Replica`, which the rest of the server calls
+:mod:`~.outbox`                 what the write loop sends, and to which members
+:mod:`~.apply_loop`             when entries are applied, and how many at a time
 :mod:`~.core`                   proposals and reads, without tasks or I/O
 :mod:`~.applier`                applying committed entries, also without tasks or I/O
 :mod:`~.future`                 how a caller gets the result of a proposal or a read

@@ -1,7 +1,7 @@
 """The decisions of a replica, without tasks, clock, disk or network.
 
 :class:`Core` connects a Raft node with the state machine, and remembers which callers wait for a result.
-``Core`` decides what has to be done, and :class:`~rusd.member.replica.replica.Replica` does the work::
+``Core`` decides what has to be done, and :mod:`rusd.member.replica.write_loop` does the work::
 
     core.propose(kind, request, callback, now)
     while (ready := core.ready()) is not None:

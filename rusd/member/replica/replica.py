@@ -1,24 +1,8 @@
-"""The interface of this package for the rest of the server, and the tasks that do the work.
+"""The interface of this package for the rest of the server.
 
-:class:`~rusd.member.replica.core.Core` decides what has to be done, and :class:`Replica` does the work::
-
-    proposals, reads, messages, ticks
-          │
-          ▼
-    core.ready() ──▶ send messages ──▶ write and sync ──▶ core.persisted()
-          ▲                                                      │
-          └──────────────────────────────────────────────────────┘
-    core.apply() ──▶ results for the callers, events for watchers
-
-New proposals may arrive while a batch is being written.  All these proposals together become the next
-batch, so they need only one sync.
-
-A leader sends new entries to the followers before it writes the entries to its own disk.  So all disks
-work at the same time.
-
-Usually, the task that receives a request or a message also does the resulting work, because a switch to
-another task takes time.  There are two exceptions.  If the disk is slow, another task waits for the log.  If
-there are many entries to apply, a separate task applies them in several turns of the event loop.
+:class:`Replica` passes proposals, reads, messages and ticks to the :mod:`~rusd.member.replica.core`, which
+decides what has to be done.  Then it starts a pass of the :mod:`~rusd.member.replica.write_loop`, which does
+the work.  Requests that arrive together share one pass, and so one sync.
 """
 
 from __future__ import annotations
@@ -30,17 +14,18 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from rusd.base.tasks.signal import Signal
-from rusd.environment import Environment, Hooks
-from rusd.member.replica import configuration_changes
+from rusd.environment import Environment
+from rusd.member.replica.apply_loop import ApplyLoop
 from rusd.member.replica.errors import StoppedError
 from rusd.member.replica.future import Callback, Future
 from rusd.member.replica.lanes import Lanes
 from rusd.member.replica.leadership import Leadership
 from rusd.member.replica.message_checks import ConfirmedEntries, problem_with
+from rusd.member.replica.outbox import Outbox
 from rusd.member.replica.peers import NoPeers, PeerError, Peers
 from rusd.member.replica.raft_log_lines import RaftLogLines
-from rusd.member.replica.streak import Streak
-from rusd.member.replica.writer import LogWriter, SyncPolicy
+from rusd.member.replica.write_loop import WriteLoop
+from rusd.member.replica.writer import SyncPolicy
 from rusd.raft import FOUNDING_TERM, Message, MessageType, Role
 
 if TYPE_CHECKING:
@@ -51,7 +36,7 @@ if TYPE_CHECKING:
     from rusd.member.replica.forwarding import Forward
     from rusd.member.replica.transfers import SnapshotTransfers
     from rusd.member.storage import Wal
-    from rusd.raft import Configuration, Progress, Ready, Snapshot
+    from rusd.raft import Configuration, Progress
     from rusd.store.auth.tokens import Identity
     from rusd.store.state import RequestKind
     from rusd.store.state.proposal import AnyRequest
@@ -104,26 +89,36 @@ class Replica:
         lanes: Lanes | None = None,
     ) -> None:
         self.core = core
-        self.apply_budget = apply_budget
         self._clock = environment.clock
         self._hooks = environment.hooks
+        self._log = log.of_module(__name__)
+        self._tick_interval = tick_interval
+        self._request_timeout = request_timeout
         if lanes is None and environment.crash_point is not None:
             lanes = Lanes(environment.crash_point, environment.clock)
         self._lanes = lanes
         self._confirmed = ConfirmedEntries(core.node)
-        self._after_slice = environment.after_slice
-        self._log = log.of_module(__name__)
         self._log_lines = RaftLogLines(core.node, log)
-        self._tick_interval = tick_interval
-        self._request_timeout = request_timeout
-        self._before_answers = before_answers
-        self._after_apply = after_apply
-        self._peers = peers or NoPeers()
-        self._member_urls = member_urls
-        self._disk_users = 0  # how many `with` blocks of disk_shared() there are
-        self._transfers: SnapshotTransfers | None = None
-        self._writer = LogWriter(
-            wal, environment, log, self._written_in_thread, policy=policy or SyncPolicy()
+        self._outbox = Outbox(core, peers or NoPeers(), member_urls, self._log_lines)
+        self._applying = ApplyLoop(
+            core,
+            self._outbox,
+            environment,
+            budget=apply_budget,
+            before_answers=before_answers,
+            after_apply=after_apply,
+            lanes=lanes,
+        )
+        self._loop = WriteLoop(
+            core,
+            wal,
+            environment,
+            log,
+            outbox=self._outbox,
+            applying=self._applying,
+            policy=policy or SyncPolicy(),
+            on_status=self._status_changed,
+            lane=None if lanes is None else lanes.raft,
         )
         self.leadership = Leadership(
             core,
@@ -132,7 +127,7 @@ class Replica:
             tick_interval=tick_interval,
             request_timeout=request_timeout,
         )
-        self.removed = trio.Event()
+        self.removed = self._applying.removed
         """Set when this member was removed from the cluster, because the server must stop then.
 
         It has either applied the removal, or learnt of it from another member.
@@ -140,19 +135,8 @@ class Replica:
         self._work = Signal()  # wakes the main task
         self._collecting = False  # whether proposals are being collected for one batch; see begin_turns()
         self._has_collected = False  # whether wake() was called while proposals were being collected
-        self._has_peers = False
-        self._streak = Streak()  # only with peers
         self._owes_commit = False  # whether followers have yet to learn the commit index; see end_turns()
         self._failure: BaseException | None = None  # the main task raises this error, which ends the server
-        self._apply_work = Signal()  # wakes the task that applies entries
-        self._applying = False  # whether _apply_in_background() is applying entries now
-        # Tests replace Hooks.before_apply() to delay the application of entries.
-        self._has_apply_hook = type(self._hooks).before_apply is not Hooks.before_apply
-        self._on_change: Callable[[], None] | None = None  # tells an observer; see Hooks.observe()
-        self._progressed = trio.lowlevel.ParkingLot()  # tasks that wait for applied entries or for a leader
-        self._status = core.status  # the status that was logged last
-        self._peers_as_of = -1  # the index of the configuration that the network knows
-        self._applied_configurations = 0  # core.applied_configurations at the last check
         self._refuses_leadership = False
         self._stopped = False
         self._complained_at = float("-inf")
@@ -169,9 +153,18 @@ class Replica:
         These components need the replica in their own constructors, so the replica has to exist first.  Call
         this method before :meth:`run`.
         """
-        self._peers = peers or self._peers
-        self._transfers = transfers or self._transfers
-        self._after_apply = after_apply or self._after_apply
+        self._outbox.peers = peers or self._outbox.peers
+        self._outbox.transfers = transfers or self._outbox.transfers
+        self._applying.after_apply = after_apply or self._applying.after_apply
+
+    @property
+    def apply_budget(self) -> int:
+        """How much is applied in one turn of the event loop.  See :data:`APPLY_BUDGET`."""
+        return self._applying.budget
+
+    @apply_budget.setter
+    def apply_budget(self, budget: int) -> None:
+        self._applying.budget = budget
 
     # -- status ------------------------------------------------------------------------
 
@@ -243,17 +236,17 @@ class Replica:
     @property
     def log_write_seconds(self) -> Histogram:
         """How long the writes to the log took, without the syncs."""
-        return self._writer.write_seconds
+        return self._loop.writer.write_seconds
 
     @property
     def log_sync_seconds(self) -> Histogram:
         """How long the syncs of the log took."""
-        return self._writer.sync_seconds
+        return self._loop.writer.sync_seconds
 
     @property
     def log_bytes_written(self) -> int:
         """The number of bytes that this process has written to the log file."""
-        return self._writer.bytes_written
+        return self._loop.writer.bytes_written
 
     # -- proposals and reads -------------------------------------------------------------
 
@@ -335,7 +328,7 @@ class Replica:
         """Wait until this member has applied all entries up to the current :attr:`commit_index`."""
         index = self.commit_index
         while self.applied_index < index:
-            await self._progressed.park()
+            await self._applying.progressed.park()
 
     async def wait_between_entries(self) -> None:
         """Wait until no entry is partly applied.
@@ -343,13 +336,13 @@ class Replica:
         A large entry is applied in several turns of the event loop, and other tasks run in between.
         """
         while not self.core.between_entries:
-            await self._progressed.park()
+            await self._applying.progressed.park()
 
     # -- the disk --------------------------------------------------------------------------
 
     async def with_log(self, work: Callable[[Wal], None]) -> None:
         """Call ``work`` with the log file in a thread.  See :meth:`LogWriter.with_log`."""
-        await self._writer.with_log(work)
+        await self._loop.writer.with_log(work)
 
     @contextmanager
     def disk_shared(self) -> Iterator[None]:
@@ -357,13 +350,11 @@ class Replica:
 
         Used while a snapshot goes to the disk, because the snapshot slows down the syncs of the log.
         """
-        self._disk_users += 1
-        self._writer.disk_is_shared = True
+        self._loop.writer.other_disk_users += 1
         try:
             yield
         finally:
-            self._disk_users -= 1
-            self._writer.disk_is_shared = self._disk_users > 0
+            self._loop.writer.other_disk_users -= 1
 
     # -- messages from other members (rusd.member.replica.peers.Inbox) ------------------------------
 
@@ -408,9 +399,9 @@ class Replica:
         problem = problem_with(message, self.member_id)
         if problem is not None:
             raise PeerError(f"refused a snapshot: {problem}")
-        if self._transfers is None:
+        if self._outbox.transfers is None:
             raise PeerError("this member can't receive snapshots")
-        await self._transfers.receive(message, header, chunks)
+        await self._outbox.transfers.receive(message, header, chunks)
 
     def _complain(self, message: Message, problem: str) -> None:
         """Log a warning about an invalid message, at most once per :data:`COMPLAINT_SECONDS`."""
@@ -430,17 +421,17 @@ class Replica:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run until cancelled.  Raises :class:`WalFailedError` if the log file can't be written."""
         self._log_lines.log_start()
-        self._on_change = self._hooks.observe(self)
+        self._applying.on_change = self._hooks.observe(self)
         self.members_changed()
         self._work.set()  # the log may contain committed entries that are not applied yet
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._main, name="raft")
-                nursery.start_soon(self._writer.run, name="log writer")
-                nursery.start_soon(self._apply_in_background, name="apply entries")
+                nursery.start_soon(self._loop.writer.run, name="log writer")
+                nursery.start_soon(self._applying.run, name="apply entries")
                 nursery.start_soon(self._tick, name="raft ticks")
-                if self._transfers is not None:
-                    nursery.start_soon(self._transfers.run, name="snapshot transfers")
+                if self._outbox.transfers is not None:
+                    nursery.start_soon(self._outbox.transfers.run, name="snapshot transfers")
                 if self._lanes is not None:
                     nursery.start_soon(self._lanes.run, self._work.set, name="crash points")
                 task_status.started()
@@ -461,7 +452,7 @@ class Replica:
         if node.configuration.voters == {node.id}:
             self.start_election()
         while not node.leader_id or core.applied_term != node.term:
-            await self._progressed.park()
+            await self._applying.progressed.park()
 
     def start_election(self) -> None:
         """Start an election now, without waiting for the election timeout.
@@ -489,7 +480,7 @@ class Replica:
 
         The details are at :meth:`Leadership.hand_over <rusd.member.replica.leadership.Leadership.hand_over>`.
         """
-        return await self.leadership.hand_over(self._peers, timeout)
+        return await self.leadership.hand_over(self._outbox.peers, timeout)
 
     def refuse_leadership(self) -> None:
         """Refuse to take over from the current leader, because this member is about to stop."""
@@ -502,13 +493,13 @@ class Replica:
         see that the connection is closed.
         """
         self._stopped = True
-        if not self._writer.failed:
+        if not self._loop.writer.failed:
             self.core.fail_all(StoppedError())
 
-    # -- carrying out what the core has decided ------------------------------------------------
+    # -- when the write loop runs --------------------------------------------------------------
 
     def wake(self) -> None:
-        """Make sure that :meth:`_carry_out` is called soon.
+        """Make sure that a pass of the write loop starts soon.
 
         Call this method after passing a proposal, a read or a message to the core.
         """
@@ -540,31 +531,36 @@ class Replica:
         # a streak, the followers are told before the client, because tests often read from a follower next.
         node = self.core.node
         node.expects_entries = self._owes_commit = self.expects_peers()
-        self._carry_out_here()
+        self._start_pass_here()
         node.expects_entries = False
 
     def expects_peers(self) -> bool:
         """Return whether this member has peers and writes follow each other, but none waits for the disk."""
-        return self._streak.holds(self._clock.monotonic()) and not self._writer.is_busy
+        return (
+            self._outbox.has_peers
+            and self._loop.streak.holds(self._clock.monotonic())
+            and not self._loop.writer.is_busy
+        )
 
     def end_pass(self) -> None:
         """Send the commit index that :meth:`end_turns` has held back, because no write has come."""
         if self._owes_commit:
             self._owes_commit = False
             if self.core.node.owes_appends():
-                self._carry_out_here()
+                self._start_pass_here()
 
-    def _carry_out_here(self) -> None:
-        """Call :meth:`_carry_out` outside the main task."""
+    def _start_pass_here(self) -> None:
+        """Start a pass of the write loop outside the main task."""
         if self._failure is None:
             try:
-                self._carry_out()
+                self._loop.start_pass()
             except BaseException as error:
                 self._fail(error)
 
     def _fail(self, error: BaseException) -> None:
         """Have the main task raise ``error``."""
         self._failure = self._failure or error
+        self._loop.is_halted = True
         self._work.set()
 
     async def _main(self) -> None:
@@ -572,181 +568,17 @@ class Replica:
             await self._work.wait()
             if self._failure is not None:
                 raise self._failure
-            self._carry_out()
-
-    def _carry_out(self) -> None:
-        """Do everything that the core has decided.  If the disk is slow, the rest follows later."""
-        core, lanes = self.core, self._lanes
-        if core.node.configuration_index != self._peers_as_of:
-            self.members_changed()
-        while lanes is None or not lanes.raft.is_asleep:
-            ready = core.ready()
-            if core.status is not self._status:
-                self._status_changed()
-            if ready is None:
-                break
-            if ready.entries and self._has_peers:
-                self._streak.extend(self._clock.monotonic())
-            self._do(self._ready_steps(ready))
-        if core.forwards:
-            core.return_forwards(self._peers.forward(core.take_forwards()))
-        if core.has_work and (self._applying or self._has_apply_hook or self._apply_some()):
-            self._apply_work.set()
-        if self._on_change is not None:
-            self._on_change()
-
-    def _do(self, steps: Iterator[str]) -> None:
-        """Run ``steps``, which yield the names of crash points.  Only a sleep at a point delays the rest."""
-        if self._lanes is None:
-            for _ in steps:
-                pass
-        else:
-            self._lanes.raft.do(steps)
-
-    def _ready_steps(self, ready: Ready) -> Iterator[str]:
-        """Send the messages of ``ready``, write its batch, and then send the messages that acknowledge it.
-
-        As in etcd, the points are also passed if there is nothing to write, or no peer to send to.
-        """
-        if ready.messages or self.is_leader:
-            yield from self._send_steps(ready.messages)
-        yield "raftBeforeSave"
-        # If write() returns False, _written_in_thread() goes on when the batch is durable.
-        if not ready.must_sync or self._writer.write(ready):
-            yield from self._persisted_steps(ready)
-
-    def _persisted_steps(self, ready: Ready) -> Iterator[str]:
-        yield "raftAfterSave"
-        yield "raftBeforeAdvance"
-        if ready.snapshot is not None:
-            # The log and the state change in one turn and only in memory, so these are all the same place.
-            yield "raftBeforeApplySnap"
-            yield "raftAfterApplySnap"
-            yield "raftAfterWALRelease"
-            yield "applyBeforeOpenSnapshot"
-        if ready.must_sync:
-            self.core.persisted(ready)
-        if ready.snapshot is not None:
-            self._install(ready.snapshot)
-            yield "applyAfterOpenSnapshot"
-        if ready.messages_after_persist:
-            yield from self._send_steps(ready.messages_after_persist)
-
-    def _send_steps(self, messages: Sequence[Message]) -> Iterator[str]:
-        is_leader = self.is_leader
-        yield "raftBeforeLeaderSend" if is_leader else "raftBeforeFollowerSend"
-        if messages:
-            self._send(messages)
-        yield "raftAfterLeaderSend" if is_leader else "raftAfterFollowerSend"
-
-    def _written_in_thread(self, ready: Ready) -> None:
-        """Called in the event loop after a thread has written and synced the batch in ``ready``.
-
-        This applies the entries at once, because clients would have to wait for the main task.  But if a
-        task of the replica has failed, or it is being stopped, nothing more may be applied.
-        """
-        self._do(self._persisted_steps(ready))
-        is_cancelled = trio.current_effective_deadline() == float("-inf")
-        if self._failure is None and not is_cancelled:
-            self._carry_out()
-
-    def _install(self, snapshot: Snapshot) -> None:
-        """Replace the state with the state of a snapshot from the leader.
-
-        Called directly after ``core.persisted()``, so that other tasks never see the new log together with
-        the old state.
-        """
-        assert self._transfers is not None, "there is a snapshot to install, but no snapshot was received"
-        self._before_answers()
-        self._transfers.install(snapshot)
-        self._after_apply()
-        self._state_moved()
-
-    def _send(self, messages: Sequence[Message]) -> None:
-        for message in messages:
-            if message.type is MessageType.INSTALL_SNAPSHOT:
-                self._send_snapshots(messages)
-                break
-        else:
-            self._peers.send(messages)
-
-    def _send_snapshots(self, messages: Sequence[Message]) -> None:
-        """Send ``messages``, and use a separate connection for each snapshot."""
-        self._peers.send([each for each in messages if each.type is not MessageType.INSTALL_SNAPSHOT])
-        for message in messages:
-            if message.type is MessageType.INSTALL_SNAPSHOT and self._transfers is not None:
-                self._transfers.request(message)
+            self._loop.start_pass()
 
     def _status_changed(self) -> None:
         """Log the new role, term or leader, and wake the tasks that wait for such a change."""
-        self._status = self.core.status
         self._log_lines.log_changes()
         self.leadership.changed()
-        self._progressed.unpark_all()
+        self._applying.progressed.unpark_all()
 
     def members_changed(self) -> None:
         """Tell the network the ids and URLs of the other members."""
-        node, applied = self.core.node, self.applied_index
-        self._peers_as_of = node.configuration_index
-        self._log_lines.log_changes()
-        urls = dict(self._member_urls())
-        if node.configuration_index > applied:
-            # A new voter counts for majorities even before the entry that adds the voter is committed.  There
-            # may be no majority without the new voter.  So the network needs the new voter's URLs now.
-            positions = node.configurations_after(max(applied, node.log.base_index))
-            urls |= configuration_changes.urls_of_added(node.log.slice(at, at)[0] for at in positions)
-        urls.pop(node.id, None)
-        self._has_peers = bool(urls)
-        self._peers.set_members(urls)
-
-    # -- applying ------------------------------------------------------------------------------
-
-    async def _apply_in_background(self) -> None:
-        """Apply the entries that do not fit into one turn of the event loop."""
-        core = self.core
-        while True:
-            await self._apply_work.wait()
-            self._applying = True
-            while core.has_work and (self._lanes is None or not self._lanes.applying.is_asleep):
-                if self._has_apply_hook and core.unapplied:
-                    core.applying_is_delayed = core.between_entries
-                    first, last = core.applied_index + 1, core.applied_index + core.unapplied
-                    await self._hooks.before_apply(first, last)
-                    core.applying_is_delayed = False
-                more = self._apply_some()
-                if self._on_change is not None:
-                    self._on_change()
-                if more:
-                    await trio.lowlevel.checkpoint()
-            self._applying = False
-
-    def _apply_some(self) -> bool:
-        """Apply entries until the budget for one turn is used up.  Return whether there are more entries."""
-        core, lanes = self.core, self._lanes
-        if lanes is not None and lanes.applying.is_asleep:
-            return False
-        self._before_answers()
-        more = core.apply(self.apply_budget)
-        if lanes is not None:
-            core.applying_is_delayed = lanes.applying.is_asleep
-        self._after_apply()
-        if lanes is not None:
-            lanes.answers_sent()
-        self._state_moved()
-        if more and not core.between_entries:
-            self._after_slice()  # collects garbage, because a large entry creates many objects
-        return more
-
-    def _state_moved(self) -> None:
-        """Wake the tasks that wait for applied entries, and check whether the members have changed."""
-        core = self.core
-        if self._progressed:  # usually no task waits, and unpark_all() costs as much as encoding the answer
-            self._progressed.unpark_all()
-        if core.applied_configurations != self._applied_configurations:
-            self._applied_configurations = core.applied_configurations
-            self.members_changed()
-            if core.is_removed:
-                self.removed.set()
+        self._outbox.members_changed()
 
     # -- time ------------------------------------------------------------------------------------
 

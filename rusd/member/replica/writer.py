@@ -108,10 +108,10 @@ class LogWriter:
         self.sync_seconds = Histogram(doubling(0.001, 14))
         self.write_seconds = Histogram(doubling(0.001, 14))
         """How long the syncs of the log took, and the writes before them."""
-        self.disk_is_shared = False
-        """Whether other work, such as writing a snapshot, uses the disk.
+        self.other_disk_users = 0
+        """How many other jobs, such as writing a snapshot, use the disk.
 
-        If so, the event loop does not wait for the batches.
+        If any does, the event loop does not wait for the batches.
         """
         self.failed = False
         """Whether a write has failed.  If so, it is unknown which of the last entries are durable."""
@@ -161,7 +161,7 @@ class LogWriter:
         size = 0
         for entry in ready.entries:
             size += len(entry.data)
-        return self.disk_is_shared or size >= LARGE_BATCH_BYTES
+        return self.other_disk_users > 0 or size >= LARGE_BATCH_BYTES
 
     def prepare_space(self) -> None:
         """Fill the file with zeros after the end of the log, because this makes later syncs faster.

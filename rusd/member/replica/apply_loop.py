@@ -1,0 +1,119 @@
+"""Step 4 of the write loop: applying committed entries without blocking the event loop.
+
+A few entries are applied at once, in the pass of the write loop.  If there are too many for one turn of the
+event loop, a task applies the rest, and lets other tasks run in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from rusd.base.tasks.signal import Signal
+from rusd.environment import Environment, Hooks
+
+if TYPE_CHECKING:
+    from rusd.member.replica.core import Core
+    from rusd.member.replica.lanes import Lanes
+    from rusd.member.replica.outbox import Outbox
+    from rusd.raft import Snapshot
+
+
+class ApplyLoop:
+    """Has ``core`` apply its entries.  :class:`~rusd.member.replica.Replica` explains the arguments."""
+
+    def __init__(
+        self,
+        core: Core,
+        outbox: Outbox,
+        environment: Environment,
+        *,
+        budget: int,
+        before_answers: Callable[[], None],
+        after_apply: Callable[[], None],
+        lanes: Lanes | None,
+    ) -> None:
+        self._core = core
+        self._outbox = outbox
+        self._hooks = environment.hooks
+        self._after_slice = environment.after_slice
+        self._before_answers = before_answers
+        self._lanes = lanes
+        self._work = Signal()  # wakes run()
+        self._task_is_applying = False
+        # Tests replace Hooks.before_apply() to delay the application of entries.
+        self._has_hook = type(self._hooks).before_apply is not Hooks.before_apply
+        self._applied_configurations = 0  # core.applied_configurations at the last check
+        self.budget = budget
+        self.after_apply = after_apply
+        self.on_change: Callable[[], None] | None = None
+        """Tells an observer that the replica may have changed.  See :meth:`rusd.Hooks.observe`."""
+        self.progressed = trio.lowlevel.ParkingLot()
+        """The tasks that wait for applied entries, or for a leader."""
+        self.removed = trio.Event()
+        """Set when this member has applied its own removal from the cluster."""
+
+    def apply_committed(self) -> None:
+        """Apply as many entries as fit into this turn, and leave the rest to :meth:`run`."""
+        if self._core.has_work and (self._task_is_applying or self._has_hook or self._apply_some()):
+            self._work.set()
+        if self.on_change is not None:
+            self.on_change()
+
+    def install(self, snapshot: Snapshot) -> None:
+        """Replace the state with the state of a snapshot from the leader."""
+        transfers = self._outbox.transfers
+        assert transfers is not None, "there is a snapshot to install, but no snapshot was received"
+        self._before_answers()
+        transfers.install(snapshot)
+        self.after_apply()
+        self._state_moved()
+
+    async def run(self) -> None:
+        """Apply the entries that do not fit into one turn of the event loop.  Runs until cancelled."""
+        core = self._core
+        while True:
+            await self._work.wait()
+            self._task_is_applying = True
+            while core.has_work and (self._lanes is None or not self._lanes.applying.is_asleep):
+                if self._has_hook and core.unapplied:
+                    core.applying_is_delayed = core.between_entries
+                    first, last = core.applied_index + 1, core.applied_index + core.unapplied
+                    await self._hooks.before_apply(first, last)
+                    core.applying_is_delayed = False
+                more = self._apply_some()
+                if self.on_change is not None:
+                    self.on_change()
+                if more:
+                    await trio.lowlevel.checkpoint()
+            self._task_is_applying = False
+
+    def _apply_some(self) -> bool:
+        """Apply entries until the budget for one turn is used up.  Return whether there are more entries."""
+        core, lanes = self._core, self._lanes
+        if lanes is not None and lanes.applying.is_asleep:
+            return False
+        self._before_answers()
+        more = core.apply(self.budget)
+        if lanes is not None:
+            core.applying_is_delayed = lanes.applying.is_asleep
+        self.after_apply()
+        if lanes is not None:
+            lanes.answers_sent()
+        self._state_moved()
+        if more and not core.between_entries:
+            self._after_slice()  # collects garbage, because a large entry creates many objects
+        return more
+
+    def _state_moved(self) -> None:
+        """Wake the tasks that wait for applied entries, and check whether the members have changed."""
+        core = self._core
+        if self.progressed:  # usually no task waits, and unpark_all() costs as much as encoding the answer
+            self.progressed.unpark_all()
+        if core.applied_configurations != self._applied_configurations:
+            self._applied_configurations = core.applied_configurations
+            self._outbox.members_changed()
+            if core.is_removed:
+                self.removed.set()
