@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import select
 import threading
 from collections.abc import Callable
-from queue import SimpleQueue
 from typing import Protocol, TypeVar
 
 import trio
@@ -56,16 +57,18 @@ class StandbyThread:
 
     The event loop blocks for the usual time of a call, because that is cheaper than being woken through Trio.
     Make this object in the event loop, and end it with :meth:`aclose`.
+
+    The two threads wake each other through pipes.  With a lock or a queue, the waking thread would still
+    hold the GIL, so the other one would wake up only to wait again.
     """
 
     def __init__(self, name: str) -> None:
-        self._token = trio.lowlevel.current_trio_token()
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        self._returned = threading.Lock()  # released once for each call
-        self._returned.acquire()
+        self._called, self._call = os.pipe()  # one byte for each call
+        self._returned, self._return = os.pipe()  # one byte when it has returned
+        self._poll = select.poll()
+        self._poll.register(self._returned, select.POLLIN)
+        self._function: Callable[[], None] | None = None  # None between calls
         self._error: BaseException | None = None
-        self._is_calling = False
-        self._wake: trio.Event | None = None  # what a task waits for, if one does
         self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
@@ -74,47 +77,43 @@ class StandbyThread:
 
         Returns False if it is still running.  Then await :meth:`finish` before the next call.
         """
-        self._is_calling = True
-        self._calls.put(function)
-        if not self._returned.acquire(True, seconds):
+        self._function = function
+        os.write(self._call, b".")
+        if not self._poll.poll(seconds * 1000):
             return False
-        self._is_calling = False
-        self._raise_error()
+        self._end_call()
         return True
 
     async def finish(self) -> None:
         """Wait for the call that was still running, even if cancelled.  Raises what it raises."""
         await self._wait()
-        self._raise_error()
+        self._end_call()
 
     async def aclose(self) -> None:
         """Wait for a call that is still running, even if cancelled, and end the thread."""
         await self._wait()
-        self._calls.put(None)
+        self._function = None
+        os.write(self._call, b".")  # closing the pipe would not do, because a forked child may have it too
         self._thread.join()
+        for descriptor in (self._called, self._call, self._returned, self._return):
+            os.close(descriptor)
 
     async def _wait(self) -> None:
-        # The event is made before the lock is tried, so that no wake-up is lost.  A wake-up can belong to the
-        # previous call, so the lock is tried again after each.
-        while self._is_calling:
-            self._wake = trio.Event()
-            if self._returned.acquire(False):
-                self._is_calling, self._wake = False, None
-            else:
-                with trio.CancelScope(shield=True):
-                    await self._wake.wait()
+        if self._function is not None and not self._poll.poll(0):
+            with trio.CancelScope(shield=True):
+                await trio.lowlevel.wait_readable(self._returned)
 
-    def _raise_error(self) -> None:
+    def _end_call(self) -> None:
+        os.read(self._returned, 1)
+        self._function = None
         if self._error is not None:
             error, self._error = self._error, None
             raise error
 
     def _serve(self) -> None:
-        while (function := self._calls.get()) is not None:
+        while os.read(self._called, 1) and self._function is not None:
             try:
-                function()
+                self._function()
             except BaseException as error:
                 self._error = error
-            self._returned.release()
-            if (wake := self._wake) is not None:
-                self._token.run_sync_soon(wake.set)
+            os.write(self._return, b".")
