@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 _ONE_BYTE: Final = tuple(bytes((n,)) for n in range(128))
+_CONTINUED: Final = tuple(bytes((0x80 | n,)) for n in range(128))  # seven bits, and more bytes follow
 
 VARINT: Final = 0
 LENGTH_DELIMITED: Final = 2
@@ -17,16 +18,14 @@ LENGTH_DELIMITED: Final = 2
 
 def varint(value: int) -> bytes:
     """Return ``value`` as a base-128 varint.  A negative number is written as 64-bit two's complement."""
-    if 0 <= value < 128:
-        return _ONE_BYTE[value]
-    if 0 < value < 0x20_0000:  # most lengths and revisions take two or three bytes
-        # Each group of seven bits moves into a byte of its own. All bytes but the last get their highest bit.
-        spread = value & 0x7F | (value & 0x3F80) << 1
-        if value < 0x4000:
-            return (spread | 0x80).to_bytes(2, "little")
-        return (spread | (value & 0x1F_C000) << 2 | 0x8080).to_bytes(3, "little")
-    if value < 0:
+    if value < 128:
+        if value >= 0:
+            return _ONE_BYTE[value]
         value += 1 << 64
+    elif value < 0x4000:  # most lengths and revisions take two or three bytes
+        return _CONTINUED[value & 0x7F] + _ONE_BYTE[value >> 7]
+    elif value < 0x20_0000:
+        return _CONTINUED[value & 0x7F] + _CONTINUED[value >> 7 & 0x7F] + _ONE_BYTE[value >> 14]
     # Four bytes at a time.  A loop over single bytes took 5 % of a renewal (benchmark "lease").
     low, rest = value & 0xFFF_FFFF, value >> 28
     spread = low & 0x7F | (low & 0x3F80) << 1 | (low & 0x1F_C000) << 2 | (low & 0xFE0_0000) << 3

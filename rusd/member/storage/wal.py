@@ -418,10 +418,7 @@ class Wal:
 
 def _size_of(parts: list[bytes]) -> int:
     """Return how many bytes a batch with this payload takes on disk."""
-    length = 0
-    for part in parts:
-        length += len(part)
-    return disk_size(length)
+    return disk_size(sum(map(len, parts)))
 
 
 def _already_failed() -> WalFailedError:

@@ -18,25 +18,6 @@ from rusd.rpc.http2 import encode_static
 GRPC: Final = b"application/grpc"
 
 
-class CallHeaders:
-    """The headers that the server reads for each call.  A missing one is ``b""``, or None for ``timeout``."""
-
-    __slots__ = ("content_type", "encoding", "path", "timeout")
-
-    def __init__(self, headers: list[Header]) -> None:
-        self.path = self.content_type = self.encoding = b""
-        self.timeout: bytes | None = None
-        for name, value in headers:  # a dict would take three times as long
-            if name == b":path":
-                self.path = value
-            elif name == b"content-type":
-                self.content_type = value
-            elif name == b"grpc-timeout":
-                self.timeout = value
-            elif name == b"grpc-encoding":
-                self.encoding = value
-
-
 def refusal(headers: Sequence[Header]) -> tuple[bytes, StatusError] | None:
     """Return why these headers make no call, as HTTP status and gRPC status, or ``None`` if they do.
 

@@ -13,6 +13,7 @@ its client half-closes.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final, Protocol
 
 from google.protobuf.message import DecodeError
@@ -40,7 +41,6 @@ from rusd.rpc.grpc.request_checks import (
     GRPC,
     OK_TRAILERS_BLOCK,
     CallFilter,
-    CallHeaders,
     is_grpc,
     no_leader,
     refusal,
@@ -66,6 +66,9 @@ _TASK: Final = HandlerKind.TASK
 _STREAM: Final = HandlerKind.STREAM
 _FEED: Final = HandlerKind.FEED
 _OK: Final = Code.OK
+
+_timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
+"""Clients send the same timeouts again and again, and a look-up takes a fifth of the time."""
 
 _NOT_COPIED: Final = 32 * 1024
 """From this size on, an answer is sent behind its prefix, because joining the two would copy it."""
@@ -147,6 +150,7 @@ class ServerConnection:
         """The reason, if HTTP/2 has ended the connection because of a flood."""
         self._registry = registry
         self._host = host
+        self._now = host.monotonic
         self._calls: dict[int, ServerCall] = {}
         self._lingering = Lingering(self.http2, bounds)
         self._unread_bytes = bounds.unread_bytes
@@ -221,25 +225,25 @@ class ServerConnection:
                 self.on_data(stream_id, b"", True)
             return
         self._last_stream_id = stream_id
-        fields = CallHeaders(headers)
-        content_type = fields.content_type
+        fields = dict(headers)
+        content_type = fields.get(b"content-type", b"")
         block = self._blocks.get(content_type)
         if block is None or not self.http2.request_is_common:
             if self._turned_away(stream_id, headers, content_type, end_stream):
                 return
             block = self._block_for(content_type)
         deadline = None
-        if fields.timeout is not None:
+        if b"grpc-timeout" in fields:
             try:
-                seconds = decode_timeout(fields.timeout)
+                seconds = _timeout_seconds(fields[b"grpc-timeout"])
             except StatusError as error:
                 self._abort(stream_id, b"400", error, end_stream)
                 return
             if seconds <= 0:
                 self._abort(stream_id, b"200", deadline_exceeded(), end_stream)
                 return
-            deadline = self._host.monotonic() + seconds
-        path = fields.path
+            deadline = self._now() + seconds
+        path = fields[b":path"]
         method = self._registry.methods.get(path)
         allowed = self._call_filter.allowed_paths
         if (
@@ -249,7 +253,7 @@ class ServerConnection:
         ):
             self._abort(stream_id, b"200", self._unavailable(path, method), end_stream, content_type)
             return
-        encoding = fields.encoding
+        encoding = fields.get(b"grpc-encoding", b"")
         if encoding:
             if not supported_encoding(encoding):
                 self._abort(stream_id, b"200", unsupported_encoding(encoding), end_stream, content_type)
@@ -320,12 +324,13 @@ class ServerConnection:
         if call is None:
             self._lingering.receive(stream_id, len(data), end_stream)
             return
-        if call.partial is None and not call.served and len(data) >= PREFIX_SIZE:
+        size = len(data) - PREFIX_SIZE
+        if call.partial is None and not call.served and size >= 0:
             # Nearly every unary request is one message in one frame.
             flag, length = PREFIX.unpack_from(data)
-            if not flag and length == len(data) - PREFIX_SIZE and length <= self.max_receive_bytes:
+            if not flag and length == size and size <= self.max_receive_bytes:
                 call.ended = end_stream
-                if not end_stream or length > self._acknowledged_by_answer:
+                if not end_stream or size > self._acknowledged_by_answer:
                     self.http2.acknowledge(stream_id, len(data))
                 self.dispatch(call, data[PREFIX_SIZE:])
                 return
@@ -365,7 +370,7 @@ class ServerConnection:
             return
         call.request = request
         if self._slow_calls is not None:
-            call.began = self._host.monotonic()
+            call.began = self._now()
         if method.kind is _TASK:
             self._host.start(call)
             return
@@ -395,16 +400,17 @@ class ServerConnection:
         """End a unary call well, with one encoded message."""
         if not call.open:
             return
-        head = prefix(len(payload))  # first, because it fails for what is no payload at all
+        size = len(payload)  # first, because it fails for what is no payload at all
+        head = prefix(size)
         stream_id = call.stream_id
         counts = call.method.counts
         counts.sent += 1
-        counts.sent_bytes += len(payload)
-        self._close(call, _OK, len(payload), payload)
+        counts.sent_bytes += size
+        self._close(call, _OK, size, payload)
         if call.encoding:
             head, payload = b"", frame(payload, call.encoding)
         sender = self.sender
-        if len(payload) < _NOT_COPIED:
+        if size < _NOT_COPIED:
             waits = sender.send_message(stream_id, call.block, head + payload, OK_TRAILERS_BLOCK)
         else:
             sender.send_encoded_headers(stream_id, call.block)
@@ -489,7 +495,7 @@ class ServerConnection:
         """Report a unary call if the work on it took too long.  See :class:`SlowCalls` for the arguments."""
         slow = self._slow_calls
         if slow is not None and call.began:
-            seconds, call.began = self._host.monotonic() - call.began, 0.0
+            seconds, call.began = self._now() - call.began, 0.0
             if seconds > slow.limit:
                 slow.report(call, seconds, size, answer)
 
@@ -543,7 +549,7 @@ class ServerConnection:
 
     def on_ping(self) -> None:
         policy, sender = self._ping_policy, self.sender
-        if policy and policy.is_one_too_many(self._host.monotonic(), len(sender.streams), sender.sent):
+        if policy and policy.is_one_too_many(self._now(), len(sender.streams), sender.sent):
             self._host.end(ErrorCode.ENHANCE_YOUR_CALM, TOO_MANY_PINGS)
 
     def on_ping_ack(self, payload: bytes) -> None:
@@ -585,14 +591,14 @@ class ServerConnection:
             else:
                 self.fail(call, server_stopped())
             call.drop()
-        self._draining.ping(self._host.monotonic())  # after that, so that one answer confirms all of it
+        self._draining.ping(self._now())  # after that, so that one answer confirms all of it
 
     @property
     def drained(self) -> bool:
         """Whether the client knows that it is over, and has read its answers; asks it once all are sent."""
         if not self._draining.refusing or self._calls or self.sender.streams:
             return False
-        return self._draining.has_been_read(self._host.monotonic())
+        return self._draining.has_been_read(self._now())
 
     @property
     def open_calls(self) -> int:
