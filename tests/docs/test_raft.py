@@ -152,3 +152,8 @@ def test_a_rules_test_fails_without_the_rule(rule: Rule) -> None:
     broken = ("-p", "tests.raft.breaking", "--broken", rule.mutant)
     assert outcome(rule, *broken) == pytest.ExitCode.TESTS_FAILED
     assert outcome(rule) == pytest.ExitCode.OK
+
+
+def test_the_page_shows_the_write_loop_as_it_is() -> None:
+    [shown] = re.findall(r"```py\n(while .*?)```", PAGE.read_text(), re.DOTALL)
+    assert textwrap.indent(shown, " " * 8) in (ROOT / "rusd/member/replica/write_loop.py").read_text()
