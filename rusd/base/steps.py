@@ -48,6 +48,11 @@ class Turn:
         self.sizes = sizes
         self.page = sizes.page
 
+    def spend(self, records: float) -> bool:
+        """Count work that was done, and return whether the steps must pause now."""
+        self.left -= records
+        return self.left <= 0
+
 
 ENDLESS: Final = Turn()
 """A turn without a limit, for work that should be done in one step."""

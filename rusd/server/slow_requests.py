@@ -21,7 +21,7 @@ from rusd.rpc.grpc import ServerCall, SlowCalls
 from rusd.store.mvcc.errors import CompactedError
 from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.operations import read_only
-from rusd.store.mvcc.requests import RangeRequest, Request, TxnRequest, as_message
+from rusd.store.mvcc.requests import RangeRequest, Request, TxnRequest, WideTxn, as_message
 from rusd.store.state import RequestKind
 
 if TYPE_CHECKING:
@@ -50,8 +50,9 @@ def log_applied(
     limit: float,
 ) -> None:
     """Log a request that the state machine has refused, or that took more than ``limit`` seconds."""
+    content = f"size:{len(request.encoded)}" if isinstance(request, WideTxn) else summary(as_message(request))
     fields: dict[str, object] = {
-        "request": f"{_OTHER_NAMES.get(kind, kind.name.lower())}:{{{summary(as_message(request))}}}",
+        "request": f"{_OTHER_NAMES.get(kind, kind.name.lower())}:{{{content}}}",
         "response": "",  # it is encoded later
     }
     if error is not None:
@@ -80,7 +81,9 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         prefix = _prefix_of_read(call.request) if seconds > read_limit else ""
         if not prefix and not logs_all and seconds <= limit:
             return  # before the request is put into words, which takes longer than most requests
-        request = as_message(call.request) if isinstance(call.request, Request | Message) else None
+        request = None
+        if isinstance(call.request, Request | Message) and not isinstance(call.request, WideTxn):
+            request = as_message(call.request)
         found = None  # decoded only once, because it can be large
         if answer and isinstance(request, rpc_pb2.RangeRequest):
             found = rpc_pb2.RangeResponse.FromString(answer)

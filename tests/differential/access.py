@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import random
 import re
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -87,6 +87,7 @@ class AccessRun:
         self._refused_logins: deque[Login] = deque(maxlen=8)
         self._passwords: dict[str, str] = {}
         self._granted: Counter[str] = Counter()
+        self._ends: defaultdict[tuple[str, bytes], set[bytes]] = defaultdict(set)  # by role and key
         self._enabled = False
         self._changes = 0
         self._watchers: list[dict[Side, WatchStream]] = []
@@ -339,6 +340,11 @@ class AccessRun:
         ((_, name, request),) = self._random.choices(calls, [weight for weight, _, _ in calls])
         if name == "RoleGrantPermission" and self._granted[role] >= MOST_PERMISSIONS:
             name, request = "RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=role)
+        if isinstance(request, rpc_pb2.AuthRoleGrantPermissionRequest) and request.HasField("perm"):
+            ends = self._ends[role, key]
+            if ends > {end}:  # another type could meet the bug LOWERED_PERMISSION of compatibility.md
+                request.perm.permType = auth_pb2.Permission.READWRITE
+            ends.add(end)
         if self._change(sender, name, request).ok and name in ("AuthEnable", "AuthDisable"):
             self._enabled = name == "AuthEnable"
 

@@ -2,6 +2,8 @@
 
 Each row gives its reason and decides whether a pair of answers differs in this way and in no other.  A row
 that is never met in a long run fails that run, because then rusd behaves like etcd after all.
+
+The other bugs in docs/reference/compatibility.md depend on the state.  The runs avoid or excuse them by name.
 """
 
 from __future__ import annotations

@@ -119,6 +119,8 @@ class Lockstep:
         match request:
             case rpc_pb2.CompactionRequest():
                 self._watching.settle()
+                while self._pair.changes_a_key_twice(request.revision):
+                    request.revision -= 1
                 if self._pair.would_compact(request):
                     self._watching.catch_up()
                 return self._pair.compact(request)

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from etcdpb import rpc_pb2
 from tests.differential.known_differences import explain
 from tests.differential.normalise import normalise
-from tests.differential.steps import FROM_KEY, STREAMS, View
+from tests.differential.steps import FROM_KEY, STREAMS, View, is_delete
 from tests.differential.watchers import RecordedStream
 from tests.support.client import Answer, Client, Duplex
 from tests.support.processes import Server, kind_under_test
@@ -108,6 +108,13 @@ class ServerPair:
         if (row := explain(what, request, wanted, got)) is not None:
             self.met[row.name] += 1
             return
+        if (
+            isinstance(request, rpc_pb2.HashKVRequest)
+            and wanted.ok
+            and got.ok
+            and self._has_wrong_hash(request, wanted)
+        ):
+            return
         asked = "" if request is None else f" {{{' '.join(str(request).split())[:2000]}}}"
         raise DifferenceError(
             f"{what}{asked}\n"
@@ -115,6 +122,19 @@ class ServerPair:
             f"{self.reference.name} says {str(wanted)[:4000]}\n"
             f"{self.actual.name} says {str(got)[:4000]}"
         )
+
+    def _has_wrong_hash(self, request: rpc_pb2.HashKVRequest, etcd: Answer) -> bool:
+        """Whether etcd's answer has the bug FROZEN_HASH or CHANGING_HASH of compatibility.md."""
+        if not request.revision:
+            return not etcd.message.hash_revision
+        events = self.reference.oracle.events
+        last = {event.kv.key: event for event in events if event.kv.mod_revision <= request.revision}
+        return bool(last) and request.revision <= self.view.compacted and all(map(is_delete, last.values()))
+
+    def changes_a_key_twice(self, revision: int) -> bool:
+        """Whether a compaction at ``revision`` would lead to the bug PARTIAL_REVISION of compatibility.md."""
+        keys = [event.kv.key for event in self.reference.oracle.events if event.kv.mod_revision == revision]
+        return len(set(keys)) < len(keys)
 
     # -- compaction -----------------------------------------------------------
 

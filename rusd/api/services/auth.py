@@ -9,10 +9,14 @@ from __future__ import annotations
 import base64
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.api.services import errors
+from rusd.api.services.context import Answer
+from rusd.api.services.etcd_bugs import EtcdBug
+from rusd.api.services.recipes import wait_for_answer
 from rusd.member.replica.future import Future
 from rusd.rpc.grpc import Call, Code, PendingAnswer, Registry, StatusError
 from rusd.store.auth.errors import LoginFailedError
@@ -33,7 +37,6 @@ _CHANGES: dict[str, tuple[RequestKind, type[Message]]] = {
     "UserRevokeRole": (RequestKind.USER_REVOKE_ROLE, rpc_pb2.AuthUserRevokeRoleRequest),
     "RoleAdd": (RequestKind.ROLE_ADD, rpc_pb2.AuthRoleAddRequest),
     "RoleDelete": (RequestKind.ROLE_DELETE, rpc_pb2.AuthRoleDeleteRequest),
-    "RoleGrantPermission": (RequestKind.ROLE_GRANT_PERMISSION, rpc_pb2.AuthRoleGrantPermissionRequest),
     "RoleRevokePermission": (RequestKind.ROLE_REVOKE_PERMISSION, rpc_pb2.AuthRoleRevokePermissionRequest),
 }
 """The methods whose request is proposed as it is, and answered with a header."""
@@ -52,6 +55,11 @@ class AuthService:
         service = "/etcdserverpb.Auth/"
         for name, (kind, request_type) in _CHANGES.items():
             registry.inline(service + name, request_type, self._change(kind))
+        registry.inline(
+            service + "RoleGrantPermission",
+            rpc_pb2.AuthRoleGrantPermissionRequest,
+            self.role_grant_permission,
+        )
         registry.task(service + "UserAdd", rpc_pb2.AuthUserAddRequest, self.user_add)
         registry.task(
             service + "UserChangePassword", rpc_pb2.AuthUserChangePasswordRequest, self.user_change_password
@@ -72,6 +80,34 @@ class AuthService:
             return self._context.propose(call, kind, request, lambda _result: self._context.header.now())
 
         return propose
+
+    def role_grant_permission(
+        self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest
+    ) -> PendingAnswer:
+        """Give a permission to a role, in place of the one that it has for the same range."""
+        context = self._context
+
+        def applied(_result: object) -> Answer:
+            if not self._auth.exceeds(request):
+                return context.header.now()
+            context.etcd_bugs.avoided(EtcdBug.LOWERED_PERMISSION)
+            return context.answer_later(partial(self._replace_permission, call, request))
+
+        return context.propose(call, RequestKind.ROLE_GRANT_PERMISSION, request, applied)
+
+    async def _replace_permission(self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> bytes:
+        """Revoke all permissions for the range of ``request``, and grant it again.
+
+        Members of older releases apply these two entries alike, which a new kind of entry would not allow.
+        Both are proposed in one turn, so that they are written together.  If the first one is lost, the grant
+        notices that and comes here again.
+        """
+        perm = request.perm
+        revoke = rpc_pb2.AuthRoleRevokePermissionRequest(
+            role=request.name, key=perm.key, range_end=perm.range_end
+        )
+        self._context.propose(call, RequestKind.ROLE_REVOKE_PERMISSION, revoke, lambda _result: b"")
+        return await wait_for_answer(self.role_grant_permission(call, request))
 
     async def user_add(self, call: Call, request: rpc_pb2.AuthUserAddRequest) -> bytes:
         """Add a user, with or without a password.  As in etcd, a hash in the request is ignored."""

@@ -10,6 +10,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
+from rusd.api.services.etcd_bugs import EtcdBugs
 from rusd.base.steps import Steps, Turn
 from rusd.base.tasks.lane import pass_point
 from rusd.base.tasks.timeouts import finish_by
@@ -91,6 +92,18 @@ class ReplicaAnswer(PendingAnswer):
             self.fail(StatusError(Code.UNKNOWN, str(bug)))
 
 
+async def settled(outcome: Answer | PendingAnswer) -> Answer:
+    """Wait for the answer of an inline handler.  Raises its :class:`StatusError` if it fails."""
+    await trio.lowlevel.checkpoint()
+    if not isinstance(outcome, PendingAnswer):
+        return outcome
+    if not outcome.settled:
+        done = trio.Event()
+        outcome.on_settled = lambda _pending: done.set()
+        await done.wait()
+    return outcome.result()
+
+
 class Context:
     """The parts that a service works with.
 
@@ -133,6 +146,7 @@ class Context:
         self.random = random
         self.log = log
         self._log = log.of_module(__name__)
+        self.etcd_bugs = EtcdBugs(log)
         self.limits = limits
         self.work = work
         self.remote = remote
@@ -163,7 +177,7 @@ class Context:
             self._check_size(proposal.smallest_size_of(request), identity)
         self._check_anonymous_size(size, identity)
         if identity is not None and kind != RequestKind.PUT:
-            self._check_empty_ranges(kind, request, identity)
+            self.check_empty_ranges(kind, request, identity)
         answer = ReplicaAnswer(self._log, finish)
         try:
             self.replica.propose(kind, request, answer.settle_with, identity=identity)
@@ -181,7 +195,7 @@ class Context:
         self._check_size(size, identity)
         self._check_anonymous_size(size, identity)
         if identity is not None:
-            self._check_empty_ranges(kind, request, identity)
+            self.check_empty_ranges(kind, request, identity)
         try:
             return await self.replica.propose_and_wait(kind, request, identity=identity)
         except errors.REFUSALS as error:
@@ -191,7 +205,7 @@ class Context:
         if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:
             raise errors.USER_EMPTY()
 
-    def _check_empty_ranges(self, kind: RequestKind, request: AnyRequest, identity: Identity) -> None:
+    def check_empty_ranges(self, kind: RequestKind, request: AnyRequest, identity: Identity) -> None:
         """Refuse the ranges without keys that etcd refuses, but that the state machine would allow."""
         machine = self.machine
         if identity.revision != machine.auth.revision:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
+from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import RequestKind
 from rusd.version import downgrade_target, parse_version, short
@@ -26,6 +27,7 @@ class Downgrade:
         self._replica = context.replica
         self._machine = context.machine
         self._log = context.log
+        self._etcd_bugs = context.etcd_bugs
 
     async def answer(self, request: rpc_pb2.DowngradeRequest) -> rpc_pb2.DowngradeResponse:
         """Carry out a request.  The answer has the cluster version, and no header."""
@@ -67,15 +69,16 @@ class Downgrade:
             raise
 
     async def _cancel(self) -> None:
-        """Cancel the downgrade.  As in etcd, errors are logged, and the client gets none."""
+        """Cancel the downgrade.  As in etcd, it is no error if none is enabled."""
         try:
             if await self.is_enabled():
                 await self._propose(rpc_pb2.DowngradeInfo())
-                return
-            problem = "etcdserver: no inflight downgrade job"
+            else:
+                self._log.warn("failed to cancel downgrade", error="etcdserver: no inflight downgrade job")
         except StatusError as error:
-            problem = error.message
-        self._log.warn("failed to cancel downgrade", error=problem)
+            self._log.warn("failed to cancel downgrade", error=error.message)
+            self._etcd_bugs.avoided(EtcdBug.FAILED_CANCEL)
+            raise
 
     async def _catch_up(self) -> None:
         try:

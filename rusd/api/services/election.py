@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import contextlib
 
-import trio
-
 from etcdpb import kv_pb2, rpc_pb2, v3election_pb2
-from rusd.api.services.lock import CLEAN_UP_SECONDS, as_unknown
-from rusd.api.services.recipes import Recipes, get_op, if_create_revision, own_key, prefix_end, put_op
+from rusd.api.services.lock import as_unknown
+from rusd.api.services.recipes import (
+    Place,
+    Recipes,
+    delete_op,
+    get_op,
+    if_create_revision,
+    prefix_end,
+    put_op,
+)
 from rusd.rpc.grpc import Call, Code, Registry, Requests, Responses, StatusError
 
 
@@ -49,7 +55,8 @@ class ElectionService:
         """Wait until the caller is elected.  It leads as long as the key in the answer exists."""
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
-            header, leader = await self._campaign(call, request, lease)
+            async with self._recipes.place(call, request.name, lease) as place:
+                header, leader = await self._campaign(call, request, place, lease)
         except StatusError as error:
             raise as_unknown(error) from error
         return v3election_pb2.CampaignResponse(header=header, leader=leader).SerializeToString()
@@ -98,11 +105,9 @@ class ElectionService:
     # -- the recipes ------------------------------------------------------------------------
 
     async def _campaign(
-        self, call: Call, request: v3election_pb2.CampaignRequest, lease: int
+        self, call: Call, request: v3election_pb2.CampaignRequest, place: Place, lease: int
     ) -> tuple[rpc_pb2.ResponseHeader, v3election_pb2.LeaderKey]:
-        recipes = self._recipes
-        prefix = request.name + b"/"
-        key = own_key(prefix, lease)
+        recipes, key = self._recipes, place.key
         queued = await recipes.enter(
             call,
             rpc_pb2.TxnRequest(
@@ -111,18 +116,14 @@ class ElectionService:
                 failure=[get_op(key)],
             ),
         )
-        own = v3election_pb2.LeaderKey(name=request.name, key=key, rev=queued.header.revision, lease=lease)
-        try:
-            if not queued.succeeded:
-                present = queued.responses[0].response_range.kvs[0]
-                own.rev = present.create_revision
-                if present.value != request.value:
-                    await self._proclaim(call, own, request.value)
-            await recipes.wait_until_first(call, prefix, own.rev)
-        except BaseException:
-            with trio.move_on_after(CLEAN_UP_SECONDS, shield=True), contextlib.suppress(StatusError):
-                await self._resign(call, own)
-            raise
+        place.entered(queued)
+        own = v3election_pb2.LeaderKey(name=request.name, key=key, rev=place.revision, lease=lease)
+        if not queued.succeeded and queued.responses[0].response_range.kvs[0].value != request.value:
+            await self._proclaim(call, own, request.value)
+        if await recipes.wait_for_grant(call, place) is None:
+            recipes.note_lost_place()
+            raise StatusError(Code.UNKNOWN, "election: session is expired")
+        own.rev = place.revision
         return queued.header, own
 
     async def _proclaim(
@@ -140,10 +141,11 @@ class ElectionService:
         return answer.header
 
     async def _resign(self, call: Call, leader: v3election_pb2.LeaderKey) -> rpc_pb2.TxnResponse:
-        delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=leader.key))
         return await self._recipes.txn(
             call,
-            rpc_pb2.TxnRequest(compare=[if_create_revision(leader.key, leader.rev)], success=[delete]),
+            rpc_pb2.TxnRequest(
+                compare=[if_create_revision(leader.key, leader.rev)], success=[delete_op(leader.key)]
+            ),
         )
 
     async def _observe_one_leader(self, call: Call, prefix: bytes, responses: Responses) -> None:

@@ -133,6 +133,11 @@ def long_txn_response(header: bytes, result: TxnResult, turn: Turn) -> Steps[Lon
     message = LongMessage()
     message.add(header + varint_field(_TXN_SUCCEEDED, result.succeeded))
     for response in result.responses:
+        if turn.spend(4):
+            yield
+        if isinstance(response, PutResult) or (isinstance(response, DeleteResult) and not response.previous):
+            message.add(length_delimited(_TXN_RESPONSES, _op_response(response)))
+            continue
         operation = LongMessage()
         match response:
             case RangeResult():
@@ -144,9 +149,8 @@ def long_txn_response(header: bytes, result: TxnResult, turn: Turn) -> Steps[Lon
             case TxnResult():
                 inner = yield from long_txn_response(_EMPTY_HEADER, response, turn)
                 operation.add_field(_OP_TXN, inner)
-            case _:
-                operation.add(_op_response(response))
         message.add_field(_TXN_RESPONSES, operation)
+    message.free_later(result.responses)
     return message
 
 

@@ -25,6 +25,7 @@ from rusd.member.replica import (
 )
 from rusd.member.replica.errors import NotUnderstoodError
 from rusd.rpc.grpc import Code, StatusError
+from rusd.rpc.grpc.server_call import NOT_PROTOBUF
 from rusd.store import lease, mvcc
 from rusd.store.auth import errors as auth
 from rusd.store.state import (
@@ -96,6 +97,7 @@ NOT_ENOUGH_STARTED = _Reason(
     Code.UNKNOWN, "etcdserver: re-configuration failed due to not enough started members"
 )
 UNHEALTHY = _Reason(Code.UNAVAILABLE, "etcdserver: unhealthy cluster")
+UNDECODABLE = _Reason(Code.INTERNAL, f"grpc: error unmarshalling request: {NOT_PROTOBUF}")
 WRONG_DOWNGRADE_FORMAT = _Reason(Code.INVALID_ARGUMENT, "etcdserver: wrong downgrade target version format")
 INVALID_DOWNGRADE_TARGET = _Reason(Code.INVALID_ARGUMENT, "etcdserver: invalid downgrade target version")
 NO_CLUSTER_VERSION = _Reason(

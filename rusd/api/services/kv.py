@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
 import trio
+from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors, validate
-from rusd.api.services.context import Answer, Context
+from rusd.api.services.context import Answer, Context, settled
 from rusd.api.services.encoding import (
     delete_response,
     large,
@@ -21,13 +22,15 @@ from rusd.api.services.encoding import (
     range_response,
     txn_response,
 )
+from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.header import HeaderWriter
 from rusd.api.services.long_message import LongMessage
-from rusd.api.services.quota import put_cost, txn_cost
-from rusd.base.steps import Steps, Turn, start
+from rusd.api.services.open_deletes import guard_steps
+from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
+from rusd.base.steps import ENDLESS, Steps, Turn, finish, start
 from rusd.base.tasks.long_work import LongWork
 from rusd.base.wire import LENGTH_DELIMITED, length_delimited, tag
-from rusd.rpc.grpc import Call, PendingAnswer, Registry, Requests, Responses
+from rusd.rpc.grpc import AnswerParts, Call, LongAnswer, PendingAnswer, Registry, Requests, Responses
 from rusd.store.mvcc import (
     CompactedError,
     Compaction,
@@ -45,14 +48,18 @@ from rusd.store.mvcc.operations import read_only
 from rusd.store.mvcc.ranges import read_page
 from rusd.store.mvcc.requests import (
     SORT_BY_KEY,
+    SORT_BY_VALUE,
     DeleteRangeRequest,
     PutRequest,
     RangeRequest,
     TxnRequest,
+    WideTxn,
     decode_delete_range,
     decode_put,
     decode_range,
     decode_txn,
+    decode_txn_lazily,
+    pieces,
 )
 from rusd.store.state import RequestKind
 
@@ -89,7 +96,7 @@ class KVService:
         registry.inline(service + "Put", decode_put, self.put)
         registry.inline(service + "DeleteRange", decode_delete_range, self.delete_range)
         limit = self._context.limits.max_txn_ops
-        registry.inline(service + "Txn", partial(decode_txn, most_ops=limit), self.txn)
+        registry.inline(service + "Txn", partial(decode_txn_lazily, most_ops=limit), self.txn)
         registry.task(service + "Compact", rpc_pb2.CompactionRequest, self.compact)
 
     # -- reads -----------------------------------------------------------------------
@@ -110,11 +117,19 @@ class KVService:
         if request.range_end and store.cost(request) > self._sizes.large_records:
             return self._context.long_answer(lambda turn: self._range_steps(request, since, turn))
         result = evaluate(store, request)
+        if request.keys_only:
+            self._note_leases(request, result)
         header = self._header.at(result.revision)
         # A long answer copies the records only when it is sent.
         if large(result, self._sizes) or call.is_congested:
             return self._context.long_answer(lambda turn: long_range_response(header, result, turn))
         return range_response(header, result)
+
+    def _note_leases(self, request: RangeRequest, result: RangeResult) -> None:
+        """Warn if one of the first keys of a range with ``keys_only`` has a lease that etcd leaves out."""
+        first = result.records[: self._sizes.page]
+        if request.sort_target != SORT_BY_VALUE and any(record.lease for record in first):
+            self._context.etcd_bugs.avoided(EtcdBug.KEYS_ONLY_LEASE)
 
     def _check_range(self, call: Call, request: RangeRequest) -> int:
         """Raise an error unless the user may read the range.
@@ -128,6 +143,8 @@ class KVService:
     def _range_steps(self, request: RangeRequest, since: int, turn: Turn) -> Steps[LongMessage]:
         result = yield from evaluate_steps(self._store, request, turn)
         self._auth.check_unchanged(since)
+        if request.keys_only:
+            self._note_leases(request, result)
         return (yield from long_range_response(self._header.at(result.revision), result, turn))
 
     def _read_txn(self, call: Call, request: TxnRequest) -> Answer:
@@ -224,6 +241,8 @@ class KVService:
         result = await work.run(evaluate_steps(self._store, request, turn), turn)
         chunks = self._chunks(request, responses, result.revision)
         records = result.records if isinstance(result.records, list) else list(result.records)
+        if len(records) > FIRST_CHUNK_KEYS:
+            self._context.etcd_bugs.avoided(EtcdBug.SORTED_STREAM)
         try:
             while chunks.sent + chunks.size < len(records):
                 await chunks.send(records[chunks.sent : chunks.sent + chunks.size])
@@ -261,21 +280,30 @@ class KVService:
             return self._context.long_answer(lambda turn: long_delete_response(header, deleted, turn))
         return delete_response(header, deleted)
 
-    def txn(self, call: Call, request: TxnRequest) -> Answer | PendingAnswer:
+    def txn(self, call: Call, request: TxnRequest | WideTxn) -> Answer | PendingAnswer:
         """Run a transaction."""
+        if isinstance(request, WideTxn):
+            return LongAnswer(partial(self._send_wide_txn, call, request), is_large=True)
         context = self._context
         if not context.quota.admits_any(context.limits.max_request_bytes):
             cost = txn_cost(request)
             if cost and (refused := context.check_quota(cost)) is not None:
                 return refused
-        validate.check_txn(request, context.limits.max_txn_ops)
+        if validate.check_txn(request, context.limits.max_txn_ops):
+            guarded = finish(guard_steps(context, request, ENDLESS))
+            if guarded is not None:
+                request = decode_txn(guarded)
         if not read_only(request):
             return context.propose(call, RequestKind.TXN, request, self._txn_answer)
-        # A transaction that only reads doesn't go through the log.  It is linearizable if one of its ranges
-        # is.
-        if _serializable(request):
-            return context.answer(lambda: self._read_txn(call, request))
-        return context.read(lambda: self._read_txn(call, request))
+        return self._read(request, partial(self._read_txn, call, request))
+
+    def _read(self, request: TxnRequest, answer: Callable[[], Answer]) -> Answer | PendingAnswer:
+        """Answer a transaction that only reads.  It is linearizable, unless all its ranges ask for less."""
+        if not request.success and not request.failure:
+            self._context.etcd_bugs.avoided(EtcdBug.STALE_COMPARISON)
+        elif _serializable(request):
+            return self._context.answer(answer)
+        return self._context.read(answer)
 
     def _txn_answer(self, result: object, is_congested: bool = False) -> Answer:
         txn = cast("TxnResult", result)
@@ -283,6 +311,53 @@ class KVService:
         if large(txn, self._sizes) or is_congested:
             return self._context.long_answer(lambda turn: long_txn_response(header, txn, turn))
         return txn_response(header, txn)
+
+    # -- transactions with thousands of operations -------------------------------------
+
+    async def _send_wide_txn(self, call: Call, wide: WideTxn, out: AnswerParts) -> None:
+        turn = Turn(0, self._sizes)
+        try:
+            outcome = await self._context.work.run(self._wide_txn_steps(call, wide, turn), turn)
+        except DecodeError as error:
+            raise errors.UNDECODABLE() from error
+        answer = await settled(outcome)
+        assert isinstance(answer, LongAnswer)
+        await answer.send(out)
+
+    def _wide_txn_steps(self, call: Call, wide: WideTxn, turn: Turn) -> Steps[Answer | PendingAnswer]:
+        """Do the same as :meth:`txn` in steps."""
+        context = self._context
+        request = yield from wide.decode_steps(turn, context.limits.max_txn_ops)
+        if not context.quota.admits_any(context.limits.max_request_bytes):
+            cost = yield from txn_cost_steps(request, turn)
+            if cost and (refused := context.check_quota(cost)) is not None:
+                return refused
+        if (yield from validate.check_txn_steps(request, context.limits.max_txn_ops, turn)):
+            guarded = yield from guard_steps(context, request, turn)
+            if guarded is not None:
+                wide = WideTxn(guarded, request.depth)
+        yield
+        if read_only(request):
+            return self._read(
+                request, partial(context.long_answer, partial(self._read_wide_steps, call, wide))
+            )
+        if self._auth.enabled and (identity := context.access.identify(call)) is not None:
+            for piece in pieces(request):
+                context.check_empty_ranges(RequestKind.TXN, piece, identity)
+                yield
+        return context.propose(call, RequestKind.TXN, wide, partial(self._txn_answer, is_congested=True))
+
+    def _read_wide_steps(self, call: Call, wide: WideTxn, turn: Turn) -> Steps[LongMessage]:
+        request = yield from wide.decode_steps(turn)
+        since = 0
+        if self._auth.enabled:
+            for piece in pieces(request):
+                checked_at = self._check_txn(call, piece)
+                since = since or checked_at
+                yield
+        message = yield from self._long_txn_steps(request, since, turn)
+        yield from wide.free_steps(turn)
+        return message
 
     # -- compaction ------------------------------------------------------------------
 

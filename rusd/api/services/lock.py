@@ -2,16 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
-
-import trio
-
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.api.services.recipes import Recipes, count_request, get_op, if_create_revision, own_key, put_op
+from rusd.api.services.recipes import Place, Recipes, count_request, get_op, if_create_revision, put_op
 from rusd.rpc.grpc import Call, Code, Registry, StatusError
-
-CLEAN_UP_SECONDS = 5.0
-"""How long the server tries to delete the key of a caller that no longer waits."""
 
 
 class LockService:
@@ -29,10 +22,11 @@ class LockService:
         """Wait until the caller has the lock.  The lock lasts as long as the key in the answer exists."""
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
-            header, key = await self._acquire(call, request.name + b"/", lease)
+            async with self._recipes.place(call, request.name, lease) as place:
+                header = await self._acquire(call, place, lease)
         except StatusError as error:
             raise as_unknown(error) from error
-        return v3lock_pb2.LockResponse(header=header, key=key).SerializeToString()
+        return v3lock_pb2.LockResponse(header=header, key=place.key).SerializeToString()
 
     async def unlock(self, call: Call, request: v3lock_pb2.UnlockRequest) -> bytes:
         """Delete the key that :meth:`lock` answered.  It is no error if the key is gone already."""
@@ -42,12 +36,11 @@ class LockService:
             raise as_unknown(error) from error
         return v3lock_pb2.UnlockResponse(header=answer.header).SerializeToString()
 
-    async def _acquire(self, call: Call, prefix: bytes, lease: int) -> tuple[rpc_pb2.ResponseHeader, bytes]:
-        recipes = self._recipes
-        key = own_key(prefix, lease)
+    async def _acquire(self, call: Call, place: Place, lease: int) -> rpc_pb2.ResponseHeader:
+        recipes, key = self._recipes, place.key
         # Not a search for the oldest key, because each member would read the whole queue to apply it.
         # Counting is quick only before the put.
-        count = rpc_pb2.RequestOp(request_range=count_request(prefix))
+        count = rpc_pb2.RequestOp(request_range=count_request(place.prefix))
         queued = await recipes.enter(
             call,
             rpc_pb2.TxnRequest(
@@ -56,24 +49,13 @@ class LockService:
                 failure=[count, get_op(key)],
             ),
         )
-        own_revision = queued.header.revision
-        others = queued.responses[0].response_range.count
-        if not queued.succeeded:
-            own_revision = queued.responses[1].response_range.kvs[0].create_revision
-            others -= 1
-        if not others:
-            return queued.header, key
-        try:
-            await recipes.wait_until_first(call, prefix, own_revision)
-            own = await recipes.range(call, rpc_pb2.RangeRequest(key=key))
-        except BaseException:
-            # The key of a caller that no longer waits would keep the callers behind it waiting.
-            with trio.move_on_after(CLEAN_UP_SECONDS, shield=True), contextlib.suppress(StatusError):
-                await recipes.delete(call, key)
-            raise
-        if not own.kvs:
+        place.entered(queued)
+        if not queued.responses[0].response_range.count:
+            return queued.header
+        header = await recipes.wait_for_grant(call, place)
+        if header is None:
             raise StatusError(Code.UNKNOWN, "mutex: session is expired")
-        return own.header, key
+        return header
 
 
 def as_unknown(error: StatusError) -> StatusError:

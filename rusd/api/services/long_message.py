@@ -9,11 +9,11 @@ before.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import trio
 
-from rusd.base.steps import Steps, Turn
+from rusd.base.steps import CHEAP, Steps, Turn
 from rusd.base.wire import varint
 from rusd.rpc.grpc import AnswerParts, LongAnswer
 from rusd.store.mvcc import Record
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 _MEASURE_COST = 1 / 8
 """What adding up the size of one record takes of a turn."""
+
+_PART_PIECES = 4096
+"""The most pieces in one part.  The answer to a transaction can have very many of a few bytes each."""
 
 
 class _Run:
@@ -49,7 +52,7 @@ class LongMessage:
     def __init__(self) -> None:
         self.size = 0
         self._items: list[bytes | _Run] = []
-        self._spent: list[list[Record]] = []  # to be discarded once the message is sent
+        self._spent: list[list[Any]] = []  # to be discarded once the message is sent
 
     def add(self, data: bytes) -> None:
         """Append bytes."""
@@ -74,7 +77,7 @@ class LongMessage:
             if turn.left <= 0:
                 yield
         self._items.append(_Run(records, tag))
-        self._spend(records)
+        self.free_later(records)
 
     def add_encoded(
         self, records: Sequence[Record], turn: Turn, encode: Callable[[Record], bytes]
@@ -88,11 +91,12 @@ class LongMessage:
             turn.left -= turn.page
             if turn.left <= 0:
                 yield
-        self._spend(records)
+        self.free_later(records)
 
-    def _spend(self, records: Sequence[Record]) -> None:
-        if isinstance(records, list):
-            self._spent.append(records)
+    def free_later(self, items: Sequence[object]) -> None:
+        """Empty the list ``items`` in steps after the message was sent, if it is long."""
+        if isinstance(items, list) and len(items) > CHEAP:
+            self._spent.append(items)
 
     async def send(self, out: AnswerParts, work: LongWork) -> None:
         """Send the message.  Its parts take turns with other long work."""
@@ -106,8 +110,9 @@ class LongMessage:
                     return
                 await out.send(part)
         finally:
-            for records in self._spent:
-                work.discard(records)
+            self.free_later(self._items)
+            for items in self._spent:
+                work.discard(items)
 
     def _parts(self, part_bytes: int) -> Iterator[bytes]:
         collected: list[bytes] = []
@@ -115,7 +120,7 @@ class LongMessage:
         for data in self._pieces():
             collected.append(data)
             size += len(data)
-            if size >= part_bytes:
+            if size >= part_bytes or len(collected) == _PART_PIECES:
                 yield b"".join(collected)
                 collected.clear()
                 size = 0

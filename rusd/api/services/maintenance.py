@@ -11,6 +11,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.api.services.context import Context
 from rusd.api.services.downgrade import Downgrade
+from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.kv import finish_compaction
 from rusd.api.services.remote import Handler
 from rusd.api.services.snapshot_files import SnapshotFiles
@@ -30,6 +31,11 @@ if TYPE_CHECKING:
     from rusd.store.mvcc import HashKv, HashKvJob
 
 HASH_KV = "hash_kv"
+"""The method for the hash of a peer.  It fails with ``FAILED_PRECONDITION`` if the caller could raise a false
+alarm, were it an older release."""
+
+ANY_HASH_KV = "any_hash_kv"
+"""The same without this refusal.  Older releases neither call nor have it."""
 
 
 class MaintenanceService:
@@ -62,7 +68,7 @@ class MaintenanceService:
 
     def peer_methods(self) -> dict[str, Handler]:
         """Return the methods that other members call."""
-        return {HASH_KV: self._hash_kv_for_peer}
+        return {HASH_KV: self._safe_hash_kv_for_peer, ANY_HASH_KV: self._hash_kv_for_peer}
 
     def alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> PendingAnswer:
         """List, raise or disarm alarms.  All of this goes through the log, as in etcd."""
@@ -202,16 +208,24 @@ class MaintenanceService:
     async def _hash_kv_for_peer(self, payload: bytes) -> bytes:
         return await self._hash_kv(rpc_pb2.HashKVRequest.FromString(payload))
 
+    async def _safe_hash_kv_for_peer(self, payload: bytes) -> bytes:
+        return await self._hash_kv(rpc_pb2.HashKVRequest.FromString(payload), for_any_release=True)
+
     async def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest) -> bytes:
         """Hash the history up to a revision.  Members with the same history have the same hash."""
         self._context.access.require_admin(call)
         return await self._hash_kv(request)
 
-    async def _hash_kv(self, request: rpc_pb2.HashKVRequest) -> bytes:
+    async def _hash_kv(self, request: rpc_pb2.HashKVRequest, *, for_any_release: bool = False) -> bytes:
         try:
             revision, result = await self.history_hash(request.revision)
         except MvccError as error:
             raise errors.from_state(error) from error
+        # A peer asks for revision 0 only if Compact(0) has frozen its own hash.
+        if for_any_release and (result.other_hash is not None or not request.revision):
+            raise StatusError(
+                Code.FAILED_PRECONDITION, "releases of rusd differ in the hash of this revision"
+            )
         response = rpc_pb2.HashKVResponse(
             hash=result.hash,
             compact_revision=result.compact_revision,
@@ -229,6 +243,11 @@ class MaintenanceService:
         job = self._context.machine.store.hash_kv(revision)
         result = await finish_hash(job, self._context.work)
         self.hash_kv_seconds.observe(clock.monotonic() - began)
+        if any(each.hash_revision == revision for each in self._context.machine.store.compaction_hashes):
+            if not revision:
+                self._context.etcd_bugs.avoided(EtcdBug.FROZEN_HASH)
+            elif result.other_hash is not None:
+                self._context.etcd_bugs.avoided(EtcdBug.CHANGING_HASH)
         return job.current_revision, result
 
 

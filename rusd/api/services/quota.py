@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from rusd.base.steps import Steps, Turn
 from rusd.store.mvcc.requests import Operation, PutRequest, TxnRequest
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024**3
@@ -89,6 +90,22 @@ def _branch_cost(ops: Sequence[Operation]) -> int:
         elif isinstance(op, TxnRequest):
             cost += txn_cost(op)
     return cost
+
+
+def txn_cost_steps(request: TxnRequest, turn: Turn) -> Steps[int]:
+    """Do the same as :func:`txn_cost` in steps."""
+    most = 0
+    for branch in (request.success, request.failure):
+        cost = 0
+        for op in branch:
+            if isinstance(op, PutRequest):
+                cost += put_cost(op)
+            elif isinstance(op, TxnRequest):
+                cost += yield from txn_cost_steps(op, turn)
+            if turn.spend(1):
+                yield
+        most = max(most, cost)
+    return most
 
 
 def _pages(size: int) -> int:

@@ -7,13 +7,20 @@ those of etcd's ``concurrency`` package, because clients with that package can w
 
 That package reads the whole queue for each call, which takes quadratic time.  Here, the calls that wait under
 one name share what they have read (:class:`_Queue`).
+
+Calls with the same lease share one key, for example a call that has timed out and its retry.  A call that
+gives up must not delete the key after another one was granted the lock.  So it deletes the key only
+
+* if an older key exists, because then no call can have been granted it, or
+* if it has created the key, and the key was not written again.  Other calls write it before they succeed.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -23,6 +30,8 @@ import trio
 
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.api.services import errors
+from rusd.api.services.context import settled
+from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, Turn
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
@@ -37,10 +46,36 @@ if TYPE_CHECKING:
 DEFAULT_TTL_SECONDS = 60
 """The TTL of the lease for callers that bring none."""
 
+CLEAN_UP_SECONDS = 5.0
+"""How long the server tries to delete the key of a caller that no longer waits."""
+
 ON_WAIT: ContextVar[Callable[[bool], None] | None] = ContextVar("on_wait", default=None)
 """Is told whether the call of this task waits for another client.  Only the tools for tests set it."""
 
 _PULL_BYTES = 1 << 20
+_REMEMBERED_GRANTS = 1024
+
+
+class Place:
+    """The key of one call in a queue.
+
+    ``revision`` is its create revision, or 0 before the call has entered.  ``is_creator`` is false if another
+    call with the same lease has put the key.
+    """
+
+    def __init__(self, name: bytes, lease: int) -> None:
+        self.prefix = name + b"/"
+        self.key = own_key(self.prefix, lease)
+        self.revision = 0
+        self.is_creator = False
+
+    def entered(self, answer: rpc_pb2.TxnResponse) -> None:
+        """Note the answer to a Txn that puts the key, or else reads it with its last operation."""
+        self.is_creator = answer.succeeded
+        if answer.succeeded:
+            self.revision = answer.header.revision
+        else:
+            self.revision = answer.responses[-1].response_range.kvs[0].create_revision
 
 
 class _Queue:
@@ -91,6 +126,9 @@ class Recipes:
         self._entering = trio.Semaphore(most_entering)
         self._entered_at = 0.0  # when a call last used its turn with success
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
+        self._calls: Counter[bytes] = Counter()  # how many calls on this member use each key
+        # The revisions of the last keys with which a call on this member has succeeded.
+        self._granted: deque[int] = deque(maxlen=_REMEMBERED_GRANTS)
 
     # -- requests ------------------------------------------------------------------------
 
@@ -127,6 +165,76 @@ class Recipes:
     async def first(self, call: Call, prefix: bytes) -> rpc_pb2.RangeResponse:
         """Read the oldest key under ``prefix``.  The answer is empty if there is none."""
         return await self.range(call, first_request(prefix))
+
+    @asynccontextmanager
+    async def place(self, call: Call, name: bytes, lease: int) -> AsyncIterator[Place]:
+        """Return a place for ``call``.  If the body fails, leave the queue, so that the next call gets on."""
+        place = Place(name, lease)
+        self._calls[place.key] += 1
+        try:
+            yield place
+            self._granted.append(place.revision)
+        except BaseException:
+            if place.revision:
+                with trio.move_on_after(CLEAN_UP_SECONDS, shield=True), suppress(StatusError):
+                    await self._leave(call, place)
+            raise
+        finally:
+            self._calls[place.key] -= 1
+            if not self._calls[place.key]:
+                del self._calls[place.key]
+
+    async def _leave(self, call: Call, place: Place) -> None:
+        is_same = if_create_revision(place.key, place.revision)
+        delete = delete_op(place.key)
+        if place.is_creator:
+            is_untouched = rpc_pb2.Compare(key=place.key, target=rpc_pb2.Compare.VERSION, version=1)
+            answer = await self.txn(
+                call, rpc_pb2.TxnRequest(compare=[is_same, is_untouched], success=[delete])
+            )
+            if answer.succeeded:
+                return
+        is_first = if_create_revision(place.prefix, place.revision - 1)
+        is_first.range_end, is_first.result = prefix_end(place.prefix), rpc_pb2.Compare.GREATER
+        unless_first = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(compare=[is_first], failure=[delete]))
+        answer = await self.txn(call, rpc_pb2.TxnRequest(compare=[is_same], success=[unless_first]))
+        if answer.succeeded and answer.responses[0].response_txn.succeeded:
+            self._context.etcd_bugs.avoided(EtcdBug.SHARED_KEY)
+
+    async def wait_for_grant(self, call: Call, place: Place) -> rpc_pb2.ResponseHeader | None:
+        """Wait until ``place`` is the first of its queue.  Return None if its key was deleted before."""
+        while True:
+            await self.wait_until_first(call, place.prefix, place.revision)
+            is_at_risk = self._creator_may_leave(place)
+            own = await self.range(call, rpc_pb2.RangeRequest(key=place.key))
+            if not own.kvs:
+                place.revision = 0
+                return None
+            if own.kvs[0].create_revision != place.revision:  # another call has put it at the end again
+                self.note_lost_place()
+                place.revision, place.is_creator = own.kvs[0].create_revision, False
+            elif is_at_risk and own.kvs[0].version == 1:
+                again = rpc_pb2.PutRequest(key=place.key, ignore_value=True, ignore_lease=True)
+                is_same = if_create_revision(place.key, place.revision)
+                await self.txn(
+                    call,
+                    rpc_pb2.TxnRequest(compare=[is_same], success=[rpc_pb2.RequestOp(request_put=again)]),
+                )
+            else:
+                return own.header
+
+    def _creator_may_leave(self, place: Place) -> bool:
+        """Return whether another call may have created the key, and may still give up.
+
+        If not, the key isn't written again, so that a repeated call makes no revision, as in etcd.
+        """
+        if place.is_creator or place.revision in self._granted:
+            return False
+        return self._calls[place.key] > 1 or len(self._context.machine.members.all()) > 1
+
+    def note_lost_place(self) -> None:
+        """Warn that etcd would have let a call succeed whose key was deleted."""
+        self._context.etcd_bugs.avoided(EtcdBug.LOST_PLACE)
 
     async def enter(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         """Call KV/Txn with a ``request`` that puts a key into a queue."""
@@ -260,20 +368,17 @@ def put_op(key: bytes, value: bytes, lease: int) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease))
 
 
+def delete_op(key: bytes) -> rpc_pb2.RequestOp:
+    """Return a deletion of one key for a Txn."""
+    return rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
+
+
 def get_op(key: bytes) -> rpc_pb2.RequestOp:
     """Return a read of one key for a Txn."""
     return rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key))
 
 
 async def wait_for_answer(outcome: bytes | PendingAnswer | LongAnswer) -> bytes:
-    """Wait for the answer of an inline handler."""
-    await trio.lowlevel.checkpoint()
-    if isinstance(outcome, PendingAnswer):
-        if not outcome.settled:
-            done = trio.Event()
-            outcome.on_settled = lambda _pending: done.set()
-            await done.wait()
-        outcome = outcome.result()
-    if isinstance(outcome, LongAnswer):
-        return await collect(outcome)
-    return outcome
+    """Wait for the answer of an inline handler, and return it in one piece."""
+    answer = await settled(outcome)
+    return await collect(answer) if isinstance(answer, LongAnswer) else answer

@@ -10,13 +10,19 @@ from bisect import bisect_left, bisect_right, insort
 from typing import Final
 
 from rusd.api.services import errors
+from rusd.base.sorting import sort_steps
+from rusd.base.steps import ENDLESS, Steps, Turn, finish
 from rusd.rpc.grpc import Code, StatusError
+from rusd.store.auth.permissions import OPEN_END
 from rusd.store.mvcc.nesting import MAX_DEPTH
 from rusd.store.mvcc.requests import DeleteRangeRequest, Operation, PutRequest, RangeRequest, TxnRequest
 
 _DESCEND: Final = 2
 _LAST_SORT_ORDER: Final = 2
 _LAST_SORT_TARGET: Final = 4
+
+_INSERT_COST: Final = 16
+"""The cost of inserting into the sorted lists of a large transaction, see :mod:`rusd.base.steps`."""
 
 
 def check_range(request: RangeRequest) -> None:
@@ -57,23 +63,40 @@ def check_delete_range(request: DeleteRangeRequest) -> None:
         raise errors.EMPTY_KEY()
 
 
-def check_txn(request: TxnRequest, max_ops: int) -> None:
-    """Check the number of operations, each operation, and that no key is changed twice."""
-    is_nested = _check_all_ops(request, max_ops)
+def check_txn(request: TxnRequest, max_ops: int) -> bool:
+    """Check the number of operations, each operation, and that no key is changed twice.
+
+    Returns whether a put may follow a delete without an end (:mod:`rusd.api.services.open_deletes`).
+    """
+    if request.depth or len(request.success) > 1 or len(request.failure) > 1:
+        return finish(check_txn_steps(request, max_ops, ENDLESS))
+    # A single operation, as in a compare-and-swap, overlaps with none.
+    _check_level(request, max_ops)
+    for op in request.success:
+        _check_op(op)
+    for op in request.failure:
+        _check_op(op)
+    return False
+
+
+def check_txn_steps(request: TxnRequest, max_ops: int, turn: Turn) -> Steps[bool]:
+    """Do the same as :func:`check_txn` in steps."""
+    yield from _check_all_ops(request, max_ops, turn)
     if request.depth > MAX_DEPTH:
         if max_ops <= MAX_DEPTH:  # each level has an operation
             raise errors.TOO_MANY_OPS()
         text = f"rusd: txn request is nested too deep, at most {MAX_DEPTH} levels are supported"
         raise StatusError(Code.INVALID_ARGUMENT, text)
-    # A single operation, as in a compare-and-swap, overlaps with none.
-    if is_nested or len(request.success) > 1:
-        _changes(request.success)
-    if is_nested or len(request.failure) > 1:
-        _changes(request.failure)
+    has_open_delete = False
+    for branch in (request.success, request.failure):
+        if request.depth or len(branch) > 1:
+            found = yield from _changes(branch, turn, is_outermost=True)
+            has_open_delete = has_open_delete or found.has_open_delete
+    return has_open_delete
 
 
-def _check_all_ops(request: TxnRequest, max_ops: int) -> bool:
-    """Check the number of operations, and each of them.  Return whether one of them is a Txn."""
+def _check_level(request: TxnRequest, max_ops: int) -> int:
+    """Check the number of operations and the comparisons.  Return the limit for nested transactions."""
     count = max(len(request.success), len(request.failure))
     count = max(count, len(request.compare))
     if count > max_ops:
@@ -82,26 +105,30 @@ def _check_all_ops(request: TxnRequest, max_ops: int) -> bool:
         if not compare.key:
             raise errors.EMPTY_KEY()
     # The operations on the way to an innermost one are limited together.  That limits the depth too.
-    is_nested = _check_ops(request.success, max_ops - count)
-    return _check_ops(request.failure, max_ops - count) or is_nested
+    return max_ops - count
 
 
-def _check_ops(operations: list[Operation], max_nested_ops: int) -> bool:
-    """Check the operations of one branch.  Return whether one of them is a Txn."""
-    is_nested = False
-    for op in operations:
-        if isinstance(op, PutRequest):
-            check_put(op)
-        elif isinstance(op, RangeRequest):
-            check_range(op)
-        elif isinstance(op, DeleteRangeRequest):
-            check_delete_range(op)
-        elif isinstance(op, TxnRequest):
-            _check_all_ops(op, max_nested_ops)
-            is_nested = True
-        else:
-            raise errors.KEY_NOT_FOUND()
-    return is_nested
+def _check_all_ops(request: TxnRequest, max_ops: int, turn: Turn) -> Steps[None]:
+    max_nested_ops = _check_level(request, max_ops)
+    for branch in (request.success, request.failure):
+        for op in branch:
+            if isinstance(op, TxnRequest):
+                yield from _check_all_ops(op, max_nested_ops, turn)
+            else:
+                _check_op(op)
+            if turn.spend(1):
+                yield
+
+
+def _check_op(op: Operation) -> None:
+    if isinstance(op, PutRequest):
+        check_put(op)
+    elif isinstance(op, RangeRequest):
+        check_range(op)
+    elif isinstance(op, DeleteRangeRequest):
+        check_delete_range(op)
+    else:
+        raise errors.KEY_NOT_FOUND()
 
 
 class _Changes:
@@ -114,6 +141,7 @@ class _Changes:
     def __init__(self) -> None:
         self.puts: list[bytes] = []  # sorted
         self.deletes: list[tuple[bytes, bytes]] = []  # start (inclusive) and end (exclusive)
+        self.has_open_delete = False
         self._starts: list[bytes] = []  # sorted
         self._ends: list[bytes] = []  # sorted
 
@@ -124,7 +152,9 @@ class _Changes:
 
     def delete(self, start: bytes, end: bytes) -> None:
         """Add a deleted range."""
-        if start < end:
+        if end == OPEN_END:  # etcd's check takes this end literally, so the range overlaps with nothing
+            self.has_open_delete = True
+        elif start < end:
             self.deletes.append((start, end))
             insort(self._starts, start)
             insort(self._ends, end)
@@ -138,49 +168,86 @@ class _Changes:
         """Return whether ``key`` is in a deleted range: more ranges have begun than ended there."""
         return bisect_right(self._starts, key) > bisect_right(self._ends, key)
 
-    def forbids(self, later: _Changes) -> bool:
-        """Return whether ``later`` puts a key that is put or deleted here."""
+    def check_put(self, key: bytes) -> None:
+        """Refuse a put of ``key`` if it is put or deleted here."""
+        if (self.puts and self.is_put(key)) or (self.deletes and self.is_deleted(key)):
+            raise errors.DUPLICATE_KEY()
+
+    def check_later(self, later: _Changes, turn: Turn) -> Steps[None]:
+        """Refuse ``later`` if it puts a key that is put or deleted here."""
         puts = later.puts
         if len(puts) <= self.size:
-            return any(self.is_put(key) or self.is_deleted(key) for key in puts)
-        return any(later.is_put(key) for key in self.puts) or any(
-            bisect_left(puts, start) < bisect_left(puts, end) for start, end in self.deletes
-        )
+            for key in puts:
+                self.check_put(key)
+                if turn.spend(1):
+                    yield
+            return
+        for key in self.puts:
+            if later.is_put(key):
+                raise errors.DUPLICATE_KEY()
+            if turn.spend(1):
+                yield
+        for start, end in self.deletes:
+            if bisect_left(puts, start) < bisect_left(puts, end):
+                raise errors.DUPLICATE_KEY()
+            if turn.spend(1):
+                yield
 
-    def union(self, other: _Changes) -> _Changes:
+    def union(self, other: _Changes, turn: Turn) -> Steps[_Changes]:
         """Add the changes of the smaller part to the larger one, and return that."""
         smaller, larger = (self, other) if self.size < other.size else (other, self)
+        larger.has_open_delete = self.has_open_delete or other.has_open_delete
         for key in smaller.puts:
             if not larger.is_put(key):
                 insort(larger.puts, key)
+            if turn.spend(_INSERT_COST):
+                yield
         for start, end in smaller.deletes:
             larger.delete(start, end)
+            if turn.spend(_INSERT_COST):
+                yield
         return larger
 
 
-def _changes(ops: list[Operation]) -> _Changes:
+def _changes(ops: list[Operation], turn: Turn, *, is_outermost: bool = False) -> Steps[_Changes]:
     """Collect what one branch changes, including nested transactions, in etcd's order.
 
     The order matters because it decides what is refused.  A put must not be in a range that its branch
     deletes, nor in one that an earlier nested transaction deletes.  But a nested delete after a nested put is
     allowed. The two branches of a nested transaction may change the same keys, because only one of them runs.
+
+    The puts of an outermost branch are only checked, because nothing is compared with them later.
     """
     found = _Changes()
+    keys: list[bytes] = []
+    txns: list[TxnRequest] = []
     for op in ops:
-        if isinstance(op, DeleteRangeRequest):
-            # etcd's check takes a ``range_end`` of one zero byte literally.
+        if isinstance(op, PutRequest):
+            keys.append(op.key)
+        elif isinstance(op, DeleteRangeRequest):
             found.delete(op.key, op.range_end or op.key + b"\0")
-    for op in ops:
-        if isinstance(op, TxnRequest):
-            nested = _changes(op.success).union(_changes(op.failure))
-            if found.forbids(nested):
-                raise errors.DUPLICATE_KEY()
-            found = found.union(nested)
-    keys = [op.key for op in ops if isinstance(op, PutRequest)]
-    if len(set(keys)) < len(keys):
-        raise errors.DUPLICATE_KEY()
+            turn.left -= _INSERT_COST
+        elif isinstance(op, TxnRequest):
+            txns.append(op)
+        if turn.spend(1):
+            yield
+    for txn in txns:
+        success = yield from _changes(txn.success, turn)
+        failure = yield from _changes(txn.failure, turn)
+        nested = yield from success.union(failure, turn)
+        yield from found.check_later(nested, turn)
+        found = yield from found.union(nested, turn)
+        if turn.spend(_INSERT_COST):
+            yield
     own = _Changes()
-    own.puts = sorted(keys)
-    if found.forbids(own):
-        raise errors.DUPLICATE_KEY()
-    return found.union(own)
+    own.puts = yield from sort_steps(keys, turn)
+    for first in range(0, len(own.puts), turn.page):
+        page = own.puts[first : first + turn.page + 1]  # with the first key of the next page
+        if len(set(page)) < len(page):
+            raise errors.DUPLICATE_KEY()
+        if turn.spend(len(page) / 4):
+            yield
+    yield from found.check_later(own, turn)
+    if is_outermost:
+        return found
+    return (yield from found.union(own, turn))

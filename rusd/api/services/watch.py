@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from etcdpb import rpc_pb2
+from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.base.tasks.lane import Lane
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
@@ -246,6 +247,9 @@ class OpenStream:
                 if not self._service.budget.make_room(share, watcher_bytes(key, range_end)):
                     self.stream.reject(OVER_BUDGET)
                     return
+                store = self._service.context.machine.store
+                if create.start_revision == store.compact_revision < store.first_whole_revision:
+                    self._service.context.etcd_bugs.avoided(EtcdBug.PARTIAL_REVISION)
                 self.stream.create(
                     key,
                     range_end,

@@ -182,7 +182,7 @@ class Applier:
             if pending is not None and pending.kind is not None:  # no need to decode the request
                 result = self._machine.apply(pending.kind, pending.request, self._turn, pending.identity)
             else:
-                decoded = proposal.decode(entry.data)
+                decoded = proposal.decode(entry.data, lazily=True)
                 result = self._machine.apply(decoded.kind, decoded.request, self._turn, decoded.identity)
         except _REFUSALS as error:
             # The traceback would create a reference cycle, which may never be freed

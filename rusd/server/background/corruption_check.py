@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING
 from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2
-from rusd.api.services.maintenance import HASH_KV, finish_hash
+from rusd.api.services.maintenance import ANY_HASH_KV, HASH_KV, finish_hash
 from rusd.api.services.reconfiguration import quorum
 from rusd.base.tasks.together import gather
 from rusd.base.values import frozen
 from rusd.member.replica import ReplicaError
 from rusd.member.replica.peers import PeerError
-from rusd.rpc.grpc import StatusError
+from rusd.rpc.grpc import Code, StatusError
 from rusd.store.state import CORRUPT, RequestKind
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ class CorruptionChecker:
         )
         own = await self._own_hash()
         mismatches = 0
-        for peer in await self._peer_hashes(own.hash_revision):
+        for peer in await self._peer_hashes(own):
             if peer.answer is None:
                 self._log.warn(
                     "cannot fetch hash from remote peer",
@@ -130,7 +130,7 @@ class CorruptionChecker:
         leader.
         """
         first = await self._own_hash()
-        peers = await self._peer_hashes(first.hash_revision)
+        peers = await self._peer_hashes(first)
         await self._replica.wait_linearizable()
         store = self._machine.store
         revision = store.current_revision
@@ -178,7 +178,7 @@ class CorruptionChecker:
             if own.hash_revision <= self._checked_revision:
                 break
             checked += 1
-            peers = await self._peer_hashes(own.hash_revision)
+            peers = await self._peer_hashes(own)
             if peers and self._judge(own, peers):
                 break
         self._log.info("finished compaction hash check", number_of_hashes_checked=checked)
@@ -242,16 +242,22 @@ class CorruptionChecker:
     async def _own_hash(self) -> HashKv:
         return await finish_hash(self._machine.store.hash_kv(0), self._work)
 
-    async def _peer_hashes(self, revision: int) -> list[PeerHash]:
-        request = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
+    async def _peer_hashes(self, own: HashKv) -> list[PeerHash]:
         others = [member.id for member in self._machine.members.all() if member.id != self._own_id]
-        return await gather(partial(self._ask, other, request) for other in others)
+        return await gather(partial(self._ask, other, own) for other in others)
 
-    async def _ask(self, member: int, request: bytes) -> PeerHash:
+    async def _ask(self, member: int, own: HashKv, method: str = HASH_KV) -> PeerHash:
+        """Ask ``member`` for its hash at the revision of ``own``."""
+        request = rpc_pb2.HashKVRequest(revision=own.hash_revision).SerializeToString()
         try:
-            answer = await self._remote.call(member, HASH_KV, request, self._request_timeout)
-            return PeerHash(member, rpc_pb2.HashKVResponse.FromString(answer))
+            encoded = await self._remote.call(member, method, request, self._request_timeout)
+            answer = rpc_pb2.HashKVResponse.FromString(encoded)
+            if answer.hash == own.other_hash:  # an older release with the same history
+                answer.hash = own.hash
+            return PeerHash(member, answer)
         except StatusError as error:
+            if error.code is Code.FAILED_PRECONDITION and method == HASH_KV:
+                return await self._ask(member, own, ANY_HASH_KV)
             problem = error.message
         except (PeerError, DecodeError) as error:
             problem = str(error)

@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from typing import Final
 
 from etcdpb import auth_pb2
-from rusd.store.auth.permissions import Rights
+from rusd.store.auth.permissions import READ, READWRITE, WRITE, Rights
 
 RECORD_BYTES: Final = 64
 """What a user or a role takes besides its contents, with its share of the unused room in etcd's pages."""
@@ -81,7 +81,7 @@ class Role:
 
         As in etcd, a permission is found only if it is the first one with its key.  For example, a role has
         permissions for ``a`` and for ``[a, c)``, in this order.  If ``[a, c)`` is granted again, the role has
-        it twice.
+        it twice.  Old logs rely on this, so it is the Auth service that repairs it (see :meth:`exceeds`).
         """
         permission = auth_pb2.Permission()
         permission.CopyFrom(granted)  # a part of a request would keep all of it in memory
@@ -94,6 +94,12 @@ class Role:
             self.permissions.insert(end, permission)
             self._keys.insert(end, key)
         self.size += _size_of_permission(permission)
+
+    def exceeds(self, granted: auth_pb2.Permission) -> bool:
+        """Return whether a permission for exactly the range of ``granted`` allows something else."""
+        first, end = bisect_left(self._keys, granted.key), bisect_right(self._keys, granted.key)
+        types = {each.permType for each in self.permissions[first:end] if each.range_end == granted.range_end}
+        return granted.permType != READWRITE and bool(types & {READ, WRITE, READWRITE} - {granted.permType})
 
     def revoke(self, key: bytes, range_end: bytes) -> bool:
         """Remove the permissions for exactly this range.  Return whether there were any."""

@@ -292,6 +292,11 @@ class AuthStore:
         self._changed(role.size - before)
         role.changed_at = self.revision
 
+    def exceeds(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> bool:
+        """Return whether the role has kept a right that this grant should have replaced."""
+        role = self._roles.get(request.name)
+        return role is not None and role.exceeds(request.perm)
+
     def revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
         """Take the permission for exactly this range from a role."""
         role = self._role(request.role)

@@ -7,8 +7,8 @@ changes up to the requested revision.  Each change is represented by its revisio
 
 Some changes at or below the compact revision are left out:
 
-* A change is included only if a compaction at the *requested* revision would keep it.  If it would
-  keep none, all are included.
+* A change is included only if it can be read at the *requested* revision.  If no key exists at that
+  revision, all are included.
 * A tombstone at the compact revision is never included.
 
 So the hash doesn't depend on how many of the compacted changes have been removed already.
@@ -17,6 +17,9 @@ The hashes of the last compactions are remembered.  A request for one of their r
 remembered hash, which was computed with the previous compact revision.  So two hashes can be
 compared only if all three values of :class:`HashKv` are known.  Snapshots don't contain these
 hashes.  After a restart, they exist only for compactions that are applied again from the log.
+
+For a revision without keys, etcd and older releases of rusd remember another hash than they answered before
+the compaction.  Here it stays the same.
 
 Source: ``server/storage/mvcc/hash.go`` and ``key_index.go`` of etcd.
 """
@@ -44,11 +47,15 @@ _pack_revision = struct.Struct(">QcQ").pack
 
 @frozen
 class HashKv:
-    """A hash, the compact revision at that time, and the revision up to which the history was hashed."""
+    """A hash, the compact revision at that time, and the revision up to which the history was hashed.
+
+    ``other_hash`` is what an older release answers once it has compacted this revision, if that differs.
+    """
 
     hash: int
     compact_revision: int
     hash_revision: int
+    other_hash: int | None = None
 
 
 def revision_key(record: Record) -> bytes:
@@ -85,7 +92,9 @@ class KvHasher:
                 strict.append(lenient[-2])
                 strict.append(lenient[-1])
         if not self.anything_kept:
-            self.anything_kept = any(keep)
+            self.anything_kept = any(
+                kept and record.version for record, kept in zip(records, keep, strict=True)
+            )
             self._lenient = google_crc32c.extend(self._lenient, b"".join(lenient))
         self._strict = google_crc32c.extend(self._strict, b"".join(strict))
 
@@ -102,8 +111,9 @@ class KvHasher:
 
     def result(self) -> HashKv:
         """Return the hash."""
-        crc = self._strict if self.anything_kept else self._lenient
-        return HashKv(crc, self._compact_revision, self._revision)
+        if self.anything_kept or self._lenient == self._strict:
+            return HashKv(self._strict, self._compact_revision, self._revision)
+        return HashKv(self._lenient, self._compact_revision, self._revision, self._strict)
 
 
 class HashKvJob:
@@ -161,7 +171,7 @@ class RememberedHash(HashKvJob):
 def hash_kv(store: Store, revision: int) -> HashKvJob:
     """Start to compute the hash up to ``revision``.  See ``Store.hash_kv``."""
     for remembered in store.compaction_hashes:
-        if remembered.hash_revision == revision:
+        if revision and remembered.hash_revision == revision:  # 0 is the current one, also after Compact(0)
             return RememberedHash(store, remembered)
     store.check_readable(revision)
     # etcd accepts a negative revision.  No change is that old, so the hash is that of an empty history.

@@ -102,6 +102,15 @@ class History:
             sub = 0
         return found
 
+    def is_whole(self, revision: int) -> bool:
+        """Return whether the compact revision ``revision`` still has all its changes.  O(log n).
+
+        A compaction keeps only the last change of each key.  So a missing one leaves a gap in the numbers.
+        """
+        start = bisect_left(self.base, revision, key=by_mod_revision)
+        stop = bisect_right(self.base, revision, key=by_mod_revision)
+        return start == stop or self.base[stop - 1].sub == stop - 1 - start
+
     def compacted(self, revision: int, base: list[Record]) -> list[list[Slot]]:
         """Replace the changes up to ``revision`` by ``base``.
 

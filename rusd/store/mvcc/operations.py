@@ -49,6 +49,9 @@ LeaseExists = Callable[[int], bool]
 _KEY_COST: Final = 3
 """The cost of an operation on a single key in records, see :mod:`rusd.base.steps`."""
 
+_LOOK_COST: Final = 0.25
+"""The cost of an operation in a pass that doesn't carry it out."""
+
 _BYTES_PER_RECORD: Final = 8192
 """Copying this many bytes of a value to compare it costs as much as one record."""
 
@@ -160,11 +163,11 @@ def apply_short_txn(
         if not _compare_key(compare, transaction.get(compare.key)):
             succeeded = False
             break
-    plan = _Plan(succeeded, request.success if succeeded else request.failure, {})
-    _check(transaction, plan, lease_exists)
-    if not plan.operations:
+    operations = request.success if succeeded else request.failure
+    if not operations:
         return TxnResult(transaction.view_revision, succeeded, [])
-    response = _carry_out(transaction, plan.operations[0])
+    _check_operation(transaction, operations[0], lease_exists)
+    response = _carry_out(transaction, operations[0])
     return TxnResult(transaction.view_revision, succeeded, [response], _weight(response))
 
 
@@ -219,7 +222,7 @@ def txn_steps(
 ) -> Steps[TxnResult]:
     """Carry out a Txn in steps.  Raises the same errors as :func:`apply_txn`, before any change."""
     plan = yield from _choose(transaction, request, turn)
-    _check(transaction, plan, lease_exists)
+    yield from _check(transaction, plan, lease_exists, turn)
     if len(plan.operations) > 1:
         transaction.count_txn()
     result = yield from _execute(transaction, plan, turn)
@@ -262,6 +265,9 @@ def _choose(view: View, request: TxnRequest, turn: Turn) -> Steps[_Plan]:
     for position, operation in enumerate(operations):
         if isinstance(operation, TxnRequest):
             nested[position] = yield from _choose(view, operation, turn)
+            turn.left -= 1
+        if turn.spend(_LOOK_COST):
+            yield
     return _Plan(succeeded, operations, nested)
 
 
@@ -337,16 +343,23 @@ def _holds(result: int, is_equal: bool, is_greater: bool) -> bool:
 # -- check --------------------------------------------------------------------
 
 
-def _check(transaction: WriteTransaction, plan: _Plan, lease_exists: LeaseExists) -> None:
+def _check(transaction: WriteTransaction, plan: _Plan, lease_exists: LeaseExists, turn: Turn) -> Steps[None]:
     """Raise the error of the first operation that must be refused."""
     for position, operation in enumerate(plan.operations):
-        if isinstance(operation, PutRequest):
-            _check_lease(operation.lease, lease_exists)
-            _check_kept(transaction, operation)
-        elif isinstance(operation, RangeRequest):
-            _check_range(transaction, operation.revision)
-        elif isinstance(operation, TxnRequest):
-            _check(transaction, plan.nested[position], lease_exists)
+        if isinstance(operation, TxnRequest):
+            yield from _check(transaction, plan.nested[position], lease_exists, turn)
+        else:
+            _check_operation(transaction, operation, lease_exists)
+        if turn.spend(2 * _LOOK_COST):
+            yield
+
+
+def _check_operation(transaction: WriteTransaction, operation: Operation, lease_exists: LeaseExists) -> None:
+    if isinstance(operation, PutRequest):
+        _check_lease(operation.lease, lease_exists)
+        _check_kept(transaction, operation)
+    elif isinstance(operation, RangeRequest):
+        _check_range(transaction, operation.revision)
 
 
 def _check_range(transaction: WriteTransaction, revision: int) -> None:
@@ -379,7 +392,7 @@ def _execute(transaction: WriteTransaction, plan: _Plan, turn: Turn) -> Steps[Tx
     for position, operation in enumerate(plan.operations):
         response: OpResult
         if isinstance(operation, TxnRequest):
-            response = yield from _execute(transaction, plan.nested[position], turn)
+            response = yield from _execute(transaction, plan.nested.pop(position), turn)
         elif isinstance(operation, RangeRequest) and operation.range_end:
             response = yield from evaluate_steps(transaction, operation, turn)
             transaction.count_range()
@@ -387,10 +400,9 @@ def _execute(transaction: WriteTransaction, plan: _Plan, turn: Turn) -> Steps[Tx
             response = yield from delete_steps(transaction, operation, turn)
         else:
             response = _carry_out(transaction, operation)
-            turn.left -= _KEY_COST
         responses.append(response)
         weight += _weight(response)
-        if turn.left <= 0:
+        if turn.spend(_KEY_COST):
             yield
     return TxnResult(0, plan.succeeded, responses, weight)
 
@@ -421,8 +433,8 @@ def _weight(response: OpResult) -> int:
 def _put(transaction: WriteTransaction, request: PutRequest) -> PutResult:
     key, value, lease = request.key, request.value, request.lease
     if request.ignore_value or request.ignore_lease:
-        # An operation before this one can have deleted the key, because the validation overlooks deletes with
-        # a ``range_end`` of one zero byte.  Then there is nothing to keep.
+        # In an entry of an older release, an operation before this one can have deleted the key.  Then there
+        # is nothing to keep (see rusd.api.services.open_deletes).
         kept = transaction.get(key)
         if request.ignore_value:
             value = kept.value if kept else b""

@@ -13,12 +13,14 @@ For a transaction, :mod:`rusd.store.mvcc.nesting` does that, because it can be t
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from google.protobuf.message import DecodeError, Message
 
 from etcdpb import rpc_pb2
 from rusd.base.compiling import mypyc_attr
+from rusd.base.steps import Steps, Turn, discard_steps
 from rusd.base.wire import LENGTH_DELIMITED, VARINT
 from rusd.store.mvcc.nesting import MAX_DEPTH, TooDeepError, TooManyFieldsError, parse, parse_known
 
@@ -58,6 +60,9 @@ of 2 MiB has room for 500,000 of them, and would block the event loop for a thir
 
 _FIELDS_PER_OPERATION: Final = 3
 """An operation is a field of its transaction, and has a field with its request.  One more may be unknown."""
+
+_AT_ONCE: Final = 512
+"""How many operations and comparisons are decoded or checked in one turn.  That takes about a millisecond."""
 
 
 class _UnusualFormError(Exception):
@@ -214,6 +219,73 @@ Operation = RangeRequest | PutRequest | DeleteRangeRequest | TxnRequest | None
 """``etcdserverpb.RequestOp``."""
 
 
+class WideTxn(Request):
+    """A transaction that is too large to be decoded, checked or freed in one turn of the event loop.
+
+    ``depth`` is that of its :class:`TxnRequest`, once it is decoded.
+    """
+
+    __slots__ = ("_decoded", "depth")
+
+    def __init__(self, encoded: bytes, depth: int = 0) -> None:
+        self.encoded = encoded
+        self.depth = depth
+        self._decoded: TxnRequest | None = None
+
+    def decode_steps(self, turn: Turn, most_ops: int = _NO_LIMIT) -> Steps[TxnRequest]:
+        """Do the same as :func:`decode_txn` in steps.  A second call returns the same result at once."""
+        request = self._decoded
+        if request is None:
+            try:
+                request = yield from _whole_txn_steps(self.encoded, most_ops * _MOST_IN_ALL, turn)
+            except TooDeepError:
+                request = _too_deep()
+            except TooManyFieldsError:
+                request = _cut(most_ops + 1)
+            self._decoded, self.encoded, self.depth = request, request.encoded, request.depth
+        return request
+
+    def free_steps(self, turn: Turn) -> Steps[None]:
+        """Empty the result of :meth:`decode_steps`."""
+        waiting = [] if self._decoded is None else [self._decoded]
+        self._decoded = None
+        while waiting:
+            request = waiting.pop()
+            yield from discard_steps([request.compare], turn)
+            for branch in (request.success, request.failure):
+                while branch:
+                    operation = branch.pop()
+                    if isinstance(operation, TxnRequest):
+                        waiting.append(operation)
+                    if turn.spend(0.25):
+                        yield
+
+
+def pieces(request: TxnRequest) -> Iterator[TxnRequest]:
+    """Yield all comparisons and operations of ``request`` in order, as small transactions without nesting.
+
+    This is for checks that look at both branches.  Each piece can be checked in one turn.
+    """
+    piece = TxnRequest([], [], [])
+    waiting: list[Iterator[Compare | Operation]] = [iter([request])]
+    while waiting:
+        for part in waiting[-1]:
+            if piece.size == _AT_ONCE:
+                yield piece
+                piece = TxnRequest([], [], [])
+            piece.size += 1
+            if isinstance(part, TxnRequest):
+                waiting += [iter(part.failure), iter(part.success), iter(part.compare)]
+                break
+            if isinstance(part, Compare):
+                piece.compare.append(part)
+            else:
+                piece.success.append(part)
+        else:
+            waiting.pop()
+    yield piece
+
+
 def as_message(request: Request | Message) -> Message:
     """Return the protobuf message of a request that came alone, for code that describes any request."""
     if not isinstance(request, Request):
@@ -273,21 +345,31 @@ def decode_txn(data: bytes, most_ops: int = _NO_LIMIT) -> TxnRequest:
     The same holds for one that is nested too deep.  Its ``depth`` is above :data:`MAX_DEPTH`.
     """
     try:
-        return _whole_txn(data, most_ops)
+        return _whole_txn(data, most_ops, most_ops * _MOST_IN_ALL)
     except TooDeepError:
         if most_ops == _NO_LIMIT:
             raise
-        request = _cut(0)
-        request.depth = MAX_DEPTH + 1
-        return request
+        return _too_deep()
     except TooManyFieldsError:
         if most_ops == _NO_LIMIT:
             raise
         return _cut(most_ops + 1)
 
 
-def _whole_txn(data: bytes, most_ops: int) -> TxnRequest:
-    room = most_ops * _MOST_IN_ALL
+def decode_txn_lazily(data: bytes, most_ops: int = _NO_LIMIT) -> TxnRequest | WideTxn:
+    """Do the same as :func:`decode_txn` if one turn is enough for that.  Otherwise leave it for later."""
+    if len(data) <= 4 * _AT_ONCE:  # a valid operation has more than four bytes
+        return decode_txn(data, most_ops)
+    try:
+        request = _whole_txn(data, min(most_ops, _AT_ONCE), min(most_ops * _MOST_IN_ALL, _AT_ONCE))
+    except TooManyFieldsError:
+        return WideTxn(data)
+    except DecodeError:
+        return decode_txn(data, most_ops)
+    return WideTxn(data) if request.is_cut else request
+
+
+def _whole_txn(data: bytes, most_ops: int, room: int) -> TxnRequest:
     try:
         request = _txn(data, 0, len(data), 0, most_ops, room)
     except (_UnusualFormError, IndexError):
@@ -298,6 +380,28 @@ def _whole_txn(data: bytes, most_ops: int) -> TxnRequest:
             raise TooManyFieldsError("a deeply nested transaction has too many unknown fields") from None
     if not request.is_cut:  # the unread rest may be no message, and must not be decoded for a line in the log
         request.encoded = data
+    return request
+
+
+def _whole_txn_steps(data: bytes, room: int, turn: Turn) -> Steps[TxnRequest]:
+    for is_first_try in (True, False):
+        if not is_first_try:
+            data = parse_known(rpc_pb2.TxnRequest, data, room * _FIELDS_PER_OPERATION).SerializeToString()
+            yield
+        try:
+            request = yield from _txn_steps(data, 0, len(data), 0, room, turn)
+        except (_UnusualFormError, IndexError):
+            if room >= _NO_LIMIT:  # only an entry of release 0.1.0 can be unusual, see _txn
+                return decode_txn(data)
+        else:
+            request.encoded = data
+            return request
+    raise TooManyFieldsError("a deeply nested transaction has too many unknown fields")
+
+
+def _too_deep() -> TxnRequest:
+    request = _cut(0)
+    request.depth = MAX_DEPTH + 1
     return request
 
 
@@ -479,6 +583,7 @@ def _compare(data: bytes, position: int, end: int) -> Compare:  # noqa: PLR0912 
 _COMPARE: Final = 1 << 3 | LENGTH_DELIMITED
 _SUCCESS: Final = 2 << 3 | LENGTH_DELIMITED
 _FAILURE: Final = 3 << 3 | LENGTH_DELIMITED
+_NESTED: Final = 4 << 3 | LENGTH_DELIMITED
 
 
 def _txn(  # noqa: PLR0917
@@ -526,6 +631,41 @@ def _txn(  # noqa: PLR0917
     return request
 
 
+def _txn_steps(  # noqa: PLR0917
+    data: bytes, position: int, end: int, level: int, room: int, turn: Turn
+) -> Steps[TxnRequest]:
+    """Do the same as :func:`_txn` in steps.  Raises :class:`TooManyFieldsError` if ``room`` is too small."""
+    if level > MAX_DEPTH:
+        raise TooDeepError(f"a transaction is nested more than {MAX_DEPTH} levels deep")
+    request = TxnRequest([], [], [])
+    last = 0
+    while position < end:
+        tag = data[position]
+        if tag < last or tag not in (_COMPARE, _SUCCESS, _FAILURE):
+            raise _UnusualFormError
+        last = tag
+        request.size += 1
+        if request.size > room:
+            raise TooManyFieldsError("a transaction has too many operations")
+        start, position = _span(data, position + 1, end)
+        branch = request.success if tag == _SUCCESS else request.failure
+        if tag == _COMPARE:
+            request.compare.append(_compare(data, start, position))
+        elif start < position and data[start] == _NESTED:
+            start, stop = _span(data, start + 1, position)
+            if stop != position:
+                raise _UnusualFormError
+            nested = yield from _txn_steps(data, start, stop, level + 1, room - request.size, turn)
+            request.size += nested.size
+            request.depth = max(request.depth, nested.depth + 1)
+            branch.append(nested)
+        else:
+            branch.append(_operation(data, start, position, level, 0, 0))
+        if turn.spend(2):
+            yield
+    return request
+
+
 def _operation(  # noqa: PLR0917
     data: bytes, position: int, end: int, level: int, most_ops: int, room: int
 ) -> Operation:
@@ -541,7 +681,7 @@ def _operation(  # noqa: PLR0917
         return _put(data, start, end)
     if tag == 3 << 3 | LENGTH_DELIMITED:
         return _delete_range(data, start, end)
-    if tag == 4 << 3 | LENGTH_DELIMITED:
+    if tag == _NESTED:
         return _txn(data, start, end, level + 1, most_ops, room)
     raise _UnusualFormError
 

@@ -109,6 +109,12 @@ class Store:
         """The revision that :meth:`range` and :meth:`get` read if none is given."""
         return self.current_revision
 
+    @property
+    def first_whole_revision(self) -> int:
+        """The compact revision, or the next one if it has changed a key twice and has lost one of the two."""
+        revision = self.compact_revision
+        return revision if self.history.is_whole(revision) else revision + 1
+
     def get(self, key: bytes, revision: int = 0) -> Record | None:
         """Return the record of ``key``, or ``None`` if it doesn't exist.
 

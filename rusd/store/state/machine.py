@@ -22,7 +22,7 @@ from rusd.store.auth.store import AuthStore
 from rusd.store.lease import LeaseStore
 from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
 from rusd.store.mvcc.operations import apply_short_txn, is_short
-from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest
+from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest, WideTxn, pieces
 from rusd.store.state.alarms import Alarms
 from rusd.store.state.authorization import Authorization
 from rusd.store.state.errors import CorruptError, MemberNotLearnerError, NoSpaceError
@@ -195,6 +195,8 @@ class StateMachine:
         """
         if self.alarms.corrupt or self.alarms.nospace:
             self.check_alarms(kind, request)
+        if isinstance(request, WideTxn):
+            return start(self._wide_txn_steps(request, turn, identity))
         if self.auth.enabled:
             self.authorization.check(kind, request, identity)
         return self._handlers[kind](request, turn)
@@ -289,6 +291,23 @@ class StateMachine:
         transaction = self.store.begin()
         result = yield from txn_steps(transaction, request, self.leases.exists, turn)
         yield from self._publish_steps(transaction, turn)
+        return result
+
+    def _wide_txn_steps(self, wide: WideTxn, turn: Turn, identity: Identity | None) -> Steps[TxnResult]:
+        """Do all of :meth:`apply` in steps, including its checks."""
+        request = yield from wide.decode_steps(turn)
+        if self.alarms.nospace:
+            for piece in pieces(request):
+                self.check_alarms(RequestKind.TXN, piece)
+                if turn.spend(piece.size):
+                    yield
+        if self.auth.enabled:
+            for piece in pieces(request):
+                self.authorization.check(RequestKind.TXN, piece, identity)
+                if turn.spend(2 * piece.size):
+                    yield
+        result = yield from self._txn_steps(request, turn)
+        yield from wide.free_steps(turn)
         return result
 
     def _publish(self, transaction: WriteTransaction, tell: Callable[[], None] | None = None) -> None:

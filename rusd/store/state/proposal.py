@@ -33,10 +33,12 @@ from rusd.store.mvcc.requests import (
     FORMAT_1_DEPTH,
     Request,
     TxnRequest,
+    WideTxn,
     as_message,
     decode_delete_range,
     decode_put,
     decode_txn,
+    decode_txn_lazily,
 )
 
 _HEAD: Final = struct.Struct("<BQIQQ")
@@ -113,6 +115,10 @@ DECODERS: Final[dict[RequestKind, Callable[[bytes], AnyRequest]]] = {
 }
 """How to decode the requests in entries.  All raise :class:`google.protobuf.message.DecodeError`."""
 
+_LAZY_DECODERS: Final[dict[RequestKind, Callable[[bytes], AnyRequest]]] = DECODERS | {
+    RequestKind.TXN: decode_txn_lazily
+}
+
 
 class Proposal:
     """A decoded entry.  :func:`read_head` returns its request id.
@@ -142,7 +148,7 @@ def encode(
     identity: Identity | None = None,
 ) -> bytes:
     """Encode ``request`` as the data of an entry."""
-    if isinstance(request, TxnRequest) and request.depth > FORMAT_1_DEPTH:
+    if isinstance(request, (TxnRequest, WideTxn)) and request.depth > FORMAT_1_DEPTH:
         kind = DEEP_TXN
     if identity is None:
         return _HEAD.pack(kind, member, boot, number, term) + _content(request)
@@ -186,8 +192,8 @@ def read_head(data: bytes) -> tuple[int, int, int, int, int]:
     return _HEAD.unpack_from(data)
 
 
-def decode(data: bytes) -> Proposal:
-    """Decode the data of an entry.
+def decode(data: bytes, *, lazily: bool = False) -> Proposal:
+    """Decode the data of an entry.  With ``lazily``, a large transaction stays a :class:`WideTxn`.
 
     Raises :class:`ValueError` for bytes that :func:`encode` did not make.  That would be a bug or a damaged
     log.
@@ -203,7 +209,7 @@ def decode(data: bytes) -> Proposal:
     if kind_number & WITH_IDENTITY:
         identity, start = _decode_identity(data, start)
     try:
-        request = DECODERS[kind](data[start:])
+        request = (_LAZY_DECODERS if lazily else DECODERS)[kind](data[start:])
     except DecodeError as error:  # it is not a ValueError
         raise ValueError(f"log entry of kind {kind.name} without its request: {error}") from error
     return Proposal(kind, term, request, identity)

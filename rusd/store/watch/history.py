@@ -48,6 +48,10 @@ class History(Protocol):
     def compact_revision(self) -> int:
         """The oldest revision that can be read, or -1 if the store was never compacted."""
 
+    @property
+    def first_whole_revision(self) -> int:
+        """The oldest revision that can be watched, because none of its changes was compacted."""
+
     def changes_since(self, revision: int, sub: int, last_revision: int, limit: int, /) -> Sequence[Any]:
         """Return the next ``limit`` changes, beginning with change ``sub`` of ``revision``.
 

@@ -267,7 +267,7 @@ class WatchStream:
         hub = self._hub
         before = len(self._catch_up)
         messages, synced = self._catch_up.step(
-            hub.history, hub.current_revision, hub.compact_revision, budget, room
+            hub.history, hub.current_revision, hub.history.first_whole_revision, budget, room
         )
         self.history_steps = max(self.history_steps, self._catch_up.steps)
         hub.slow_watcher_count -= before - len(self._catch_up)

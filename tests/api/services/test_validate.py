@@ -14,6 +14,7 @@ from etcdpb import rpc_pb2
 from etcdpb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from rusd.api.services import validate
 from rusd.rpc.grpc import StatusError
+from tests.support.operations import delete, get, nested, put
 from tests.support.requests import decoded
 from tests.support.work import counted
 
@@ -24,22 +25,6 @@ LEASE = ("INVALID_ARGUMENT", "etcdserver: lease is provided")
 SORT = ("INVALID_ARGUMENT", "etcdserver: invalid sort option")
 TOO_MANY = ("INVALID_ARGUMENT", "etcdserver: too many operations in txn request")
 DUPLICATE = ("INVALID_ARGUMENT", "etcdserver: duplicate key given in txn request")
-
-
-def put(key: bytes, **more: object) -> RequestOp:
-    return RequestOp(request_put=PutRequest(key=key, **more))  # type: ignore[arg-type]
-
-
-def get(key: bytes, end: bytes = b"", **more: object) -> RequestOp:
-    return RequestOp(request_range=RangeRequest(key=key, range_end=end, **more))  # type: ignore[arg-type]
-
-
-def delete(key: bytes, end: bytes = b"") -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key=key, range_end=end))
-
-
-def nested(*success: RequestOp, failure: tuple[RequestOp, ...] = ()) -> RequestOp:
-    return RequestOp(request_txn=TxnRequest(success=success, failure=failure))
 
 
 def outcome(check: object, request: Message, *limits: int) -> tuple[str, str] | None:
@@ -146,7 +131,7 @@ class Unread:
 
 def test_too_many_comparisons_are_refused_without_a_look_at_them() -> None:
     """Looking at 100,000 of them would block the event loop for 30 ms."""
-    request = SimpleNamespace(compare=Unread(), success=[], failure=[])
+    request = SimpleNamespace(compare=Unread(), success=[], failure=[], depth=0)
     assert outcome(validate.check_txn, request, 128) == TOO_MANY
 
 

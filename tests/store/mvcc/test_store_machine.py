@@ -122,7 +122,7 @@ class Model:
         before, self.compacted = self.compacted, revision
         kept = self.keep(revision, tombstones=True)
         if remember:
-            hashed = self._hash(revision, before, kept)
+            hashed = self._hash(revision, before, self.keep(revision, tombstones=False))
             self.remembered = sorted([*self.remembered, hashed], key=lambda item: item.hash_revision)[-10:]
         self.stored = [item for item in self.stored if item.main > revision or item in kept]
 
@@ -134,7 +134,7 @@ class Model:
 
     def hash_kv(self, revision: int) -> HashKv:
         for item in self.remembered:
-            if item.hash_revision == revision:
+            if revision and item.hash_revision == revision:
                 return item
         revision = revision or self.current
         return self._hash(revision, self.compacted, self.keep(revision, tombstones=False))
@@ -409,7 +409,9 @@ class StoreMachine(RuleBasedStateMachine):
     def step_hash_jobs(self, budget) -> None:
         for job, expected in self.hash_jobs:
             if job.step(budget):
-                assert job.result == expected
+                found = job.result
+                assert found is not None
+                assert HashKv(found.hash, found.compact_revision, found.hash_revision) == expected
         self.hash_jobs = [item for item in self.hash_jobs if item[0].result is None]
 
     @rule()

@@ -1,0 +1,46 @@
+"""The bugs of etcd 3.7.4 that rusd does not have, and the warning for each.
+
+A program that is tested only on rusd could rely on a promise that etcd breaks.  So the server warns when a
+request first meets such a bug.  ``docs/reference/compatibility.md`` lists the bugs by their names.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from rusd.base.logs import Logger
+
+WARNING = "etcd 3.7.4 has a bug here that rusd does not have"
+
+
+class EtcdBug(Enum):
+    """A bug.  Its value says what etcd would do."""
+
+    LOST_PLACE = "grant a lock or the leadership to a caller whose key was deleted while it waited"
+    SHARED_KEY = "delete the key of a lock or a leader, which another call with the same lease may hold"
+    STALE_COMPARISON = "answer a transaction without operations from the member's own data, which can be old"
+    LOWERED_PERMISSION = "keep the former permission for this range beside the new one"
+    PUT_AFTER_DELETE = "lose a key that a transaction deletes and puts again, if that revision is compacted"
+    KEPT_AFTER_DELETE = "crash if a transaction deletes a key, and then keeps its value or lease"
+    PARTIAL_REVISION = "send a watcher only some events of the compacted revision"
+    CHANGING_HASH = "answer another hash than before the compaction, which can raise a false CORRUPT alarm"
+    FROZEN_HASH = "answer the hash of an empty store, because revision 0 was compacted"
+    FAILED_CANCEL = "report success, although the downgrade may not be cancelled"
+    KEYS_ONLY_LEASE = "answer 0 as the lease of each key in a range with keys_only"
+    SORTED_STREAM = "leave out some keys of a sorted RangeStream, and send others twice"
+
+
+class EtcdBugs:
+    """Logs each bug once in the life of a server."""
+
+    def __init__(self, log: Logger) -> None:
+        self._log = log
+        self._logged: set[EtcdBug] = set()
+
+    def avoided(self, bug: EtcdBug) -> None:
+        """Note that a request could have met ``bug`` on etcd."""
+        if bug not in self._logged:
+            self._logged.add(bug)
+            self._log.warn(WARNING, bug=bug.name, etcd_would=bug.value)
