@@ -7,6 +7,7 @@ The format is described in protobuf's "Encoding" specification.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 _ONE_BYTE: Final = tuple(bytes((n,)) for n in range(128))
@@ -50,3 +51,11 @@ def varint_field(key: bytes, value: int) -> bytes:
     if 0 < value < 128:
         return key + _ONE_BYTE[value]
     return key + varint(value) if value else b""
+
+
+def varint_heads(encode: Callable[[int], bytes]) -> list[bytes]:
+    """Return what stands before the varint at the end of ``encode(number)``, by the length of that varint.
+
+    With this table, a message in which only that number changes needs no lengths to be worked out.
+    """
+    return [b"", *[encode(1 << 7 * (length - 1))[:-length] for length in range(1, 11)]]

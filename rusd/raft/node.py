@@ -36,6 +36,7 @@ Previous module: ``state``.  Next: ``reads``.
 from __future__ import annotations
 
 import random
+from typing import Final
 
 from rusd.base.compiling import mypyc_attr
 from rusd.raft.elections import Elections
@@ -62,6 +63,10 @@ from rusd.raft.messages import (
 from rusd.raft.state import NOBODY, Options, ReplicationLimits, Role
 
 DEFAULT_LIMITS = ReplicationLimits()
+
+# Each write needs these a dozen times, and in Python 3.11 an enum member costs as much as a call.
+_LEADER: Final = Role.LEADER
+_NORMAL: Final = EntryType.NORMAL
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -136,7 +141,7 @@ class Node(Elections):
         self._admit(len(data))
         term = self.term
         index = self.log.last_index + 1
-        self.log.append(Entry(term, index, EntryType.NORMAL, data))
+        self.log.append(Entry(term, index, _NORMAL, data))
         return term, index
 
     def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
@@ -149,7 +154,7 @@ class Node(Elections):
         if ``change`` is impossible, an earlier change is not committed, or the leader has
         not committed an entry of its own term yet.
         """
-        if self.role is not Role.LEADER:
+        if self.role is not _LEADER:
             raise NotLeader(self.leader_id)
         if not self.may_change_configuration():
             raise ChangeRefused("an earlier change, or the leader's first entry, is not committed yet")
@@ -160,7 +165,7 @@ class Node(Elections):
         return entry.term, entry.index
 
     def _admit(self, size: int) -> None:
-        if self.role is not Role.LEADER:
+        if self.role is not _LEADER:
             raise NotLeader(self.leader_id)
         if self._transfer_target:
             raise TransferInProgress(self._transfer_target)
@@ -208,7 +213,7 @@ class Node(Elections):
                 self.on_timeout_now(message)
             case MessageType.READ_INDEX_RESPONSE:
                 self.on_read_index_response(message)
-            case _ if self.role is Role.LEADER:
+            case _ if self.role is _LEADER:
                 self._step_leader(message)
 
     def _step_leader(self, message: Message) -> None:
@@ -229,11 +234,11 @@ class Node(Elections):
             return True
         if self._outstanding is None and (self._messages_after_persist or self._has_unpersisted()):
             return True
-        return self.role is Role.LEADER and (self.owes_appends() or self.wants_read_round())
+        return self.role is _LEADER and (self.owes_appends() or self.wants_read_round())
 
     def ready(self) -> Ready:
         """Return the work that the caller has to do now.  Each piece of work is returned only once."""
-        if self.role is Role.LEADER:
+        if self.role is _LEADER:
             if self.wants_read_round():
                 self.begin_read_round()
             self.replicate()
@@ -264,7 +269,7 @@ class Node(Elections):
         moved = self.log.persisted(term, index)
         if self.role is Role.CANDIDATE:
             self.count_own_vote()
-        elif moved and self.role is Role.LEADER:
+        elif moved and self.role is _LEADER:
             self.advance_commit_index()
 
     def applied(self, index: int) -> None:
@@ -340,7 +345,7 @@ class Node(Elections):
     def is_sole_leader(self) -> bool:
         """Whether this replica is the leader and the only voter, so that it can confirm reads by itself."""
         voters = self.configuration.voters  # not compared with a new set, because each read comes here
-        return self.role is Role.LEADER and len(voters) == 1 and self.id in voters and self.may_serve_reads()
+        return self.role is _LEADER and len(voters) == 1 and self.id in voters and self.may_serve_reads()
 
     @property
     def pending_snapshot(self) -> Snapshot | None:

@@ -419,7 +419,7 @@ def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: Ser
             member.cluster_id,
             member.member_id,
             revision=lambda: machine.store.current_revision,
-            term=lambda: replica.term,
+            term=lambda: replica.core.node.term,
         ),
         quota=observer.quota,
         clock=environment.clock,

@@ -72,7 +72,7 @@ class ReplicaAnswer(PendingAnswer):
     __slots__ = ("_finish", "_log")
 
     def __init__(self, log: Logger, finish: Callable[[Any], Answer]) -> None:
-        super().__init__()
+        PendingAnswer.__init__(self)  # super() takes twice as long
         self._log = log
         self._finish = finish
 

@@ -18,7 +18,7 @@ from rusd.api.services.header import revision_only
 from rusd.api.services.long_message import LongMessage
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import Steps, Turn
-from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
+from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint, varint_field, varint_heads
 from rusd.store.mvcc import DeleteResult, PutResult, RangeResult, Record, TxnResult
 
 _RANGE_MORE: Final = tag(3, VARINT)
@@ -32,6 +32,11 @@ _OP_PUT: Final = tag(2, LENGTH_DELIMITED)
 _OP_DELETE_RANGE: Final = tag(3, LENGTH_DELIMITED)
 _OP_TXN: Final = tag(4, LENGTH_DELIMITED)
 _EMPTY_HEADER: Final = revision_only(0)
+_SUCCEEDED: Final = varint_field(_TXN_SUCCEEDED, 1)
+_COUNT_OF_ONE: Final = varint_field(_RANGE_COUNT, 1)
+_PLAIN_PUT_HEADS: Final = varint_heads(
+    lambda revision: length_delimited(_TXN_RESPONSES, length_delimited(_OP_PUT, revision_only(revision)))
+)
 
 _without_value = attrgetter("field_without_value")
 
@@ -79,6 +84,11 @@ def range_response(header: bytes, result: RangeResult) -> bytes:
     )
 
 
+def key_response(header: bytes, record: Record | None) -> bytes:
+    """Encode the ``RangeResponse`` for a single key."""
+    return header if record is None else b"".join((header, record.field, _COUNT_OF_ONE))
+
+
 def long_range_response(header: bytes, result: RangeResult, turn: Turn) -> Steps[LongMessage]:
     """Encode a large ``RangeResponse``."""
     message = LongMessage()
@@ -113,15 +123,16 @@ def long_delete_response(header: bytes, result: DeleteResult, turn: Turn) -> Ste
 
 def txn_response(header: bytes, result: TxnResult) -> bytes:
     """Encode a ``TxnResponse``.  The answers in it have headers that hold only the revision."""
-    parts = [header, varint_field(_TXN_SUCCEEDED, result.succeeded)]
+    parts = [header, _SUCCEEDED if result.succeeded else b""]
     # Without a previous value, the answer to a put holds only the revision.  Encoding it once saves 3 % of a
     # Txn with 100 puts (benchmark "growth").
     plain_put, revision = b"", -1
     for response in result.responses:
         if isinstance(response, PutResult) and response.previous is None:
             if response.revision != revision:
-                plain_put = length_delimited(_TXN_RESPONSES, _op_response(response))
                 revision = response.revision
+                encoded = varint(revision)
+                plain_put = _PLAIN_PUT_HEADS[len(encoded)] + encoded
             parts.append(plain_put)
         else:
             parts.append(length_delimited(_TXN_RESPONSES, _op_response(response)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
+from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint, varint_field, varint_heads
 
 _HEADER: Final = tag(1, LENGTH_DELIMITED)  # field 1 of all responses
 _CLUSTER_ID: Final = tag(1, VARINT)
@@ -32,18 +32,28 @@ class HeaderWriter:
         self._last_revision = self._last_term = -1
         self._last = b""
         self._encoded_term = b""
+        self._heads: list[bytes] = []  # halve the time for the header of a write
 
     def at(self, revision: int) -> bytes:
         """Return a header with ``revision``.  0 leaves the revision out."""
         term = self._term()
         if term != self._last_term:
             self._encoded_term = varint_field(_RAFT_TERM, term)
+            self._heads = varint_heads(self._up_to_term)
         elif revision == self._last_revision:
             return self._last
         self._last_term, self._last_revision = term, revision
-        body = b"".join((self._identity, varint_field(_REVISION, revision), self._encoded_term))
-        self._last = length_delimited(_HEADER, body)
+        if revision:
+            encoded = varint(revision)
+            self._last = self._heads[len(encoded)] + encoded + self._encoded_term
+        else:
+            self._last = self._up_to_term(0) + self._encoded_term
         return self._last
+
+    def _up_to_term(self, revision: int) -> bytes:
+        """Return a header without its last field, the term."""
+        body = self._identity + varint_field(_REVISION, revision)
+        return _HEADER + varint(len(body) + len(self._encoded_term)) + body
 
     def now(self) -> bytes:
         """Return a header with the current revision."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import cast
+from typing import Final
 
 import trio
 from google.protobuf.message import DecodeError
@@ -14,6 +14,7 @@ from rusd.api.services import errors, validate
 from rusd.api.services.context import Answer, Context, settled
 from rusd.api.services.encoding import (
     delete_response,
+    key_response,
     large,
     long_delete_response,
     long_range_response,
@@ -45,7 +46,7 @@ from rusd.store.mvcc import (
     txn_steps,
 )
 from rusd.store.mvcc.operations import read_only
-from rusd.store.mvcc.ranges import read_page
+from rusd.store.mvcc.ranges import is_plain_get, read_page
 from rusd.store.mvcc.requests import (
     SORT_BY_KEY,
     SORT_BY_VALUE,
@@ -74,6 +75,10 @@ MOST_CHUNK_KEYS = 1000
 
 _RANGE_STREAM_RESPONSE = tag(1, LENGTH_DELIMITED)
 
+# Module-level names, because in Python 3.11 an enum member costs as much as a call.
+_PUT: Final = RequestKind.PUT
+_TXN: Final = RequestKind.TXN
+
 
 class KVService:
     """etcdserverpb.KV."""
@@ -96,7 +101,7 @@ class KVService:
         registry.inline(service + "Put", decode_put, self.put)
         registry.inline(service + "DeleteRange", decode_delete_range, self.delete_range)
         limit = self._context.limits.max_txn_ops
-        registry.inline(service + "Txn", partial(decode_txn_lazily, most_ops=limit), self.txn)
+        registry.inline(service + "Txn", lambda data: decode_txn_lazily(data, limit), self.txn)
         registry.task(service + "Compact", rpc_pb2.CompactionRequest, self.compact)
 
     # -- reads -----------------------------------------------------------------------
@@ -114,6 +119,10 @@ class KVService:
     def _range(self, call: Call, request: RangeRequest) -> Answer:
         store = self._store
         since = self._check_range(call, request) if self._auth.enabled else 0
+        if is_plain_get(request) and not call.is_congested:  # saves a tenth of such a call
+            return key_response(
+                self._header.at(store.current_revision), store.get(request.key, request.revision)
+            )
         if request.range_end and store.cost(request) > self._sizes.large_records:
             return self._context.long_answer(lambda turn: self._range_steps(request, since, turn))
         result = evaluate(store, request)
@@ -262,10 +271,9 @@ class KVService:
         if (refused := self._context.check_quota(put_cost(request))) is not None:
             return refused
         validate.check_put(request)
-        return self._context.propose(call, RequestKind.PUT, request, self._put_answer)
+        return self._context.propose(call, _PUT, request, self._put_answer)
 
-    def _put_answer(self, result: object) -> bytes:
-        put = cast("PutResult", result)
+    def _put_answer(self, put: PutResult) -> bytes:
         return put_response(self._header.at(put.revision), put)
 
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
@@ -273,8 +281,7 @@ class KVService:
         validate.check_delete_range(request)
         return self._context.propose(call, RequestKind.DELETE_RANGE, request, self._delete_answer)
 
-    def _delete_answer(self, result: object) -> Answer:
-        deleted = cast("DeleteResult", result)
+    def _delete_answer(self, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
         if large(deleted, self._sizes):
             return self._context.long_answer(lambda turn: long_delete_response(header, deleted, turn))
@@ -294,7 +301,7 @@ class KVService:
             if guarded is not None:
                 request = decode_txn(guarded)
         if not read_only(request):
-            return context.propose(call, RequestKind.TXN, request, self._txn_answer)
+            return context.propose(call, _TXN, request, self._txn_answer)
         return self._read(request, partial(self._read_txn, call, request))
 
     def _read(self, request: TxnRequest, answer: Callable[[], Answer]) -> Answer | PendingAnswer:
@@ -305,10 +312,9 @@ class KVService:
             return self._context.answer(answer)
         return self._context.read(answer)
 
-    def _txn_answer(self, result: object, is_congested: bool = False) -> Answer:
-        txn = cast("TxnResult", result)
+    def _txn_answer(self, txn: TxnResult, is_congested: bool = False) -> Answer:
         header = self._header.at(txn.revision)
-        if large(txn, self._sizes) or is_congested:
+        if (txn.weight and large(txn, self._sizes)) or is_congested:
             return self._context.long_answer(lambda turn: long_txn_response(header, txn, turn))
         return txn_response(header, txn)
 
@@ -345,7 +351,7 @@ class KVService:
             for piece in pieces(request):
                 context.check_empty_ranges(RequestKind.TXN, piece, identity)
                 yield
-        return context.propose(call, RequestKind.TXN, wide, partial(self._txn_answer, is_congested=True))
+        return context.propose(call, _TXN, wide, partial(self._txn_answer, is_congested=True))
 
     def _read_wide_steps(self, call: Call, wide: WideTxn, turn: Turn) -> Steps[LongMessage]:
         request = yield from wide.decode_steps(turn)

@@ -30,7 +30,8 @@ class LoginChecks:
         """Return a handler that verifies the client's token and then calls the one of ``method``."""
         match method.kind:
             case HandlerKind.INLINE:
-                return partial(self._answer, method.handler)
+                handler = method.handler
+                return lambda call, request: self._answer(handler, call, request)  # faster than a partial
             case HandlerKind.TASK:
                 return partial(self._run_task, method.handler)
             case HandlerKind.STREAM:

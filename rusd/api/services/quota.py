@@ -21,6 +21,9 @@ PAGE_BYTES: Final = 4096
 EMPTY_PAGES: Final = 5
 """The size of etcd's database without any keys: meta pages, free list and buckets."""
 
+_MOST_ADDED_BYTES: Final = (EMPTY_PAGES + 1) * PAGE_BYTES
+"""The database is at most so much larger than the state."""
+
 PUT_COST_BYTES: Final = 256
 """What etcd adds to the size of key and value."""
 
@@ -57,7 +60,14 @@ class Quota:
 
     def admits(self, cost: int) -> bool:
         """Return whether a request that adds about ``cost`` bytes fits."""
-        return self.limit < 0 or self.size + cost < self.limit
+        in_use = self._bytes_in_use()
+        if in_use > self._largest:  # noqa: PLR1730  `size` written out, which halves the time
+            self._largest = in_use
+        return (
+            self._largest + cost < self.limit - _MOST_ADDED_BYTES
+            or self.limit < 0
+            or self.size + cost < self.limit
+        )
 
     def admits_any(self, request_bytes: int) -> bool:
         """Return whether every Txn of up to that size fits, so that its puts needn't be added up."""

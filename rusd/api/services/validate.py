@@ -97,8 +97,7 @@ def check_txn_steps(request: TxnRequest, max_ops: int, turn: Turn) -> Steps[bool
 
 def _check_level(request: TxnRequest, max_ops: int) -> int:
     """Check the number of operations and the comparisons.  Return the limit for nested transactions."""
-    count = max(len(request.success), len(request.failure))
-    count = max(count, len(request.compare))
+    count = max(len(request.success), len(request.failure), len(request.compare))
     if count > max_ops:
         raise errors.TOO_MANY_OPS()
     for compare in request.compare:

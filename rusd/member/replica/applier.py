@@ -28,6 +28,7 @@ ENTRY_COST: Final = 4
 One unit is about the time that it takes to change one key.
 """
 
+_CONFIGURATION: Final = EntryType.CONFIGURATION  # in Python 3.11, an enum member costs as much as a call
 _REFUSALS = (*STATE_ERRORS, SupersededError)
 
 
@@ -164,7 +165,7 @@ class Applier:
         return bool(committed) or self.long_entry is not None
 
     def _apply(self, entry: Entry) -> None:
-        if entry.type == EntryType.CONFIGURATION:
+        if entry.type == _CONFIGURATION:
             self._apply_configuration(entry)
             return
         if not entry.data:  # every leader begins its term with a blank entry
@@ -177,7 +178,7 @@ class Applier:
         result: object = None
         failure: Exception | None = None
         try:
-            if decided_in not in (0, entry.term):
+            if decided_in and decided_in != entry.term:
                 raise SupersededError  # see ``term`` at Core.propose()
             if pending is not None and pending.kind is not None:  # no need to decode the request
                 result = self._machine.apply(pending.kind, pending.request, self._turn, pending.identity)
@@ -212,7 +213,7 @@ class Applier:
         self.long_entry = None
         entry = long_entry.entry
         self.applied_index, self.applied_term = entry.index, entry.term
-        if entry.type == EntryType.CONFIGURATION:
+        if entry.type == _CONFIGURATION:
             self._note_configuration(decode_configuration(entry.data)[0])
         if long_entry.pending is not None:
             long_entry.pending.callback(result, failure)

@@ -158,11 +158,21 @@ def apply_short_txn(
     transaction: WriteTransaction, request: TxnRequest, lease_exists: LeaseExists
 ) -> TxnResult:
     """Carry out a Txn that :func:`is_short`.  Raises the same errors as :func:`apply_txn`."""
-    succeeded = True
-    for compare in request.compare:
-        if not _compare_key(compare, transaction.get(compare.key)):
-            succeeded = False
-            break
+    return apply_short_branch(transaction, request, keys_compare(transaction.get, request), lease_exists)
+
+
+def keys_compare(get: Callable[[bytes], Record | None], request: TxnRequest) -> bool:
+    """Return whether all comparisons of a Txn that :func:`is_short` hold.  ``get`` reads a key."""
+    for compare in request.compare:  # noqa: SIM110  a generator takes ten times as long
+        if not _compare_key(compare, get(compare.key)):
+            return False
+    return True
+
+
+def apply_short_branch(
+    transaction: WriteTransaction, request: TxnRequest, succeeded: bool, lease_exists: LeaseExists
+) -> TxnResult:
+    """Do the rest of :func:`apply_short_txn`.  ``succeeded`` is the result of the comparisons."""
     operations = request.success if succeeded else request.failure
     if not operations:
         return TxnResult(transaction.view_revision, succeeded, [])
@@ -192,12 +202,12 @@ def _is_one_key(operations: list[Operation]) -> bool:
     """Return whether there is at most one operation, and at most one key in it."""
     if not operations:
         return True
-    operation = operations[0]
-    if len(operations) > 1 or isinstance(operation, TxnRequest):
+    if len(operations) > 1:
         return False
-    if isinstance(operation, RangeRequest):
-        return not operation.range_end
-    return not isinstance(operation, DeleteRangeRequest) or not operation.range_end
+    operation = operations[0]
+    if operation is None or type(operation) is PutRequest:
+        return True
+    return isinstance(operation, (RangeRequest, DeleteRangeRequest)) and not operation.range_end
 
 
 def delete_steps(

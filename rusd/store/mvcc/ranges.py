@@ -106,6 +106,11 @@ def evaluate(view: View, request: RangeRequest) -> RangeResult:
     return _shape(result, request)
 
 
+def is_plain_get(request: RangeRequest) -> bool:
+    """Return whether the result is simply the record of one key, if that exists."""
+    return not (request.range_end or request.keys_only or request.count_only or _has_filters(request))
+
+
 def _has_filters(request: RangeRequest) -> bool:
     return bool(
         request.min_mod_revision

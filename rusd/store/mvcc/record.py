@@ -117,6 +117,19 @@ def put_record(  # noqa: PLR0917
     return Record(key, create_revision, mod_revision, sub, version, lease, field)
 
 
+def next_record(  # noqa: PLR0917
+    previous: Record | None, key: bytes, revision: int, sub: int, value: bytes, lease: int
+) -> Record:
+    """Make the record of a put that replaces ``previous``, or that creates the key if that is None."""
+    if previous is None:
+        created, version = revision, 1
+    else:
+        created, version = previous.create_revision, previous.version + 1
+        key = previous.key  # one object for all versions, which saves a tenth of a version of 256 bytes
+    field = encode_field(key, created, revision, version, value, lease)
+    return Record(key, created, revision, sub, version, lease, field)
+
+
 def tombstone_record(key: bytes, mod_revision: int, sub: int) -> Record:
     """Make the record of a delete."""
     content = length_delimited(_KEY, key) if key else b""

@@ -419,12 +419,35 @@ def _in_usual_form(kind: type[Message], data: bytes) -> bytes:
 
 
 # Each function below decodes the message that is in ``data`` from ``position`` to ``end``.  A message in the
-# usual form has its fields in ascending order.  So a tag is compared with the one before it, which finds
-# fields that are there twice.  A read behind the end of ``data`` raises an IndexError.
+# usual form has its fields in ascending order.  So the common fields are tried one after the other, which
+# takes half the time of a loop.  For the rest, a tag is compared with the one before it, which finds fields
+# that are there twice.  A read behind the end of ``data`` raises an IndexError.
+
+_NUMBER_1: Final = 1 << 3 | VARINT  # the tag of a number in field 1
+_NUMBER_2: Final = 2 << 3 | VARINT
+_BYTES_1: Final = 1 << 3 | LENGTH_DELIMITED
+_BYTES_2: Final = 2 << 3 | LENGTH_DELIMITED
+_BYTES_3: Final = 3 << 3 | LENGTH_DELIMITED
+_BYTES_7: Final = 7 << 3 | LENGTH_DELIMITED
+_BYTES_64: Final = b"\x82\x04"
+
+_OPERAND_TARGETS: Final = {
+    4 << 3 | VARINT: TARGET_VERSION,
+    5 << 3 | VARINT: TARGET_CREATE,
+    6 << 3 | VARINT: TARGET_MOD,
+    8 << 3 | VARINT: TARGET_LEASE,
+}
+"""By its tag, the target to which a number in a comparison belongs."""
 
 
 def _range(data: bytes, position: int, end: int) -> RangeRequest:  # noqa: PLR0912  one for each field
     request = RangeRequest(b"")
+    if position < end and data[position] == _BYTES_1:
+        start, position = _span(data, position + 1, end)
+        request.key = data[start:position]
+    if position < end and data[position] == _BYTES_2:
+        start, position = _span(data, position + 1, end)
+        request.range_end = data[start:position]
     last = 0
     while position < end:
         tag = data[position]
@@ -432,15 +455,6 @@ def _range(data: bytes, position: int, end: int) -> RangeRequest:  # noqa: PLR09
         if tag <= last:
             raise _UnusualFormError
         last = tag
-        if tag & 7 == LENGTH_DELIMITED:
-            start, position = _span(data, position + 1, end)
-            if field == 1:
-                request.key = data[start:position]
-            elif field == 2:
-                request.range_end = data[start:position]
-            else:
-                raise _UnusualFormError
-            continue
         number, position = _number(data, position + 1)
         if tag & 7 != VARINT:
             raise _UnusualFormError
@@ -475,6 +489,12 @@ def _range(data: bytes, position: int, end: int) -> RangeRequest:  # noqa: PLR09
 
 def _put(data: bytes, position: int, end: int) -> PutRequest:
     request = PutRequest(b"")
+    if position < end and data[position] == _BYTES_1:
+        start, position = _span(data, position + 1, end)
+        request.key = data[start:position]
+    if position < end and data[position] == _BYTES_2:
+        start, position = _span(data, position + 1, end)
+        request.value = data[start:position]
     last = 0
     while position < end:
         tag = data[position]
@@ -482,15 +502,6 @@ def _put(data: bytes, position: int, end: int) -> PutRequest:
         if tag <= last:
             raise _UnusualFormError
         last = tag
-        if tag & 7 == LENGTH_DELIMITED:
-            start, position = _span(data, position + 1, end)
-            if field == 1:
-                request.key = data[start:position]
-            elif field == 2:
-                request.value = data[start:position]
-            else:
-                raise _UnusualFormError
-            continue
         number, position = _number(data, position + 1)
         if tag & 7 != VARINT:
             raise _UnusualFormError
@@ -522,9 +533,9 @@ def _delete_range(data: bytes, position: int, end: int) -> DeleteRangeRequest:
             request.prev_kv = number != 0
             continue
         start, position = _span(data, position + 1, end)
-        if tag == 1 << 3 | LENGTH_DELIMITED:
+        if tag == _BYTES_1:
             request.key = data[start:position]
-        elif tag == 2 << 3 | LENGTH_DELIMITED:
+        elif tag == _BYTES_2:
             request.range_end = data[start:position]
         else:
             raise _UnusualFormError
@@ -533,50 +544,31 @@ def _delete_range(data: bytes, position: int, end: int) -> DeleteRangeRequest:
     return request
 
 
-def _compare(data: bytes, position: int, end: int) -> Compare:  # noqa: PLR0912  one for each field
+def _compare(data: bytes, position: int, end: int) -> Compare:
     compare = Compare(0, 0, b"")
-    operand = 0  # its field
-    last = 0
-    while position < end:
-        tag = data[position]
-        field = tag >> 3
-        if tag <= last:
-            raise _UnusualFormError
-        last = tag
-        position += 1
-        if 4 <= field <= 8:
-            if operand:  # only one of them can be set
-                raise _UnusualFormError
-            operand = field
-        if tag & 7 == LENGTH_DELIMITED:
-            if field == 16 and data[position] == 4:  # the tag of field 64 has two bytes
-                position += 1
-            elif field not in (3, 7):
-                raise _UnusualFormError
-            start, position = _span(data, position, end)
-            if field == 3:
-                compare.key = data[start:position]
-            elif field == 7:
-                compare.value = data[start:position]
-            else:
-                compare.range_end = data[start:position]
-            continue
-        number, position = _number(data, position)
-        if tag & 7 != VARINT or field in (3, 7):
-            raise _UnusualFormError
-        if field == 1:
-            compare.result = _enum(number)
-        elif field == 2:
-            compare.target = _enum(number)
-        elif field <= 8:
+    if position < end and data[position] == _NUMBER_1:
+        number, position = _number(data, position + 1)
+        compare.result = _enum(number)
+    if position < end and data[position] == _NUMBER_2:
+        number, position = _number(data, position + 1)
+        compare.target = _enum(number)
+    if position < end and data[position] == _BYTES_3:
+        start, position = _span(data, position + 1, end)
+        compare.key = data[start:position]
+    tag = data[position] if position < end else 0
+    if tag in _OPERAND_TARGETS:
+        number, position = _number(data, position + 1)
+        if compare.target == _OPERAND_TARGETS[tag]:
             compare.number = number
-        else:
-            raise _UnusualFormError
+    elif tag == _BYTES_7:
+        start, position = _span(data, position + 1, end)
+        if compare.target == TARGET_VALUE:
+            compare.value = data[start:position]
+    if position < end and data.startswith(_BYTES_64, position):
+        start, position = _span(data, position + 2, end)
+        compare.range_end = data[start:position]
     if position != end:
         raise _UnusualFormError
-    if operand and operand - 4 != compare.target:  # the fields 4 to 8 are for the targets 0 to 4
-        compare.number = 0
-        compare.value = b""
     return compare
 
 
@@ -608,7 +600,7 @@ def _txn(  # noqa: PLR0917
             raise _UnusualFormError
         count += 1
         size += 1
-        longest = max(longest, count)
+        longest = count if count > longest else longest  # max() takes five times as long
         if longest > most_ops or size > room:
             return _cut(most_ops + 1)
         start, position = _span(data, position + 1, end)
@@ -675,11 +667,11 @@ def _operation(  # noqa: PLR0917
     start, position = _span(data, position + 1, end)
     if position != end:  # a field after this one would replace it
         raise _UnusualFormError
-    if tag == 1 << 3 | LENGTH_DELIMITED:
+    if tag == _BYTES_1:
         return _range(data, start, end)
-    if tag == 2 << 3 | LENGTH_DELIMITED:
+    if tag == _BYTES_2:
         return _put(data, start, end)
-    if tag == 3 << 3 | LENGTH_DELIMITED:
+    if tag == _BYTES_3:
         return _delete_range(data, start, end)
     if tag == _NESTED:
         return _txn(data, start, end, level + 1, most_ops, room)
@@ -688,17 +680,20 @@ def _operation(  # noqa: PLR0917
 
 def _span(data: bytes, position: int, end: int) -> tuple[int, int]:
     """Return where the content behind the length at ``position`` begins and ends."""
-    first = position
     length = data[position]
-    position += 1
-    if length > 127:
-        length, position = _number(data, first)
-        if position - first > 5:  # protobuf refuses these
+    if length < 128:
+        start = position + 1
+    elif data[position + 1] < 128:  # values up to 16 KiB need no call
+        length += (data[position + 1] - 1) * 128
+        start = position + 2
+    else:
+        length, start = _number(data, position)
+        if length < 0 or start - position > 5:  # protobuf refuses these
             raise _UnusualFormError
-    stop = position + length
-    if length < 0 or stop > end:
+    stop = start + length
+    if stop > end:
         raise _UnusualFormError
-    return position, stop
+    return start, stop
 
 
 def _number(data: bytes, position: int) -> tuple[int, int]:

@@ -29,7 +29,7 @@ from rusd.store.mvcc.hashing import HashKv, HashKvJob
 from rusd.store.mvcc.history import Cursor, History
 from rusd.store.mvcc.index import Garbage, KeyIndex
 from rusd.store.mvcc.ranges import RangeResult, fetch_limit, read_steps
-from rusd.store.mvcc.record import Record
+from rusd.store.mvcc.record import Record, next_record
 from rusd.store.mvcc.requests import RangeRequest
 from rusd.store.mvcc.snapshot import Dump
 
@@ -238,6 +238,25 @@ class Store:
         Only a transaction that began at the newest revision can be published.
         """
         return transaction.WriteTransaction(self)
+
+    def put(self, key: bytes, value: bytes, lease: int) -> tuple[Record, Record | None]:
+        """Set one key, as the next revision.  Return the new record, and the one that it replaces or None.
+
+        This does the same as a transaction with one put, in half the time.
+        """
+        if self.publishing:
+            raise RuntimeError("a transaction is being published")
+        revision = self.current_revision + 1
+        previous = self.index.get_newest(key)
+        record = next_record(previous, key, revision, 0, value, lease)
+        records = [record]
+        self.index.add(record)
+        self.history.append(revision, records)
+        self.current_revision = revision
+        self.bytes_in_use += self.account(records)
+        self.puts += 1
+        self.put_bytes += len(key) + len(value)
+        return record, previous
 
     def compact(self, revision: int) -> Compaction:
         """Compact the history before ``revision``.

@@ -22,7 +22,7 @@ from rusd.base.steps import ENDLESS, Steps, Turn, discard_steps, finish
 from rusd.store.mvcc.index import PASSED_PER_RECORD, Garbage, by_key
 from rusd.store.mvcc.keys import span, take_chunks
 from rusd.store.mvcc.ranges import RangeResult, read_page, read_steps
-from rusd.store.mvcc.record import Record, put_record, tombstone_record
+from rusd.store.mvcc.record import Record, next_record, tombstone_record
 
 if TYPE_CHECKING:
     from rusd.store.mvcc.store import Pin, Store
@@ -237,15 +237,7 @@ class WriteTransaction:
             previous = None if self._gaps and self._in_gap(key) else self._store.index.get_newest(key)
         elif not previous.version:
             previous = None
-        revision = self.revision + 1
-        sub = len(self._records)
-        if previous is None:
-            record = put_record(key, revision, revision, sub, 1, value, lease)
-        else:
-            key = previous.key  # one object for all versions, which saves a tenth of a version of 256 bytes
-            record = put_record(
-                key, previous.create_revision, revision, sub, previous.version + 1, value, lease
-            )
+        record = next_record(previous, key, self.revision + 1, len(self._records), value, lease)
         store = self._store
         store.puts += 1
         store.put_bytes += len(key) + len(value)

@@ -21,7 +21,7 @@ from rusd.base.values import frozen
 from rusd.store.auth.store import AuthStore
 from rusd.store.lease import LeaseStore
 from rusd.store.mvcc import Compaction, Store, apply_put, delete_steps, txn_steps
-from rusd.store.mvcc.operations import apply_short_txn, is_short
+from rusd.store.mvcc.operations import PutResult, TxnResult, apply_short_branch, is_short, keys_compare
 from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest, WideTxn, pieces
 from rusd.store.state.alarms import Alarms
 from rusd.store.state.authorization import Authorization
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
     from rusd.store.auth.tokens import Identity
-    from rusd.store.mvcc import Changes, DeleteResult, PutResult, Record, TxnResult, WriteTransaction
+    from rusd.store.mvcc import Changes, DeleteResult, Record, WriteTransaction
 
 # Reads don't go through the log, so they are allowed.
 _REFUSED_WHEN_CORRUPT = frozenset(
@@ -264,10 +264,17 @@ class StateMachine:
         )
 
     def _put(self, request: PutRequest, _turn: Turn) -> PutResult:
-        transaction = self.store.begin()
-        result = apply_put(transaction, request, self.leases.exists)
-        self._publish(transaction)
-        return result
+        lease = request.lease
+        if request.ignore_value or request.ignore_lease or (lease and not self.leases.exists(lease)):
+            transaction = self.store.begin()
+            result = apply_put(transaction, request, self.leases.exists)
+            self._publish(transaction)
+            return result
+        # No other put can be refused, so it needs no transaction.
+        record, previous = self.store.put(request.key, request.value, lease)
+        self._follow_lease(record, previous)
+        self.observer.revision_published(record.mod_revision, [record])
+        return PutResult(record.mod_revision, record, previous if request.prev_kv else None)
 
     def _delete_range(self, request: DeleteRangeRequest, turn: Turn) -> DeleteResult | Steps[DeleteResult]:
         return start(self._delete_range_steps(request, turn))
@@ -282,8 +289,13 @@ class StateMachine:
         if not is_short(request):
             return start(self._txn_steps(request, turn))
         turn.left -= len(request.compare)
+        succeeded = keys_compare(self.store.index.get_newest, request)
+        for operation in request.success if succeeded else request.failure:  # at most one
+            if isinstance(operation, PutRequest):
+                put = self._put(operation, turn)
+                return TxnResult(put.revision, succeeded, [put], 0 if put.previous is None else 1)
         transaction = self.store.begin()
-        result = apply_short_txn(transaction, request, self.leases.exists)
+        result = apply_short_branch(transaction, request, succeeded, self.leases.exists)
         self._publish(transaction)
         return result
 
@@ -318,17 +330,19 @@ class StateMachine:
         changes = transaction.publish()
         if changes is None:
             return
-        leases = self.leases
         for position, record in enumerate(changes.records):
-            previous = changes.previous[position]
-            if record.lease:
-                leases.attach(record.key, record.lease, previous.lease if previous is not None else 0)
-            elif previous is not None and previous.lease:
-                leases.detach(record.key, previous.lease)
+            self._follow_lease(record, changes.previous[position])
         if tell is None:
             self.observer.revision_published(changes.revision, changes.records)
         else:
             tell()
+
+    def _follow_lease(self, record: Record, previous: Record | None) -> None:
+        """Move a key from the lease of its ``previous`` record to that of the new one."""
+        if record.lease:
+            self.leases.attach(record.key, record.lease, previous.lease if previous is not None else 0)
+        elif previous is not None and previous.lease:
+            self.leases.detach(record.key, previous.lease)
 
     def _publish_steps(self, transaction: WriteTransaction, turn: Turn, revoked: int = 0) -> Steps[None]:
         """Publish a transaction of any size, in steps.

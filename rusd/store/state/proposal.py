@@ -82,6 +82,7 @@ class RequestKind(enum.IntEnum):
     ROLE_REVOKE_PERMISSION = 24
 
 
+_TXN: Final = int(RequestKind.TXN)
 _KINDS: Final = {int(kind): kind for kind in RequestKind} | {DEEP_TXN: RequestKind.TXN}
 
 AnyRequest = Message | Request
@@ -148,7 +149,7 @@ def encode(
     identity: Identity | None = None,
 ) -> bytes:
     """Encode ``request`` as the data of an entry."""
-    if isinstance(request, (TxnRequest, WideTxn)) and request.depth > FORMAT_1_DEPTH:
+    if kind == _TXN and isinstance(request, (TxnRequest, WideTxn)) and request.depth > FORMAT_1_DEPTH:
         kind = DEEP_TXN
     if identity is None:
         return _HEAD.pack(kind, member, boot, number, term) + _content(request)
