@@ -301,7 +301,8 @@ class Node(Elections):
         new data.  After a crash, the entry would be missing on this replica, and the clients
         would read older data than before.
         """
-        return min(self.commit_index, self.log.persisted_index)
+        committed, durable = self.commit_index, self.log.persisted_index
+        return committed if committed < durable else durable  # min() takes five times as long
 
     def _take_committed(self) -> list[Entry]:
         last = self._deliverable_index()

@@ -93,7 +93,10 @@ class Replication(Membership):
     def owes_appends(self) -> bool:
         """Return whether an append should be sent to any peer now."""
         last = self.log.last_index
-        return any(peer.is_owed(last, self._commit_to_announce(peer)) for peer in self._progress.values())
+        for peer in self._progress.values():  # noqa: SIM110  a generator takes twice as long
+            if peer.is_owed(last, self._commit_to_announce(peer)):
+                return True
+        return False
 
     def replicate(self) -> None:
         """Send appends to all peers that need them, up to the limits for unacknowledged appends."""

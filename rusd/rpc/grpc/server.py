@@ -66,6 +66,7 @@ _TASK: Final = HandlerKind.TASK
 _STREAM: Final = HandlerKind.STREAM
 _FEED: Final = HandlerKind.FEED
 _OK: Final = Code.OK
+_unpack_prefix: Final = PREFIX.unpack_from
 
 _timeout_seconds: Final = lru_cache(maxsize=2048)(decode_timeout)
 """Clients send the same timeouts again and again, and a look-up takes a fifth of the time."""
@@ -327,7 +328,7 @@ class ServerConnection:
         size = len(data) - PREFIX_SIZE
         if call.partial is None and not call.served and size >= 0:
             # Nearly every unary request is one message in one frame.
-            flag, length = PREFIX.unpack_from(data)
+            flag, length = _unpack_prefix(data)
             if not flag and length == size and size <= self.max_receive_bytes:
                 call.ended = end_stream
                 if not end_stream or size > self._acknowledged_by_answer:
@@ -384,15 +385,16 @@ class ServerConnection:
             return
         if type(answer) is bytes:
             self.answer(call, answer)
+        elif isinstance(answer, PendingAnswer):
+            if answer.payload is None and answer.error is None:
+                call.pending = answer
+                answer.on_settled = call.settle
+            else:
+                call.settle(answer)
         elif isinstance(answer, LongAnswer):
             self.start_long(call, answer)
-        elif not isinstance(answer, PendingAnswer):
-            self.crash(call, TypeError(f"a handler returned {type(answer).__name__}, which is no answer"))
-        elif answer.payload is not None or answer.error is not None:
-            call.settle(answer)
         else:
-            call.pending = answer
-            answer.on_settled = call.settle
+            self.crash(call, TypeError(f"a handler returned {type(answer).__name__}, which is no answer"))
 
     # -- answers -------------------------------------------------------------------------
 

@@ -102,7 +102,6 @@ class Connection:
         self._connection_window = connection_window
         self._streams = self.sender.streams
         self._flow = self.sender.flow
-        self._recently_closed = self.sender.recently_closed
 
         # Bytes that are received and not parsed, because a frame is not complete or the turn was over.
         self._chunks: list[bytes] = []
@@ -272,17 +271,19 @@ class Connection:
         flags: int
         stream_id: int
         max_frame_size = self._settings.max_frame_size
-        handlers = _HANDLERS
         self._turn_is_over = False
         try:
             if self._preface_expected:
                 position = self._parse_preface(buffer)
-            while max_frames and end - position >= _HEAD_LENGTH and not self._preface_expected:
+                max_frames = 0 if self._preface_expected else max_frames
+            last_head = end - _HEAD_LENGTH
+            while position <= last_head and max_frames > 0:
                 word, flags, stream_id = _unpack_head(buffer, position)
-                start = position + _HEAD_LENGTH
-                stop = start + (word >> 8)
-                if stop - start > max_frame_size:  # refused by its head, before its payload is buffered
+                length = word >> 8
+                if length > max_frame_size:  # refused by its head, before its payload is buffered
                     _refuse_large_frame()
+                start = position + _HEAD_LENGTH
+                stop = start + length
                 if stop > end:
                     break
                 position = stop
@@ -291,12 +292,17 @@ class Connection:
                 stream_id &= 0x7FFF_FFFF
                 if self._block_stream or self._settings_expected:
                     self._check_order(kind, flags, stream_id)
-                if kind < len(handlers):
-                    handlers[kind](self, flags, stream_id, buffer[start:stop])
-                    if self.closed or self._turn_is_over:
-                        break
+                # The two frames of each call come first, because a direct call is faster in both builds.
+                if kind == frames.DATA:
+                    self._on_data(flags, stream_id, buffer[start:stop])
+                elif kind == frames.HEADERS and flags == frames.FLAG_END_HEADERS:
+                    self._on_header_block(stream_id, buffer[start:stop], 0)
+                elif kind < len(_HANDLERS):
+                    _HANDLERS[kind](self, flags, stream_id, buffer[start:stop])
                 else:  # unknown types are ignored (§4.1)
                     self._count_idle()
+                if self.closed or self._turn_is_over:
+                    break
         except ConnectionViolationError as violation:
             self.goaway(violation.code, violation.reason.encode()[:_DEBUG_LIMIT])
             self._events.on_closed(violation.code, violation.reason)
@@ -395,7 +401,7 @@ class Connection:
         """Open a stream (§5.1.1)."""
         self._last_peer_stream_id = stream_id
         if stream_id > self._highest_accepted:  # it crossed our GOAWAY, and the client tries elsewhere
-            self._recently_closed.reset_here.append(stream_id)
+            self.sender.recently_closed.reset_here.append(stream_id)
             self._count_idle()
             return
         limit = self._settings.max_concurrent_streams
@@ -476,7 +482,7 @@ class Connection:
         """Take HEADERS for a stream that is closed, or that the peer may not open (§5.1, §5.1.1)."""
         if self._is_idle(stream_id):
             raise _protocol_error("HEADERS on a stream that the peer can't open")
-        ending = self._recently_closed.ending(stream_id)
+        ending = self.sender.recently_closed.ending(stream_id)
         if ending is Ending.RESET_HERE:
             self._count_idle()
             return
@@ -530,7 +536,7 @@ class Connection:
             raise _protocol_error("DATA on an idle stream")
         if size:
             self.sender.give_back(size)
-        ending = self._recently_closed.ending(stream_id)
+        ending = self.sender.recently_closed.ending(stream_id)
         if ending is Ending.FINISHED:
             raise ConnectionViolationError(ErrorCode.STREAM_CLOSED, "DATA on a finished stream")
         self._floods.count_follow_up(self.sender.sent)
@@ -654,7 +660,7 @@ class Connection:
                 if stream is None:  # the callback for an earlier one has reset it
                     continue
                 self.sender.forget(stream, Input.RECEIVE_RESET)
-                self._recently_closed.reset_there.append(refused)
+                self.sender.recently_closed.reset_there.append(refused)
                 self._events.on_reset(refused, ErrorCode.REFUSED_STREAM)
         self._events.on_goaway(last, code, payload[8:])
 
@@ -667,7 +673,7 @@ class Connection:
             self._floods.count_follow_up(self.sender.sent)
             return
         self.sender.forget(stream, Input.RECEIVE_RESET)
-        self._recently_closed.reset_there.append(stream_id)
+        self.sender.recently_closed.reset_there.append(stream_id)
         self._events.on_reset(stream_id, frames.U32.unpack(payload)[0])
         # Honest clients cancel thousands of calls together, when their deadlines pass or a program ends.
         if stream_id == self._last_peer_stream_id and not stream.answered and stream.is_unused:
@@ -703,7 +709,7 @@ class Connection:
 
     def _refuse(self, stream_id: int, code: ErrorCode, *, blame: bool = True) -> None:
         """Reset a stream that was never reported to the caller."""
-        self._recently_closed.reset_here.append(stream_id)
+        self.sender.recently_closed.reset_here.append(stream_id)
         self.sender.out.append(frames.rst_stream(stream_id, code))
         if blame:
             self._floods.count_spoilt()

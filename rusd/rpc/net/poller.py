@@ -105,10 +105,10 @@ _FEW_TURNS: Final = 2
 """
 
 _POLLING_SECONDS: Final = 0.001
-"""The longest time to poll for one batch.  After so long with polled batches, other tasks run, too."""
+"""The longest time to poll for one batch."""
 
 _WAITING_SECONDS: Final = 0.002
-"""The longest sleep in the task's own epoll.  After so long with such sleeps, other tasks run, too."""
+"""The longest sleep in the task's own epoll.  After so long with sleeps or polls, other tasks run, too."""
 
 _MOST_POLLED_BATCHES: Final = 8
 """Other tasks also run after so many polled batches, because much of their work needs several passes."""
@@ -169,9 +169,8 @@ class Poller:
                 polled, since = 0, self._begin_pass()
                 while self._call_turns(epoll) and ((waits := self._may_wait()) or self._may_poll()):
                     polled += 1
-                    longest = _WAITING_SECONDS if waits else _POLLING_SECONDS
                     # Before the polling, so that the other tasks run while the client reads its answer.
-                    if polled > _MOST_POLLED_BATCHES or self._now() - since > longest:
+                    if polled > _MOST_POLLED_BATCHES or self._now() - since > _WAITING_SECONDS:
                         self._observer.end_pass()
                         await trio.lowlevel.checkpoint()
                         polled, since = 0, self._begin_pass()

@@ -371,7 +371,9 @@ def decode_txn_lazily(data: bytes, most_ops: int = _NO_LIMIT) -> TxnRequest | Wi
 
 def _whole_txn(data: bytes, most_ops: int, room: int) -> TxnRequest:
     try:
-        request = _txn(data, 0, len(data), 0, most_ops, room)
+        request = _compare_and_swap(data) if data and most_ops > 0 else None
+        if request is None:
+            request = _txn(data, 0, len(data), 0, most_ops, room)
     except (_UnusualFormError, IndexError):
         data = parse_known(rpc_pb2.TxnRequest, data, room * _FIELDS_PER_OPERATION).SerializeToString()
         try:
@@ -576,6 +578,33 @@ _COMPARE: Final = 1 << 3 | LENGTH_DELIMITED
 _SUCCESS: Final = 2 << 3 | LENGTH_DELIMITED
 _FAILURE: Final = 3 << 3 | LENGTH_DELIMITED
 _NESTED: Final = 4 << 3 | LENGTH_DELIMITED
+
+
+def _compare_and_swap(data: bytes) -> TxnRequest | None:
+    """Decode a Txn with one comparison and at most one operation in each branch.  Return None for others.
+
+    Most transactions of Kubernetes and of locks are like this.  They need no counting against the limits,
+    which saves a fifth of the decoding.
+    """
+    end = len(data)
+    if data[0] != _COMPARE:
+        return None
+    start, position = _span(data, 1, end)
+    request = TxnRequest([_compare(data, start, position)], [], [])
+    if position < end and data[position] == _SUCCESS:
+        start, position = _span(data, position + 1, end)
+        if start == position or data[start] == _NESTED:
+            return None
+        request.success.append(_operation(data, start, position, 0, 0, 0))
+    if position < end and data[position] == _FAILURE:
+        start, position = _span(data, position + 1, end)
+        if start == position or data[start] == _NESTED:
+            return None
+        request.failure.append(_operation(data, start, position, 0, 0, 0))
+    if position < end:
+        return None
+    request.size = 1 + len(request.success) + len(request.failure)
+    return request
 
 
 def _txn(  # noqa: PLR0917

@@ -376,3 +376,16 @@ def test_the_traits_of_a_request_are_not_those_of_the_one_before() -> None:
     assert decoder.traits not in COMMON_REQUESTS
     decoder.decode(encode_static(CALL))
     assert decoder.traits in COMMON_REQUESTS
+
+
+def test_a_repeated_block_is_read_against_the_table_as_it_is_now() -> None:
+    decoder = Decoder(LIMIT)
+    decoder.decode(b"\x40" + text(b"k") + text(b"old"))
+    reads_then_adds = b"\xbe\x7e" + text(b"new")
+    assert decoder.decode(reads_then_adds) == [(b"k", b"old"), (b"k", b"new")]
+    assert decoder.decode(reads_then_adds) == [(b"k", b"new"), (b"k", b"new")]
+    for _ in range(3):
+        assert decoder.decode(b"\xc0").pop() == (b"k", b"old")
+    decoder.set_limit(0)
+    with pytest.raises(ConnectionViolationError):
+        decoder.decode(b"\xc0")

@@ -154,7 +154,7 @@ async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pa
     assert 100 < looks.count < 40 * 100 / 4
 
 
-@pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 9), (0.0006, 2)])
+@pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 9), (0.0006, 4)])
 async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
     nursery: trio.Nursery, pairs: Pairs, turn_seconds: float, most_turns: int
 ) -> None:
