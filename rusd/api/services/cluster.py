@@ -93,6 +93,7 @@ class ClusterService:
         urls = _peer_urls(request.peerURLs)
         self._context.access.require_admin(call)
         self._check.may_add(self._members, learner=request.isLearner)
+        await self._context.confirm_admin(call)
         # The time makes the id new even if a removed member had the same URLs.
         identity = member_id(urls, "", int(self._context.clock.time()))
         kinds = rusd_pb2.ConfigurationChange
@@ -108,6 +109,7 @@ class ClusterService:
         """Remove a member.  Its id can never come back."""
         self._context.access.require_admin(call)
         self._check.may_remove(self._members, request.ID)
+        await self._context.confirm_admin(call)
         try:
             members = await self._change(
                 rusd_pb2.ConfigurationChange.REMOVE_MEMBER, rusd_pb2.Member(id=request.ID)
@@ -124,6 +126,7 @@ class ClusterService:
     async def member_update(self, call: Call, request: rpc_pb2.MemberUpdateRequest) -> bytes:
         """Give a member other peer URLs.  They aren't validated, as in etcd."""
         self._context.access.require_admin(call)
+        await self._context.confirm_admin(call)
         update = rusd_pb2.Member(id=request.ID, peer_urls=request.peerURLs)
         try:
             members = await self._context.replica.propose_and_wait(RequestKind.MEMBER_UPDATE, update)
@@ -135,6 +138,7 @@ class ClusterService:
     async def member_promote(self, call: Call, request: rpc_pb2.MemberPromoteRequest) -> bytes:
         """Give a learner its vote."""
         self._context.access.require_admin(call)
+        await self._context.confirm_admin(call)
         return self._header() + await self.promote(request.ID)
 
     async def promote(self, learner: int) -> bytes:

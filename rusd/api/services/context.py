@@ -10,7 +10,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
-from rusd.api.services.etcd_bugs import EtcdBugs
+from rusd.api.services.etcd_bugs import EtcdBug, EtcdBugs
 from rusd.base.steps import Steps, Turn
 from rusd.base.tasks.lane import pass_point
 from rusd.base.tasks.timeouts import finish_by
@@ -200,6 +200,23 @@ class Context:
             return await self.replica.propose_and_wait(kind, request, identity=identity)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
+
+    async def confirm_admin(self, call: Call) -> None:
+        """Check again that the user has the role "root", after a follower has caught up with the leader.
+
+        This is for changes whose user is not checked when they are applied.  Raises :class:`StatusError`.
+        """
+        if not self.machine.auth.enabled or self.leader.is_here:
+            return
+        try:
+            await self.replica.wait_linearizable()
+        except errors.REFUSALS as error:
+            raise errors.from_state(error) from error
+        try:
+            self.access.require_admin(call)
+        except StatusError:
+            self.etcd_bugs.avoided(EtcdBug.FORMER_ADMIN)
+            raise
 
     def _check_anonymous_size(self, size: int, identity: Identity | None) -> None:
         if size > _MAX_ANONYMOUS_BYTES and identity is None and self.machine.auth.enabled:

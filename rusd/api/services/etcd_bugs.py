@@ -22,6 +22,7 @@ class EtcdBug(Enum):
     SHARED_KEY = "delete the key of a lock or a leader, which another call with the same lease may hold"
     STALE_COMPARISON = "answer a transaction without operations from the member's own data, which can be old"
     LOWERED_PERMISSION = "keep the former permission for this range beside the new one"
+    FORMER_ADMIN = "let a user who has lost the role root change the cluster through a member that lags"
     PUT_AFTER_DELETE = "lose a key that a transaction deletes and puts again, if that revision is compacted"
     KEPT_AFTER_DELETE = "crash if a transaction deletes a key, and then keeps its value or lease"
     PARTIAL_REVISION = "send a watcher only some events of the compacted revision"

@@ -375,6 +375,7 @@ class KVService:
         """
         context = self._context
         context.access.require_admin(call)
+        await context.confirm_admin(call)
         try:
             await context.replica.propose_and_wait(RequestKind.COMPACT, request)
         except CompactedError as error:

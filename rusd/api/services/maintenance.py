@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 import google_crc32c
@@ -9,7 +10,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
-from rusd.api.services.context import Context
+from rusd.api.services.context import Answer, Context
 from rusd.api.services.downgrade import Downgrade
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.kv import finish_compaction
@@ -70,13 +71,19 @@ class MaintenanceService:
         """Return the methods that other members call."""
         return {HASH_KV: self._safe_hash_kv_for_peer, ANY_HASH_KV: self._hash_kv_for_peer}
 
-    def alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> PendingAnswer:
+    def alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> Answer | PendingAnswer:
         """List, raise or disarm alarms.  All of this goes through the log, as in etcd."""
         if request.action == rpc_pb2.AlarmRequest.GET:
             self._context.access.require_user(call)
         else:
             self._context.access.require_admin(call)
+            if self._context.machine.auth.enabled:
+                return self._context.answer_later(partial(self._change_alarm, call, request))
         return self._context.propose(call, RequestKind.ALARM, request, self._alarm_answer)
+
+    async def _change_alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> bytes:
+        await self._context.confirm_admin(call)
+        return self._alarm_answer(await self._context.propose_and_wait(call, RequestKind.ALARM, request))
 
     def _alarm_answer(self, result: object) -> bytes:
         alarms = [
@@ -202,6 +209,7 @@ class MaintenanceService:
     async def downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest) -> bytes:
         """Validate, enable or cancel a downgrade of the cluster."""
         self._context.access.require_admin(call)
+        await self._context.confirm_admin(call)
         response = await self.downgrading.answer(request)
         return self._context.header.now() + response.SerializeToString()
 

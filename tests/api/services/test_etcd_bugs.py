@@ -135,6 +135,36 @@ async def test_a_permission_is_replaced_behind_another_one_with_its_key(granted,
         assert warnings(etcd) == ([] if listed == granted else [EtcdBug.LOWERED_PERMISSION])
 
 
+async def test_a_lagging_follower_does_not_obey_a_former_administrator(autojump_clock):
+    async def is_denied(method, request):
+        assert (await behind.refused(method, request, **user))[0] == "PERMISSION_DENIED"
+
+    async with running_cluster("a", "b", "c", bcrypt_cost=4, strict_reconfig_check=False) as cluster:
+        leader, (behind, other) = await cluster.leader(), await cluster.followers()
+        await add_user(leader, "user", roles=("root",))
+        await enable(leader)
+        user, revoke = (
+            await log_in(behind, "user"),
+            rpc_pb2.AuthUserRevokeRoleRequest(name="user", role="root"),
+        )
+        cluster.isolate(behind)
+        await leader.call("Auth/UserRevokeRole", revoke, **user)
+        async with trio.open_nursery() as nursery:
+            for method, request in {
+                "KV/Compact": CompactionRequest(revision=1),
+                "Cluster/MemberAdd": rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:1"]),
+                "Cluster/MemberRemove": rpc_pb2.MemberRemoveRequest(ID=other.id),
+                "Cluster/MemberUpdate": rpc_pb2.MemberUpdateRequest(ID=other.id),
+                "Cluster/MemberPromote": rpc_pb2.MemberPromoteRequest(ID=other.id),
+                "Maintenance/Alarm": rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE),
+                "Maintenance/Downgrade": DowngradeRequest(action=DowngradeRequest.CANCEL),
+            }.items():
+                nursery.start_soon(is_denied, method, request)
+            await trio.sleep(0.1)
+            cluster.heal()
+        assert warnings(behind) == [EtcdBug.FORMER_ADMIN]
+
+
 # -- hashes
 
 
