@@ -15,11 +15,13 @@ import pytest
 from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import Message
 
-from etcdpb import rpc_pb2
+from etcdpb import auth_pb2, rpc_pb2
 from rusd.store.mvcc.requests import FORMAT_1_DEPTH
+from tests.support.access import READ, READWRITE
 from tests.support.client import Answer, Client, eventually
 from tests.support.members import Members, member_processes
 from tests.support.methods import METHODS
+from tests.support.operations import delete, put
 from tests.support.processes import Server, StartError
 from tests.support.release import RELEASES, next_release, released_program
 from tests.support.requests import nested_txn
@@ -67,8 +69,8 @@ def write(server: Server, keys: int) -> None:
     """Put keys.  Each is repeated until it works, because a busy machine can cause an election."""
     with Client(server.target) as client:
         for number in range(keys):
-            put = rpc_pb2.PutRequest(key=b"k%d" % number, value=server.target.encode())
-            eventually(lambda put=put: client.call("KV/Put", put).ok, "a write")  # type: ignore[misc]
+            one = rpc_pb2.PutRequest(key=b"k%d" % number, value=server.target.encode())
+            eventually(lambda one=one: client.call("KV/Put", one).ok, "a write")  # type: ignore[misc]
 
 
 def agree(servers: Sequence[Server]) -> None:
@@ -165,6 +167,108 @@ def test_a_rolling_upgrade_under_writes_loses_nothing(tmp_path: Path, old: str) 
                 stored = client.get(b"\0", b"\0", serializable=True).kvs
             assert all(kv.value == kv.key and kv.version == 1 for kv in stored)
             assert {(kv.key, kv.mod_revision) for kv in stored} >= {*itertools.chain(*acknowledged.values())}
+
+
+HASH_CHECKS = (
+    "--feature-gates=CompactHashCheck=true",
+    "--compact-hash-check-time=50ms",
+    "--corrupt-check-time=50ms",
+)
+
+
+def succeed(server: Server, method: str, request: Message) -> None:
+    eventually(lambda: call(server, method, request).ok, method)
+
+
+def wait_for_hash_checks(members: Members) -> None:
+    """Wait until both checks have run from their beginning, and see that they raised no alarm."""
+
+    def count(text: str) -> int:
+        return sum(server.log_path.read_text().count(text) for server in members.servers.values())
+
+    wanted = {
+        text: count(text) + 2 for text in ("finished peer corruption check", "finished compaction hash check")
+    }
+    eventually(lambda: all(count(text) >= wanted[text] for text in wanted), "hash checks")
+    assert not status(members["a"]).errors
+
+
+def compact(server: Server, revision: int | None = None) -> None:
+    revision = status(server).header.revision if revision is None else revision
+    call(server, "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True))
+
+
+def meet_etcds_bugs(server: Server, *, is_upgraded: bool) -> None:
+    """Send ordinary requests, and those for which 26797c24 has etcd's bugs.  No key is left afterwards."""
+    for kind, end in ((READ, b""), (READWRITE, b"c"), (READ, b"c")):
+        permission = auth_pb2.Permission(permType=kind, key=b"a", range_end=end)
+        succeed(
+            server,
+            "Auth/RoleGrantPermission",
+            rpc_pb2.AuthRoleGrantPermissionRequest(name="role", perm=permission),
+        )
+    assert (permissions(server) == [READ, READ]) == is_upgraded
+    wipe = delete(b"\0", b"\0")
+    succeed(server, "KV/Txn", rpc_pb2.TxnRequest(success=[wipe, put(b"k", value=b"v")]))
+    assert (
+        call(server, "KV/Txn", rpc_pb2.TxnRequest(success=[wipe, put(b"k", ignore_value=True)])).ok
+        != is_upgraded
+    )
+    compact(server)
+    succeed(server, "KV/Txn", rpc_pb2.TxnRequest(success=[wipe]))
+
+
+def permissions(server: Server) -> list[int]:
+    return [
+        each.permType
+        for each in call(server, "Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="role")).message.perm
+    ]
+
+
+@pytest.mark.full
+def test_an_upgrade_from_a_release_with_etcds_bugs_raises_no_alarm_and_can_be_rolled_back(
+    tmp_path: Path, program_of: Callable[[str], str]
+) -> None:
+    old = program_of("26797c24")
+    kinds = dict.fromkeys("abc", old)
+    with member_processes(tmp_path, "abc", *HASH_CHECKS) as members:
+        members.start(**kinds)
+        succeed(members["a"], "Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="role"))
+        for changed, kind, leaders in (
+            ("b", "rusd", "ab"),
+            ("c", "rusd", "ca"),
+            ("a", "rusd", "a"),
+            ("b", old, "b"),
+        ):
+            kinds[changed] = kind
+            with writing_to_each(members) as acknowledged:
+                members.start(**{changed: kind})
+                wait_for_writes(acknowledged)
+            for leader in leaders:
+                make_leader(members, leader)
+                meet_etcds_bugs(members[leader], is_upgraded=kinds[leader] != old)
+                # Two members of the old release could raise a false alarm between themselves.
+                if kinds[leader] != old or list(kinds.values()).count(old) == 1:
+                    compact(members[leader])
+                wait_for_hash_checks(members)
+                write(members[leader], 1)
+                compact(members[leader])
+                agree(list(members.servers.values()))
+                assert permissions(members["a"]) == permissions(members["b"]) == permissions(members["c"])
+
+
+@pytest.mark.full
+def test_the_frozen_hash_of_an_older_release_raises_no_alarm(
+    tmp_path: Path, program_of: Callable[[str], str]
+) -> None:
+    with member_processes(tmp_path, "ab", *HASH_CHECKS) as members:
+        members.start(a=program_of("26797c24"), b="rusd")
+        make_leader(members, "b")
+        compact(members["a"], 0)
+        for leader in "ba":
+            make_leader(members, leader)
+            write(members[leader], 1)
+            wait_for_hash_checks(members)
 
 
 @pytest.mark.full

@@ -1,0 +1,19 @@
+"""Random runs whose oracle is a promise of etcd's API.  They can find bugs that etcd has too."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.task_order import seed_task_order
+
+FEW, MANY = 2, 20
+
+
+@pytest.fixture(
+    params=[
+        pytest.param(seed, marks=pytest.mark.full if seed < FEW else pytest.mark.long) for seed in range(MANY)
+    ]
+)
+def seed(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> int:
+    seed_task_order(request.param, monkeypatch)
+    return int(request.param)

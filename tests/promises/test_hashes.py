@@ -1,0 +1,28 @@
+"""Equal data gives equal hashes, so a healthy cluster raises no alarm."""
+
+from __future__ import annotations
+
+from etcdpb import rpc_pb2
+from tests.promises.world import running_world
+
+
+async def test_a_hash_depends_only_on_its_two_revisions(seed, autojump_clock):
+    hashes: dict[tuple[int, int], int] = {}
+
+    async def ask():
+        revision = world.random.choice([0, await world.recent_revision()])
+        answer = await world.member().call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
+        assert answer.hash_revision == (revision or answer.header.revision)
+        revisions = answer.compact_revision, answer.hash_revision
+        assert hashes.setdefault(revisions, answer.hash) == answer.hash, f"two hashes for {revisions}"
+
+    checks = {
+        "corrupt_check_time": 0.2,
+        "compact_hash_check_time": 0.2,
+        "feature_gates": {"CompactHashCheck": True},
+    }
+    async with running_world(seed, **checks) as world:
+        await world.play(6, world.write, world.compact, ask, ask, ask)
+        assert len(hashes) > 10
+        assert world.steady.sink.events("finished compaction hash check")
+        assert not (await world.steady.status()).errors
