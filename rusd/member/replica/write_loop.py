@@ -181,7 +181,7 @@ class WriteLoop:
     def _crash_points(self, steps: Iterator[str]) -> Iterator[str]:
         """Run a pass, and yield its crash points.  If it has to wait for the disk, go on with a new pass."""
         for point in steps:
-            if point is WAIT_FOR_DISK:
+            if point == WAIT_FOR_DISK:
                 self._paused = steps
                 yield from self._crash_points(self._one_pass())
                 return

@@ -95,6 +95,7 @@ class Decoder:
     """
 
     __slots__ = (
+        "_changes",
         "_last_block",
         "_last_fields",
         "_limit",
@@ -116,6 +117,7 @@ class Decoder:
         self.traits = 0
         self.list_size = 0
         self._table = _STATIC_ENTRIES.copy()  # by index, so the dynamic entries follow, the newest first
+        self._changes = 0  # how often the table has changed
         self._used = 0  # size of the dynamic entries
         self._table_size = DEFAULT_TABLE_SIZE  # as last set by the encoder
         self._limit = DEFAULT_TABLE_SIZE  # the most that the encoder may set
@@ -137,7 +139,7 @@ class Decoder:
         """
         if block == self._last_block:
             return self._last_fields.copy()
-        self._last_block = block
+        changes = self._changes
         if self._must_shrink and (not block or block[0] & 0xE0 != 0x20):
             raise _broken("no table size update after our limit went down")
         fields: list[Field] = []
@@ -167,10 +169,10 @@ class Decoder:
         self.unsound = seen >= UNSOUND
         self.list_size = size
         self.oversized = size > most
-        if size > _REMEMBERED_LIST_BYTES:
+        if changes == self._changes and size <= _REMEMBERED_LIST_BYTES:
+            self._last_block, self._last_fields = block, fields.copy()
+        else:
             self._last_block = None
-        elif self._last_block is not None:
-            self._last_fields = fields.copy()
         return fields
 
     def _read_field(self, octet: int, octets: Iterator[int]) -> _Entry:
@@ -214,7 +216,7 @@ class Decoder:
         while used > self._table_size:
             used -= self._table.pop().size
         self._used = used
-        self._last_block = None
+        self._changes += 1
 
     def check(self) -> None:
         """Verify the invariants."""
