@@ -56,7 +56,7 @@ class Outbox:
         """Send a follower's proposals to the leader.  The core keeps those that can't be sent now."""
         self._core.return_forwards(self.peers.forward(self._core.take_forwards()))
 
-    def follow_configuration(self) -> None:
+    def update_peers(self) -> None:
         """Call :meth:`members_changed` if the log has got or lost a configuration."""
         if self._core.node.configuration_index != self._peers_as_of:
             self.members_changed()

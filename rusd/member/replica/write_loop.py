@@ -1,14 +1,15 @@
 """The write loop: send, write and sync, acknowledge, apply.  Begin at :meth:`WriteLoop._one_pass`.
 
-Raft only decides.  It hands out its work as a :class:`~rusd.raft.Ready`: messages to send, and a batch to
-write.  This loop does that work, on the leader and on the followers alike.  A write passes it like this::
+Raft only decides.  It hands out its work as a :class:`~rusd.raft.Ready`: messages to send, a batch to
+write, and committed entries to apply.  This loop does that work, on the leader and on the followers alike.
+One run of the loop is a *pass*.  The replica starts one after proposals, reads, messages and ticks.
+
+A write takes four passes, or a single one if the leader is the only member::
 
     leader     1. sends the entry to the followers     2. writes and syncs it     3. counts its own copy
     follower                                           2. writes and syncs it     3. answers the leader
     leader     4. applies the entry when a majority has it, and answers the client
     follower   4. applies the entry when the leader says that it is committed
-
-Each line is a pass of its own.  The replica starts one after proposals, reads, messages and ticks.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ _LEADER: Final = Role.LEADER
 class WriteLoop:
     """Does the work that ``core`` hands out.
 
-    ``on_status`` is called when the role, the term or the leader has changed.  ``lane`` lets a pass crash or
-    sleep at its crash points.  It is None in a plain server.
+    ``on_status`` is called when the role, the term or the leader has changed.  ``lane`` is None unless a test
+    has switched crash points on.  Then it runs the passes one after the other, and lets them crash or sleep.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class WriteLoop:
         self._paused: Iterator[str] | None = None  # the pass that waits for the disk
         self.writer = LogWriter(wal, environment, log, self._resume, policy=policy)
         self.streak = Streak()
-        """Tells whether writes follow each other closely.  Only a member with peers counts them."""
+        """Tells whether the next write is probably near, so that a message to the peers can wait for it."""
         self.is_halted = False
         """Whether the replica has failed or is being stopped.  Then nothing new is written or applied."""
 
@@ -76,7 +77,7 @@ class WriteLoop:
         """Do all the work that Raft has now.
 
         A line such as ``yield "raftBeforeSave"`` is a crash point: a test can kill or delay the member there.
-        In a plain server it does nothing, so you can skip these lines.
+        Otherwise it does nothing, so you can skip these lines.
         """
         while (ready := self._next_ready()) is not None:
             # 1. Send.  A leader sends new entries before it writes them, so that all disks work at once.
@@ -84,44 +85,46 @@ class WriteLoop:
 
             # 2. Write and sync the batch: the new entries, the term and the vote.
             yield "raftBeforeSave"
-            if ready.must_sync:
-                is_durable = self.writer.write(ready)
+            if ready.must_sync:  # False if there is nothing to write
+                is_durable = self.writer.write(ready)  # waits for a millisecond at most
                 if not is_durable:
-                    yield WAIT_FOR_DISK  # other passes go on meanwhile, but Raft gives them nothing to write
+                    yield WAIT_FOR_DISK  # meanwhile other passes send and apply, but write nothing
             yield "raftAfterSave"
 
             # 3. Acknowledge, now that the batch is durable.  First to Raft: a leader counts its own copy
             # towards the majority.  Then to the peers: a follower confirms the entries, or gives its vote.
             yield "raftBeforeAdvance"
             if ready.snapshot is not None:
-                yield from self._install(ready, ready.snapshot)
+                yield from self._install(ready, ready.snapshot)  # also calls persisted()
             elif ready.must_sync:
                 self._core.persisted(ready)
             if ready.messages_after_persist:
                 yield from self._send(ready.messages_after_persist)
 
-        # 4. Apply the entries that a majority has by now, and answer the clients that wait for them.
+        # 4. Apply the entries that are committed and on this disk, and answer the clients that wait.
         self._apply()
 
     # -- the steps -----------------------------------------------------------------------------
 
     def _next_ready(self) -> Ready | None:
-        """Return Raft's next work, or None.  The core keeps the committed entries of it for step 4."""
-        if self.is_halted or (self._lane is not None and self._lane.has_queue):
-            return None  # a pass that sleeps in each round must not hold up the one whose batch is durable
+        """Return Raft's next work, or None.  The core queues its committed entries for step 4."""
+        if self.is_halted:
+            return None
+        if self._lane is not None and self._lane.has_queue:
+            return None  # while this pass slept, another one's batch became durable, so let that one go on
         core, outbox = self._core, self._outbox
         ready = core.ready()
         if core.status is not self._status:
             self._status = core.status
             self._on_status()
         if ready is not None:
-            outbox.follow_configuration()
+            outbox.update_peers()
             if outbox.has_peers and ready.entries:
                 self.streak.extend(self._clock.monotonic())
         return ready
 
     def _send(self, messages: Sequence[Message]) -> Iterator[str]:
-        """Send messages to the peers.  As in etcd, a leader passes its crash points even without any."""
+        """Send messages to the peers.  As in etcd, a leader reaches its crash points even with no messages."""
         if self._core.node.role is _LEADER:
             yield "raftBeforeLeaderSend"
             self._outbox.send(messages)
@@ -132,9 +135,10 @@ class WriteLoop:
             yield "raftAfterFollowerSend"
 
     def _install(self, ready: Ready, snapshot: Snapshot) -> Iterator[str]:
-        """Acknowledge a batch with the leader's snapshot to Raft, and replace the state by the snapshot's.
+        """Tell Raft that a snapshot from the leader is durable, and then load it.
 
         No crash point is between the two, so that no task sees the new log together with the old state.
+        That is why four of etcd's points are the same place here.
         """
         yield "raftBeforeApplySnap"
         yield "raftAfterApplySnap"
@@ -158,7 +162,7 @@ class WriteLoop:
         if self._lane is None or not self._lane.is_asleep:
             self._run(self._one_pass())
         else:
-            self._apply()  # as in etcd, a sleep in steps 1 to 3 does not stop step 4
+            self._apply()  # as in etcd, a sleep stops steps 1 to 3 of all passes, but not step 4
 
     def _resume(self, _ready: Ready) -> None:
         """Continue the pass that waits for the disk.  The writer calls this when the batch is durable."""
@@ -169,21 +173,21 @@ class WriteLoop:
         self._run(steps)
 
     def _run(self, steps: Iterator[str]) -> None:
-        points = self._crash_points(steps)
+        points = self._until_disk_wait(steps)
         if self._lane is None:
             for _ in points:
                 pass
         else:
             self._lane.do(points)
             if self._lane.is_asleep:
-                self._apply()
+                self._apply()  # as in start_pass()
 
-    def _crash_points(self, steps: Iterator[str]) -> Iterator[str]:
-        """Run a pass, and yield its crash points.  If it has to wait for the disk, go on with a new pass."""
+    def _until_disk_wait(self, steps: Iterator[str]) -> Iterator[str]:
+        """Run a pass, and yield its crash points.  Put it aside if it has to wait for the disk."""
         for point in steps:
             if point == WAIT_FOR_DISK:
                 self._paused = steps
-                yield from self._crash_points(self._one_pass())
+                yield from self._until_disk_wait(self._one_pass())  # sending and applying need not wait
                 return
             if self._lane is not None:
                 yield point
