@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from chaos.ports import free_ports
-from tests.interop.conftest import RUN_SECONDS
+from tests.interop.conftest import RUN_SECONDS, run
 from tests.support.prepare import ETCD3GW, python_with
 from tests.support.processes import Server
 from tests.support.tools import program
@@ -46,6 +46,11 @@ def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
     )
     assert done.returncode == 0, done.stdout
     assert "skipped" not in done.stdout
+
+
+def test_etcd3gw_watches_large_values_and_a_long_backlog(server: Server) -> None:
+    command = [python_with(ETCD3GW), Path(__file__).parent / "python/drive_etcd3gw.py", *server.host_and_port]
+    assert run([*map(str, command)]) == ["big values"]
 
 
 class Browser:

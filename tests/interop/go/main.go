@@ -310,7 +310,29 @@ func bigValues(ctx context.Context, client *clientv3.Client) error {
 			return fmt.Errorf("%s came back as %d bytes", kv.Key, len(kv.Value))
 		}
 	}
-	return expect(len(found.Kvs) == 4, len(found.Kvs))
+	return errors.Join(expect(len(found.Kvs) == 4, len(found.Kvs)), backlog(ctx, client, found.Header.Revision-3, value))
+}
+
+// backlog watches the four big values from revision first on, 1,200 small ones, and then a new big one.
+func backlog(ctx context.Context, client *clientv3.Client, first int64, value []byte) error {
+	puts := make([]clientv3.Op, 100)
+	for number := range puts {
+		puts[number] = clientv3.OpPut(fmt.Sprint("big/small/", number), "x")
+	}
+	for range 12 {
+		if _, err := client.Txn(ctx).Then(puts...).Commit(); err != nil {
+			return err
+		}
+	}
+	channel := client.Watch(ctx, "big/", clientv3.WithPrefix(), clientv3.WithRev(first))
+	if _, err := client.Put(ctx, "big/new", string(value)); err != nil {
+		return err
+	}
+	events, err := take(channel, 1205)
+	if err != nil {
+		return err
+	}
+	return expect(bytes.Equal(events[0].Kv.Value, value) && bytes.Equal(events[1204].Kv.Value, value), len(events))
 }
 
 // deadlines pass while the answer is on its way: each call must end as such, or well.

@@ -113,6 +113,18 @@ async function bigValues(client) {
   await Promise.all([1, 2, 3].map((number) => client.put(`big/${number}`).value(value)));
   const found = await client.getAll().prefix('big/').buffers();
   assert.equal(Object.values(found).filter((one) => one.equals(value)).length, 3);
+
+  // They are also the beginning of a long backlog, which a new large value follows.
+  const puts = Array.from({ length: 100 }, (_, number) => client.put(`big/small/${number}`).value('x'));
+  for (let round = 0; round < 12; round += 1) {
+    await client.if('none', 'Version', '==', 0).then(...puts).commit();
+  }
+  const watcher = client.watch().prefix('big/').startRevision('1').watcher();
+  const events = take(watcher, 'put', 1204);
+  await take(watcher, 'connected');
+  await client.put('big/new').value(value);
+  assert.equal((await events).filter((kv) => kv.value.equals(value)).length, 4);
+  await watcher.cancel();
 }
 
 async function maintenance(client) {

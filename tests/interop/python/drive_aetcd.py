@@ -22,6 +22,19 @@ async def take(watch, count):
     return events
 
 
+async def big_values(client):
+    """A backlog of 1,200 events and a large value, and then a large value that is new."""
+    big, puts = os.urandom(500_000), [client.transactions.put(b"/b/%d" % n, b"x" * 100) for n in range(100)]
+    first = (await client.put(b"/b/big", big)).header.revision
+    for _ in range(12):
+        await client.transaction(compare=[], success=puts, failure=[])
+    watch = await client.watch_prefix(b"/b/", start_revision=first)
+    await client.put(b"/b/new", big)
+    assert [event.kv.value for event in await take(watch, 1202)] == [big, *[b"x" * 100] * 1200, big]
+    assert (await client.get(b"/b/new")).value == big
+    await watch.cancel()
+
+
 async def main(host, port):
     """Every call that users of the package make."""
     login = {"username": os.environ.get("CLIENT_USER"), "password": os.environ.get("CLIENT_PASSWORD")}
@@ -63,6 +76,7 @@ async def main(host, port):
         events = await asyncio.wait_for(take(history, 3), 20)
         assert (events[0].kv.value, events[1].prev_kv.value) == (b"a", b"a")
         await history.cancel()
+        await asyncio.wait_for(big_values(client), 60)
         check("watch")
 
         lease = await client.lease(600)

@@ -12,6 +12,19 @@ def check(name):
     print("ok", name, flush=True)
 
 
+def big_values(client):
+    """A backlog of 1,200 events and a large value, and then a large value that is new."""
+    big, puts = os.urandom(500_000), [client.transactions.put(f"/b/{n}", "x" * 100) for n in range(100)]
+    first = client.put("/b/big", big).header.revision
+    for _ in range(12):
+        client.transaction(compare=[], success=puts, failure=[])
+    events, cancel = client.watch_prefix("/b/", start_revision=first)
+    assert [next(events).value for _ in range(1201)] == [big] + [b"x" * 100] * 1200
+    client.put("/b/new", big)
+    assert next(events).value == client.get("/b/new")[0] == big
+    cancel()
+
+
 def main(host, port, ca=None):
     """Every call that users of the package make.
 
@@ -64,6 +77,7 @@ def main(host, port, ca=None):
     history, cancel = client.watch("/w/1", start_revision=seen[0].mod_revision)
     assert next(history).value == b"a"
     cancel()
+    big_values(client)
     check("watch")
 
     lease = client.lease(600)

@@ -34,17 +34,21 @@ async def main(host, port):
 
             big = rpc_pb2.PutRequest(key=b"k", value=bytes(300_000))
             revisions = []
+            puts = [{"request_put": {"key": b"k%d" % n, "value": bytes(500)}} for n in range(100)]
+            for _ in range(12):
+                await kv.Txn(rpc_pb2.TxnRequest(success=puts))
+            backlog = [2, 3, 4, *(revision for revision in range(5, 17) for _ in puts)]
 
             async def requests():
-                create = rpc_pb2.WatchCreateRequest(key=b"k", start_revision=2)
+                create = rpc_pb2.WatchCreateRequest(key=b"k", range_end=b"l", start_revision=2)
                 yield rpc_pb2.WatchRequest(create_request=create)
                 await trio.sleep_forever()
 
             async for response in watch.Watch(requests()):
                 revisions += [event.kv.mod_revision for event in response.events]
-                if revisions == [2, 3, 4]:
+                if revisions == backlog:
                     await kv.Put(big)
-                if len(revisions) == 4:
+                if len(revisions) > len(backlog):
                     assert response.events[0].kv.value == big.value
                     check("watch")
                     # The stream has no end of its own: everything is left by being cancelled.
