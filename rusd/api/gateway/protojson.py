@@ -58,6 +58,9 @@ _KINDS = {
 
 # -- writing ----------------------------------------------------------------------------------------
 
+_BASE64_BYTES = 3 << 15
+"""A large value is encoded in parts of this size.  It is a multiple of 3, so that they need no padding."""
+
 
 def encode(message: Message) -> Iterator[str]:
     """Yield the JSON text of ``message`` in pieces, without spaces.
@@ -97,6 +100,11 @@ def _encode_message(message: Message) -> Iterator[str | Message]:
                 between = ","
                 yield _encode_value(field, item)
             yield "]"
+        elif isinstance(value, bytes) and len(value) > _BASE64_BYTES:
+            yield '"'
+            for start in range(0, len(value), _BASE64_BYTES):
+                yield b64encode(value[start : start + _BASE64_BYTES]).decode()
+            yield '"'
         else:
             yield _encode_value(field, value)
     yield "{}" if before == "{" else "}"

@@ -47,6 +47,9 @@ AT_ONCE_MICROSECONDS: Final = 2_000
 CLOSED_AT_ONCE: Final = 200
 """So many watchers of a stream that has ended are removed in one turn, which takes up to 2 ms."""
 
+FREED_AT_ONCE_BYTES: Final = 4 << 20
+"""Giving so much memory back to the system takes up to 2 ms."""
+
 MOST_BYTES_WITHOUT_EVENTS: Final = 1024
 """A longer response has events, so it need not be decoded to find that out."""
 
@@ -83,6 +86,7 @@ class OpenStream:
         self._share: Share | None = Share(call.peer, self._evict)  # None when the stream has ended
         self._queued = False  # a stream is queued at most once, so that all get the same number of turns
         self._backlog_bytes = 0  # what the stream has taken of the service's room for backlogs
+        self._pieces: list[bytes] = []  # of the large responses that are being sent
         self._lane = None if context.crash_point is None else Lane(context.crash_point, context.clock)
         self.next_progress = 0.0
         self.stream = context.hub.open_stream(
@@ -150,6 +154,8 @@ class OpenStream:
         """
         self._queued = False
         stream = self.stream
+        if self._pieces and (self._share is None or self._responses.writable):
+            return self._free_some()
         if self._share is None:
             had_watchers = bool(stream.watchers)
             self._close_some()
@@ -168,6 +174,8 @@ class OpenStream:
             if stream.history_steps or self._backlog_bytes:
                 unsent = 0 if self._responses.writable else sum(map(message_size, messages))
                 self._hold_backlog(stream.unfinished_bytes + unsent)
+                if unsent and self._service.backlog_room >= 0:  # only that room limits them
+                    self._keep_pieces(messages)
         except Exception as error:
             self._fail(error)
             return HISTORY_MICROSECONDS
@@ -176,6 +184,24 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         return 5 + 2 * len(messages) + HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
+
+    def _keep_pieces(self, messages: Sequence[Payload]) -> None:
+        for message in messages:
+            if isinstance(message, list):
+                self._pieces += message
+        self._pieces.sort(key=id)
+
+    def _free_some(self) -> int:
+        """Free some pieces that were sent, the highest addresses first.  Return about the microseconds.
+
+        glibc gives memory back only from the top of the heap.  In the order of sending, the last piece would
+        release all of them at once, which takes 12 ms for 100 MB.
+        """
+        freed = 0
+        while self._pieces and freed < FREED_AT_ONCE_BYTES:
+            freed += len(self._pieces.pop())
+        self._queue_up()
+        return HISTORY_MICROSECONDS * freed // FREED_AT_ONCE_BYTES
 
     def _hold_backlog(self, size: int) -> None:
         self._service.backlog_room += self._backlog_bytes - size
@@ -197,7 +223,7 @@ class OpenStream:
             self._close_some()
 
     def _close_some(self) -> None:
-        if not self.stream.close_some(CLOSED_AT_ONCE):
+        if not self.stream.close_some(CLOSED_AT_ONCE) or self._pieces:
             self._queue_up()
             self._service.any_queued.set()
 
@@ -209,7 +235,7 @@ class OpenStream:
     def _writable_again(self) -> None:
         if self._backlog_bytes:
             self._hold_backlog(self.stream.unfinished_bytes)
-        if self.stream.woken:
+        if self.stream.woken or self._pieces:
             self._queue_up()
             self._service.any_queued.set()
 

@@ -234,7 +234,7 @@ class CatchUp:
             self._read(history, current, budget, messages)
         if self._cursor > current:
             done += self._finish(current, messages)
-        self.steps = self._slice_steps
+        self.steps = max(self.steps, self._slice_steps)
         return messages, done
 
     # -- copying from excerpts ----------------------------------------------
@@ -326,9 +326,9 @@ class CatchUp:
         )
 
     def _read(self, history: History, current: int, budget: int, messages: list[Message]) -> None:
-        steps, made = self.steps, 0
-        while steps < self._slice_steps:
-            wanted = self._slice_steps - steps
+        made = 0
+        while self.steps < self._slice_steps:
+            wanted = self._slice_steps - self.steps
             records = history.changes_since(self._cursor, self._sub, current, wanted)
             for record in records:
                 if record.mod_revision != self._cursor:
@@ -337,9 +337,9 @@ class CatchUp:
                     made += sum(map(message_size, messages[before:]))
                     if made >= budget or record.mod_revision != self._cursor:  # for a newcomer
                         return
-                steps += self._collect(history, record, current, messages)
+                self.steps += self._collect(history, record, current, messages)
                 self._sub = record.sub + 1
-                if steps >= self._slice_steps:
+                if self.steps >= self._slice_steps:
                     return
             if len(records) < wanted:
                 self._end_revision(current + 1, current, messages)

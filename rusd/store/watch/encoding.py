@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
+from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint, varint_field
 from rusd.store.watch.history import History, Record
 
 # etcdserverpb.WatchResponse
@@ -28,7 +28,7 @@ _EVENTS: Final = tag(11, LENGTH_DELIMITED)
 _TYPE_DELETE: Final = tag(1, VARINT) + b"\x01"
 _PREV_KV: Final = tag(3, LENGTH_DELIMITED)  # field 2 is ``kv``, which is Record.event_field
 
-STEP_BYTES: Final = 1024
+STEP_BYTES: Final = 384
 """When the history is read, large events count as one more step for each so many bytes.
 
 Copying them is quick, but the operating system needs longer to provide new memory for a large response.
@@ -89,7 +89,7 @@ class Event:
                 self._with_previous = self._encode_with_previous(history)
             return self._with_previous
         if self._plain is None:
-            self._plain = length_delimited(_EVENTS, _event_body(self.record))
+            self._plain = _events_field(self.record, b"")
         return self._plain
 
     def _encode_with_previous(self, history: History) -> bytes:
@@ -98,12 +98,16 @@ class Event:
         previous = None if creates else history.previous(record)
         if previous is None:
             return self.field(history, prev_kv=False)
-        previous_field = _PREV_KV + previous.event_field[1:]  # the same bytes with another field number
-        return length_delimited(_EVENTS, _event_body(record) + previous_field)
+        return _events_field(record, previous.event_field)
 
 
-def _event_body(record: Record) -> bytes:
-    return _TYPE_DELETE + record.event_field if record.tombstone else record.event_field
+def _events_field(record: Record, previous: bytes) -> bytes:
+    """Encode an event with a single copy of its values, because each copy of a large one needs new memory."""
+    body = _TYPE_DELETE + record.event_field if record.tombstone else record.event_field
+    if not previous:
+        return length_delimited(_EVENTS, body)
+    untagged = memoryview(previous)[1:]  # prev_kv has the same bytes as kv, with another field number
+    return b"".join((_EVENTS, varint(len(body) + len(previous)), body, _PREV_KV, untagged))
 
 
 def watch_id_field(watch_id: int) -> bytes:

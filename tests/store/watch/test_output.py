@@ -259,3 +259,19 @@ def test_a_replaced_history_that_is_compacted_beyond_cancels(world, make_world) 
     world.hub.history_replaced(newer.store)
     (canceled,) = client.drain()
     assert (canceled.canceled, canceled.compact_revision) == (True, 5)
+
+
+@pytest.mark.parametrize("size", [100_000, 1_400_000])
+def test_a_slice_of_large_values_is_short_and_reports_all_of_its_work(
+    make_world: Callable, size: int
+) -> None:
+    world = make_world()
+    for _ in range(10):
+        world.put(b"k", bytes(size))
+    client = world.client()
+    client.watch(b"k", start_revision=1)
+    stream = client.stream
+    while not stream.unfinished_bytes:
+        stream.pull(1 << 16, 1 << 30)
+    slices = stream.history_steps / world.hub.sizes.catch_up_steps
+    assert stream.unfinished_bytes <= slices * 400_000
