@@ -164,3 +164,16 @@ def test_copied_events_do_not_pile_up_before_a_large_revision(make_world: Callab
         pulls.append([response for response in client.pull() if response.events])
     assert revisions(list(itertools.chain(*pulls))) == [written] * 100
     assert max(map(len, pulls)) < 10
+
+
+def test_a_short_past_needs_no_catch_up_unless_answers_are_unread(world: World) -> None:
+    written = [world.put(b"a") for _ in range(3)]
+    answers(world, b"a", b"", 1)
+    client = world.client()
+    client.watch(b"a", b"", written[1])
+    assert not client.stream.reads_history
+    client.watch(b"a", b"", written[0])
+    assert client.stream.reads_history
+    assert revisions(client.drain()) == [[], written[1:], [], written]
+    latest = world.put(b"a")
+    assert revisions(client.drain()) == [[latest]] * 2

@@ -289,6 +289,8 @@ class WatchMachine(RuleBasedStateMachine):
         if made == -1:
             return multiple()
         client.watches[made] = Heard(key, end, start or current + 1, filters, prev_kv)
+        if 0 < start <= current and client.end.stream.watchers[made].state is WatcherState.LIVE:
+            client.pull(1)  # its past is encoded already, and the model judges events when they are pulled
         return (client, made)
 
     @rule(watch=consumes(watches))
