@@ -352,8 +352,10 @@ class WatchService:
         """Give turns for ``Sizes.pump_microseconds``.  Return about how many microseconds that took."""
         queue = self.queue
         left = self._pump_microseconds
-        while queue and left > 0:
-            left -= queue.popleft().take_turn()
+        took = 0
+        while queue and left > took:  # the next turn is likely to take as long as the last
+            took = queue.popleft().take_turn()
+            left -= took
         self._rest_is_due = bool(queue)
         if queue:
             self.any_queued.set()
