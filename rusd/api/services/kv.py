@@ -344,6 +344,7 @@ class KVService:
                 wide = WideTxn(guarded, request.depth)
         yield
         if read_only(request):
+            yield
             return self._read(
                 request, partial(context.long_answer, partial(self._read_wide_steps, call, wide))
             )

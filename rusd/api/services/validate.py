@@ -68,14 +68,26 @@ def check_txn(request: TxnRequest, max_ops: int) -> bool:
 
     Returns whether a put may follow a delete without an end (:mod:`rusd.api.services.open_deletes`).
     """
-    if request.depth or len(request.success) > 1 or len(request.failure) > 1:
+    if request.depth or _may_overlap(request.success) or _may_overlap(request.failure):
         return finish(check_txn_steps(request, max_ops, ENDLESS))
-    # A single operation, as in a compare-and-swap, overlaps with none.
     _check_level(request, max_ops)
     for op in request.success:
         _check_op(op)
     for op in request.failure:
         _check_op(op)
+    return False
+
+
+def _may_overlap(ops: list[Operation]) -> bool:
+    """Return False for the usual branches: one operation, or no delete and no key that is put twice."""
+    if len(ops) <= 1:
+        return False
+    keys: set[bytes] = set()
+    for op in ops:
+        if isinstance(op, PutRequest) and op.key not in keys:
+            keys.add(op.key)
+        elif not isinstance(op, RangeRequest):
+            return True
     return False
 
 

@@ -276,7 +276,8 @@ def _choose(view: View, request: TxnRequest, turn: Turn) -> Steps[_Plan]:
         if isinstance(operation, TxnRequest):
             nested[position] = yield from _choose(view, operation, turn)
             turn.left -= 1
-        if turn.spend(_LOOK_COST):
+        turn.left -= _LOOK_COST
+        if turn.left <= 0:
             yield
     return _Plan(succeeded, operations, nested)
 
@@ -360,13 +361,15 @@ def _check(transaction: WriteTransaction, plan: _Plan, lease_exists: LeaseExists
             yield from _check(transaction, plan.nested[position], lease_exists, turn)
         else:
             _check_operation(transaction, operation, lease_exists)
-        if turn.spend(2 * _LOOK_COST):
+        turn.left -= _LOOK_COST
+        if turn.left <= 0:
             yield
 
 
 def _check_operation(transaction: WriteTransaction, operation: Operation, lease_exists: LeaseExists) -> None:
     if isinstance(operation, PutRequest):
-        _check_lease(operation.lease, lease_exists)
+        if operation.lease and not lease_exists(operation.lease):
+            raise LeaseNotFoundError(operation.lease)
         _check_kept(transaction, operation)
     elif isinstance(operation, RangeRequest):
         _check_range(transaction, operation.revision)
@@ -380,11 +383,6 @@ def _check_range(transaction: WriteTransaction, revision: int) -> None:
         raise FutureRevisionError(revision, transaction.revision)
     if revision < transaction.compact_revision:
         raise CompactedError(revision, transaction.compact_revision)
-
-
-def _check_lease(lease: int, lease_exists: LeaseExists) -> None:
-    if lease and not lease_exists(lease):
-        raise LeaseNotFoundError(lease)
 
 
 def _check_kept(transaction: WriteTransaction, request: PutRequest) -> None:
@@ -412,7 +410,8 @@ def _execute(transaction: WriteTransaction, plan: _Plan, turn: Turn) -> Steps[Tx
             response = _carry_out(transaction, operation)
         responses.append(response)
         weight += _weight(response)
-        if turn.spend(_KEY_COST):
+        turn.left -= _KEY_COST
+        if turn.left <= 0:
             yield
     return TxnResult(0, plan.succeeded, responses, weight)
 
