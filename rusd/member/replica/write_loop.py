@@ -124,7 +124,7 @@ class WriteLoop:
         return ready
 
     def _send(self, messages: Sequence[Message]) -> Iterator[str]:
-        """Send messages to the peers.  As in etcd, a leader reaches its crash points even with no messages."""
+        """Send messages to the peers.  As in etcd, a leader reaches its points even with no messages."""
         if self._core.node.role is _LEADER:
             yield "raftBeforeLeaderSend"
             self._outbox.send(messages)
