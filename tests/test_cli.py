@@ -631,11 +631,12 @@ def test_a_log_file_that_cannot_be_opened_ends_it_with_1(tmp_path: Path) -> None
     assert not (tmp_path / "data").exists()
 
 
-def test_the_init_daemon_is_told(tmp_path: Path) -> None:
+def test_the_init_daemon_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)  # the whole path is too long for a socket on macOS
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
-        daemon.bind(str(tmp_path / "notify"))
+        daemon.bind("notify")
         daemon.settimeout(DEADLINE)
-        with running(tmp_path, data=":memory:", NOTIFY_SOCKET=str(tmp_path / "notify")) as server:
+        with running(tmp_path, data=":memory:", NOTIFY_SOCKET="notify") as server:
             assert daemon.recv(100) == b"READY=1"
             server.end(signal.SIGTERM)
             assert server.log("successfully notified init daemon")

@@ -47,17 +47,23 @@ jobs:
     needs: notes
     strategy:
       matrix:
-        # An old system, because the archive needs a glibc that is at least as new as the one here (2.35).
-        system: [ubuntu-22.04, ubuntu-22.04-arm]
+        system: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.system }}
+    # An old system, because the archive needs a glibc that is at least as new as the one here (2.35).
+    container: ubuntu:22.04
     timeout-minutes: 60
     steps:
+      - run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends build-essential ca-certificates git libsqlite3-0 lsb-release
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
+        env:
+          AGENT_TOOLSDIRECTORY: /opt/tools # the runner's own Pythons need its newer glibc
       - run: scripts/release
       - uses: actions/upload-artifact@v6
         with:

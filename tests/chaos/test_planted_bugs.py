@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
@@ -59,9 +60,11 @@ def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.Capt
 
 
 def test_a_fault_that_cannot_work_with_the_server_is_left_out(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--server=/bin/true", "--faults=clock"]) == NOTHING
+    assert main([f"--server={shutil.which('true')}", "--faults=clock"]) == NOTHING
     assert "clock is left out: it works only inside rusd" in capsys.readouterr().err
-    assert main(["--server=/bin/true", "--faults=kill,crash-point", "--show-schedule"]) == PASSED
+    assert (
+        main([f"--server={shutil.which('true')}", "--faults=kill,crash-point", "--show-schedule"]) == PASSED
+    )
     said = capsys.readouterr()
     assert "crash-point is left out" in said.err
     assert "crash-point" not in said.out

@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 import time
+import warnings
 from collections.abc import Callable, Iterable, Sequence
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
@@ -154,7 +155,8 @@ class Jobs:
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)  # Python drops those that reach a new child
         try:
             worker = context.Process(target=self._work, args=(theirs, mask), name="rusd explore")
-            with theirs:
+            # Python also warns of threads that only wait, such as those of pytest.
+            with theirs, warnings.catch_warnings(action="ignore", category=DeprecationWarning):
                 worker.start()
             self._workers.append(worker)
         finally:

@@ -11,6 +11,7 @@ import mmap
 import multiprocessing
 import os
 import signal
+import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import NoReturn
@@ -48,7 +49,8 @@ def helped(
         try:
             for _ in range(helpers):
                 process = fork.Process(target=_help, args=(program, stages, seeds, marks, os.getpid()))
-                process.start()
+                with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # about threads
+                    process.start()
                 started.append(process)
         except OSError:
             pass  # the check only takes longer

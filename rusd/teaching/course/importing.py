@@ -87,6 +87,7 @@ class Beside:
         is_package = name == self._main or os.path.basename(path) == "__init__.py"
         package = name if is_package else name.rpartition(".")[0]
         vars(module).update(__builtins__=self._builtins, __file__=path, __package__=package)
+        del module.__spec__  # for None, Python 3.15 warns in each traceback
         return module
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -95,7 +96,7 @@ def test_a_mistake_in_a_file_gets_its_line(
     ("name", "argument", "reason"),
     [
         ("figure-8", "--members=1", "it needs 3 members"),
-        ("wall-clock", "--server=/bin/true", "it works only inside rusd"),
+        ("wall-clock", f"--server={shutil.which('true')}", "it works only inside rusd"),
         ("deposed-leader", "--flag=--election-timeout=500", "it needs --election-timeout=20000"),
         ("received-snapshot", "--flag=-snapshot-count=9", "it needs --snapshot-count=20"),
     ],
