@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import ast
 import inspect
-import runpy
 import sys
 import traceback
 from pathlib import Path
+from types import ModuleType
 
 import attrs
 
@@ -25,7 +25,7 @@ def load(path: str) -> dict[str, Scenario]:
             sys.modules.setdefault(f"rusd.{name}", module)
     allow_imports_of_project()
     try:
-        found = runpy.run_path(path).values()
+        found = vars(_run(path)).values()
     except (Exception, SystemExit) as error:
         raise mistake(path, error) from error
     scenarios = {one.name: attrs.evolve(one, file=path) for one in found if isinstance(one, Scenario)}
@@ -33,6 +33,14 @@ def load(path: str) -> dict[str, Scenario]:
         raise ScenarioError(f'{path}: there is no scenario; put @scenario("a title") above an async function')
     _check_awaits(path)
     return scenarios
+
+
+def _run(path: str) -> ModuleType:
+    module = sys.modules["<scenarios>"] = ModuleType("<scenarios>")
+    module.__file__ = path
+    del module.__spec__  # runpy would leave it None, for which Python 3.15 warns in each traceback
+    exec(compile(Path(path).read_bytes(), path, "exec", dont_inherit=True), vars(module))
+    return module
 
 
 def _check_awaits(path: str) -> None:
