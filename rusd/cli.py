@@ -60,8 +60,13 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     if first == "version":
         _print_error("rusd version takes no arguments\n")
         sys.exit(2)
+    listening = {}
     if arguments is None:
         _restart_in_utf8_mode()
+        if os.path.basename(sys._xoptions.get("rusd_command", argv[0])) == "etcd":
+            from rusd.early_ports import open_ports
+
+            listening = open_ports(argv[1:], os.environ)
         _show_name_of_command()
         if _is_command():  # a shell ignores it for a job in the background, but etcd doesn't
             signal.signal(signal.SIGQUIT, signal.SIG_DFL)
@@ -78,7 +83,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         _refuse(error)
     from rusd.server.process import run
 
-    run(parsed, argv)
+    run(parsed, argv, listening)
 
 
 def _import_command(name: str) -> ModuleType:

@@ -8,7 +8,7 @@ import os
 import resource
 import socket
 import stat
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 import trio
@@ -258,13 +258,26 @@ class SocketTransport:
     limit, which etcd uses too.  A client that finds the backlog full tries again only after a second.
 
     Outgoing TCP connections come from the IP address ``local_address``.  By default, the system chooses it.
+    :meth:`listen` takes over the sockets that are ``listening`` already, by their host and port.
     """
 
-    def __init__(self, *, backlog: int = 65535, local_address: str | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        backlog: int = 65535,
+        local_address: str | None = None,
+        listening: Mapping[tuple[str, int], socket.socket] | None = None,
+    ) -> None:
+        self._listening = dict(listening or {})
         self._backlog = backlog
         self._local_address = local_address
 
     async def listen(self, host: str, port: int, *, reuse_port: bool = False) -> SocketListener:
+        if sock := self._listening.pop((host, port), None):
+            sock.setblocking(False)
+            _keep_alive(sock)
+            sock.listen(self._backlog)
+            return SocketListener(sock, host) if host == _ALL_IPV4 else SocketListener(sock)
         infos = await trio.socket.getaddrinfo(
             host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )

@@ -17,7 +17,7 @@ import signal
 import socket
 import sys
 import warnings
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, NoReturn
@@ -28,7 +28,7 @@ import trio
 from rusd.base.collector import Collector, release_memory
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Config, Parsed, parse_url, with_default_host, without_secrets
-from rusd.environment import Environment, LogOutputs, RealClock, real_environment
+from rusd.environment import Environment, LogOutputs, RealClock, SocketTransport, real_environment
 from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
 from rusd.server.listeners import StartError
@@ -66,10 +66,13 @@ _SIGNAL_NAMES = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
 _LEVEL_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 
 
-def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
+def run(
+    parsed: Parsed, argv: Sequence[str], listening: Mapping[tuple[str, int], socket.socket] | None = None
+) -> NoReturn:
     """Run the server that ``parsed`` describes until a signal comes, and end the process.
 
-    ``argv`` is the command line, for the log and ``/debug/vars``.
+    ``argv`` is the command line, for the log and ``/debug/vars``.  ``listening`` has the sockets of
+    :mod:`rusd.early_ports`.
     """
     config = parsed.config
     try:
@@ -83,6 +86,7 @@ def run(parsed: Parsed, argv: Sequence[str]) -> NoReturn:
     command_line = without_secrets(argv)
     environment = attrs.evolve(
         real_environment(fsync=not config.unsafe_no_fsync, log_sink=log_outputs),
+        transport=SocketTransport(listening=listening),
         after_slice=collector.collect,
         after_load=gc.freeze,
         release_memory=release_memory,
