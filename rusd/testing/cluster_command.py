@@ -131,7 +131,10 @@ class ServedCluster(Cluster):
         except OSError as error:
             raise rusd.StartError(f"cannot listen at --control: {error}") from error
         if path := self._settings.get("ready_file"):
-            write_ready_file(path, self.describe())
+            try:
+                write_ready_file(path, self.describe())
+            except rusd.StartError as error:
+                self.warnings.append(f"--ready-file has no effect: {error}")
 
     def _open_log(self) -> None:
         config = rusd.Config(**{name: value for name, value in self._settings.items() if "log_" in name})

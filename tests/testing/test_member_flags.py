@@ -91,6 +91,7 @@ def test_a_single_member_takes_its_name_and_its_addresses_from_a_file(tmp_path: 
             urlopen(f"{url}/health").close()
 
 
-def test_a_log_that_can_not_be_written_is_a_warning(tmp_path: Path) -> None:
-    with cluster_with(f"--log-outputs={tmp_path}") as cluster:
-        assert re.fullmatch("--log-outputs has no effect: .*Is a directory.*", *cluster.warnings)
+@pytest.mark.parametrize("flag", ["--log-outputs", "--ready-file"])
+def test_a_file_that_can_not_be_written_is_a_warning(flag: str, tmp_path: Path) -> None:
+    with cluster_with(f"{flag}={tmp_path}/missing/file") as cluster:
+        assert re.fullmatch(f"{flag} has no effect: .*No such file.*", *cluster.warnings)
