@@ -32,7 +32,6 @@ from rusd.server.server import RemovedError
 from rusd.testing.cluster import Cluster
 from rusd.testing.member import Member
 from rusd.testing.member_flags import read_settings
-from rusd.testing.ports import free_port
 from rusd.testing.variables import MOST_MEMBERS, describe_port_error
 
 DESCRIPTION = """\
@@ -86,9 +85,7 @@ class ServedCluster(Cluster):
         if client_port:
             urls = parse_urls(f"{'https' if self.ca_file else 'http'}://127.0.0.1:{client_port}")
         if urls:
-            urls = [
-                attrs.evolve(url, port=free_port()) if url.has_any_port else url for url in urls
-            ]  # for restarts
+            urls = [_with_port(url) for url in urls]
             advertised = settings.get("advertise_client_urls") or [_reachable(url) for url in urls]
             # With SO_REUSEPORT, it would share the port and the clients with another rusd.
             self[0].configure(
@@ -171,6 +168,15 @@ class ServedCluster(Cluster):
             "password": self.password,
         }
         return {name: value for name, value in content.items() if value is not None}
+
+
+def _with_port(url: Url) -> Url:
+    """Return ``url`` with a free port in place of 0, so that a member keeps it in a restart."""
+    if not url.has_any_port:
+        return url
+    from rusd.testing.ports import free_port  # only here, because the import takes 5 ms
+
+    return attrs.evolve(url, port=free_port())
 
 
 def _reachable(url: Url) -> Url:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import gc
 import os
 import shutil
 import subprocess
@@ -87,6 +88,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
         if message := str(error):
             _say(message)
         status = error.status if isinstance(error, RunError) else FAILED
+    gc.freeze()  # or Python would search all its modules for garbage before it ends
     exit_as(status)
 
 
