@@ -202,14 +202,14 @@ class Context:
             raise errors.from_state(error) from error
 
     async def confirm_admin(self, call: Call) -> None:
-        """Check again that the user has the role "root", after a follower has caught up with the leader.
+        """Check again that the user has the role "root", after this member has applied all that is committed.
 
         This is for changes whose user is not checked when they are applied.  Raises :class:`StatusError`.
         """
-        if not self.machine.auth.enabled or self.leader.is_here:
+        if not self.machine.auth.enabled:
             return
         try:
-            await self.replica.wait_linearizable()
+            await (self.wait_applied() if self.leader.is_here else self.replica.wait_linearizable())
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
         try:

@@ -26,7 +26,7 @@ from rusd.api.services.encoding import (
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.header import HeaderWriter
 from rusd.api.services.long_message import LongMessage
-from rusd.api.services.open_deletes import guard_steps
+from rusd.api.services.open_deletes import Guarded, guard_steps
 from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
 from rusd.base.steps import ENDLESS, Steps, Turn, finish, start
 from rusd.base.tasks.long_work import LongWork
@@ -299,7 +299,9 @@ class KVService:
         if validate.check_txn(request, context.limits.max_txn_ops):
             guarded = finish(guard_steps(context, request, ENDLESS))
             if guarded is not None:
-                request = decode_txn(guarded)
+                return context.propose(
+                    call, _TXN, decode_txn(guarded.encoded), partial(self._guarded_answer, guarded)
+                )
         if not read_only(request):
             return context.propose(call, _TXN, request, self._txn_answer)
         return self._read(request, partial(self._read_txn, call, request))
@@ -312,11 +314,14 @@ class KVService:
             return self._context.answer(answer)
         return self._context.read(answer)
 
-    def _txn_answer(self, txn: TxnResult, is_congested: bool = False) -> Answer:
+    def _txn_answer(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)
-        if (txn.weight and large(txn, self._sizes)) or is_congested:
+        if (txn.weight and large(txn, self._sizes)) or in_parts:
             return self._context.long_answer(lambda turn: long_txn_response(header, txn, turn))
         return txn_response(header, txn)
+
+    def _guarded_answer(self, guarded: Guarded, txn: TxnResult) -> Answer:
+        return self._txn_answer(guarded.hide_guards(txn), in_parts=True)
 
     # -- transactions with thousands of operations -------------------------------------
 
@@ -338,10 +343,12 @@ class KVService:
             cost = yield from txn_cost_steps(request, turn)
             if cost and (refused := context.check_quota(cost)) is not None:
                 return refused
+        answer: Callable[[TxnResult], Answer] = partial(self._txn_answer, in_parts=True)
         if (yield from validate.check_txn_steps(request, context.limits.max_txn_ops, turn)):
             guarded = yield from guard_steps(context, request, turn)
             if guarded is not None:
-                wide = WideTxn(guarded, request.depth)
+                wide = WideTxn(guarded.encoded, request.depth)
+                answer = partial(self._guarded_answer, guarded)
         yield
         if read_only(request):
             yield
@@ -352,7 +359,7 @@ class KVService:
             for piece in pieces(request):
                 context.check_empty_ranges(RequestKind.TXN, piece, identity)
                 yield
-        return context.propose(call, _TXN, wide, partial(self._txn_answer, is_congested=True))
+        return context.propose(call, _TXN, wide, answer)
 
     def _read_wide_steps(self, call: Call, wide: WideTxn, turn: Turn) -> Steps[LongMessage]:
         request = yield from wide.decode_steps(turn)

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from rusd.store.mvcc import HashKv, HashKvJob
 
 HASH_KV = "hash_kv"
-"""The method for the hash of a peer.  It fails with ``FAILED_PRECONDITION`` if the caller could raise a false
-alarm, were it an older release."""
+"""The method for the hash of a peer.  It fails with ``FAILED_PRECONDITION`` if a caller of an older release
+could raise a false alarm."""
 
 ANY_HASH_KV = "any_hash_kv"
 """The same without this refusal.  Older releases neither call nor have it."""

@@ -10,11 +10,11 @@ Keys, leases, users, roles and alarms count.  As in etcd, only puts and grants o
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
-from rusd.base.steps import Steps, Turn
-from rusd.store.mvcc.requests import Operation, PutRequest, TxnRequest
+from rusd.base.steps import ENDLESS, Steps, Turn, finish
+from rusd.store.mvcc.requests import PutRequest, TxnRequest
 
 DEFAULT_QUOTA_BYTES: Final = 2 * 1024**3
 PAGE_BYTES: Final = 4096
@@ -89,17 +89,7 @@ def put_cost(request: PutRequest) -> int:
 
 def txn_cost(request: TxnRequest) -> int:
     """Return how many bytes the more expensive branch of a transaction adds."""
-    return max(_branch_cost(request.success), _branch_cost(request.failure))
-
-
-def _branch_cost(ops: Sequence[Operation]) -> int:
-    cost = 0
-    for op in ops:
-        if isinstance(op, PutRequest):
-            cost += put_cost(op)
-        elif isinstance(op, TxnRequest):
-            cost += txn_cost(op)
-    return cost
+    return finish(txn_cost_steps(request, ENDLESS))
 
 
 def txn_cost_steps(request: TxnRequest, turn: Turn) -> Steps[int]:

@@ -18,7 +18,7 @@ gives up must not delete the key after another one was granted the lock.  So it 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter, deque
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
@@ -126,7 +126,6 @@ class Recipes:
         self._entering = trio.Semaphore(most_entering)
         self._entered_at = 0.0  # when a call last used its turn with success
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
-        self._calls: Counter[bytes] = Counter()  # how many calls on this member use each key
         # The revisions of the last keys with which a call on this member has succeeded.
         self._granted: deque[int] = deque(maxlen=_REMEMBERED_GRANTS)
 
@@ -168,9 +167,8 @@ class Recipes:
 
     @asynccontextmanager
     async def place(self, call: Call, name: bytes, lease: int) -> AsyncIterator[Place]:
-        """Return a place for ``call``.  If the body fails, leave the queue, so that the next call gets on."""
+        """Return a place for ``call``.  If the body fails, leave the queue, to let the next call proceed."""
         place = Place(name, lease)
-        self._calls[place.key] += 1
         try:
             yield place
             self._granted.append(place.revision)
@@ -179,10 +177,6 @@ class Recipes:
                 with trio.move_on_after(CLEAN_UP_SECONDS, shield=True), suppress(StatusError):
                     await self._leave(call, place)
             raise
-        finally:
-            self._calls[place.key] -= 1
-            if not self._calls[place.key]:
-                del self._calls[place.key]
 
     async def _leave(self, call: Call, place: Place) -> None:
         is_same = if_create_revision(place.key, place.revision)
@@ -228,9 +222,7 @@ class Recipes:
 
         If not, the key isn't written again, so that a repeated call makes no revision, as in etcd.
         """
-        if place.is_creator or place.revision in self._granted:
-            return False
-        return self._calls[place.key] > 1 or len(self._context.machine.members.all()) > 1
+        return not place.is_creator and place.revision not in self._granted
 
     def note_lost_place(self) -> None:
         """Warn that etcd would have let a call succeed whose key was deleted."""

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from rusd.raft import Message, Ready, Snapshot
 
 WAIT_FOR_DISK: Final = "wait for the disk"
-"""A pass yields this to pause until its batch is durable.  All else that it yields are crash points."""
+"""A pass yields this to pause until its batch is durable.  Every other value is a crash point."""
 
 _LEADER: Final = Role.LEADER
 

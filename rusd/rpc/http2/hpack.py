@@ -229,7 +229,8 @@ def _timeout_entry(head: int, *octets: int) -> _Entry:
     """Return the entry for a ``grpc-timeout`` with this string literal.
 
     A client sends its usual timeout, less the microseconds that it took to begin the call.  So the same
-    values come again and again, though too rarely for the dynamic table.  This saves a tenth of a Get.
+    values come again and again, though too rarely for the dynamic table.  This saves a quarter of the
+    time for a block.  All servers of a process can share the results, because entries never change.
     """
     return _Entry(b"grpc-timeout", _string(head, iter(octets)))
 

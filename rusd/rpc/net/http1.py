@@ -299,10 +299,16 @@ class HttpConnection:
             self.close()
 
     async def _send_parts(self, parts: Parts, *, whole_lines: bool) -> None:
-        chunk = _Chunk()
+        chunk, has_warned = _Chunk(), False
         async for part in parts:
             # If memory is scarce, a cut line is better than an eviction, because most clients can read it.
-            goes_on = whole_lines and not part.endswith(b"\n") and not self._is_memory_scarce()
+            goes_on = whole_lines and not part.endswith(b"\n")
+            if goes_on and self._is_memory_scarce():
+                if not has_warned:
+                    self._log.warn(
+                        "memory is scarce; sending a message in several chunks, which etcd3gw can't read"
+                    )
+                goes_on, has_warned = False, True
             if not chunk and not goes_on:
                 await self._send(h11.Data(data=part))
                 continue

@@ -99,7 +99,7 @@ class Role:
         """Return whether a permission for exactly the range of ``granted`` allows something else."""
         first, end = bisect_left(self._keys, granted.key), bisect_right(self._keys, granted.key)
         types = {each.permType for each in self.permissions[first:end] if each.range_end == granted.range_end}
-        return granted.permType != READWRITE and bool(types & {READ, WRITE, READWRITE} - {granted.permType})
+        return granted.permType != READWRITE and bool(types & ({READ, WRITE, READWRITE} - {granted.permType}))
 
     def revoke(self, key: bytes, range_end: bytes) -> bool:
         """Remove the permissions for exactly this range.  Return whether there were any."""

@@ -77,6 +77,22 @@ async def test_other_puts_beside_an_open_delete_work(branch, value, bugs):
         assert (await etcd.value(b"m"), warnings(etcd)) == (value, bugs)
 
 
+@pytest.mark.parametrize("keep", [KEEP, nested(KEEP)])
+@pytest.mark.parametrize("more", [[], [nested(*[get(b"m")] * 100)] * 6])
+async def test_a_nested_delete_counts_only_if_it_is_reached(keep, more):
+    def request(**branch):
+        maybe = TxnRequest(compare=[Compare(key=b"missing")], **branch)
+        return TxnRequest(success=[rpc_pb2.RequestOp(request_txn=maybe), *more, keep])
+
+    async with running() as etcd:
+        await etcd.put(b"m", b"precious")
+        assert (await etcd.refused("KV/Txn", request(success=[WIPE])))[1] == "etcdserver: key not found"
+        answers = (await etcd.call("KV/Txn", request(failure=[WIPE]))).responses
+        assert len(answers) == 2 + len(more)
+        assert len(answers[-1].response_txn.responses) == len(keep.request_txn.success)
+        assert await etcd.value(b"m") == b"precious"
+
+
 @pytest.mark.parametrize(
     "branch", [[WIPE, put(b"m")], [put(b"m"), WIPE], [nested(put(b"m")), nested(delete(b"m"))]]
 )
@@ -258,3 +274,25 @@ async def test_a_call_that_gives_up_leaves_the_key_to_its_holder(autojump_clock,
         await trio.sleep(1)
         assert await leader.value(b"job/2") is not None
         assert warnings(behind) == [EtcdBug.SHARED_KEY]
+
+
+@both_queues
+async def test_a_delete_that_waits_for_a_stalled_disk_spares_the_next_holder(autojump_clock, method):
+    async with running_cluster("a") as cluster, trio.open_nursery() as nursery:
+        etcd = cluster["a"]
+        await cluster.stop("a")
+        etcd.syncs_in_thread = True
+        await cluster.start("a")
+        for lease in (1, 2, 3):
+            await etcd.grant(600, lease)
+        _, first, retry, other = [
+            await Contender(etcd, method, lease).start(nursery) for lease in (1, 2, 2, 3)
+        ]
+        stalls = [5.5]
+        etcd.thread_seconds = lambda: stalls.pop() if stalls else 0.05
+        nursery.start_soon(etcd.delete, b"job/1")
+        await trio.sleep(0.1)
+        await first.give_up()
+        await trio.sleep(10)
+        assert [retry.outcome, other.outcome].count("granted") == 1
+        nursery.cancel_scope.cancel()
