@@ -27,7 +27,9 @@ def test_every_flag_is_explained() -> None:
 
 
 def test_the_page_on_compatibility_lists_all_methods() -> None:
-    rows = re.findall(r"^\| `(\w+)` \| ([^|]+) \|", (DOCS / "compatibility.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| `([A-Za-z]+)` \| ([^|]+) \|", (DOCS / "compatibility.md").read_text(), re.MULTILINE
+    )
     listed = {service: re.findall(r"`(\w+)`", methods) for service, methods in rows}
     files = (rpc_pb2, v3lock_pb2, v3election_pb2, health_pb2)
     services = [service for file in files for service in file.DESCRIPTOR.services_by_name.values()]

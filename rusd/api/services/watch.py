@@ -25,6 +25,7 @@ from rusd.base.tasks.lane import Lane
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
+from rusd.store.mvcc.index import contains
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 from rusd.store.watch.encoding import message_size
 
@@ -273,13 +274,10 @@ class OpenStream:
                 if not self._service.budget.make_room(share, watcher_bytes(key, range_end)):
                     self.stream.reject(OVER_BUDGET)
                     return
-                store = self._service.context.machine.store
-                if create.start_revision == store.compact_revision < store.first_whole_revision:
-                    self._service.context.etcd_bugs.avoided(EtcdBug.PARTIAL_REVISION)
                 self.stream.create(
                     key,
                     range_end,
-                    create.start_revision,
+                    self._start_revision(create),
                     progress_notify=create.progress_notify,
                     filters=create.filters,
                     prev_kv=create.prev_kv,
@@ -291,6 +289,20 @@ class OpenStream:
             case "progress_request":
                 self.stream.request_progress()
         self._service.budget.report(share, self.stream.held_bytes)
+
+    def _start_revision(self, create: rpc_pb2.WatchCreateRequest) -> int:
+        """Return where a watch starts.  It skips a partly compacted revision that has none of its keys."""
+        context, start = self._service.context, create.start_revision
+        store = context.machine.store
+        if not start == store.compact_revision < store.first_whole_revision:
+            return start
+        most = store.sizes.large_records
+        changes = store.changes_since(start, 0, start, most)
+        key = create.key or b"\0"
+        if len(changes) < most and not any(contains(key, create.range_end, each.key) for each in changes):
+            return start + 1
+        context.etcd_bugs.avoided(EtcdBug.PARTIAL_REVISION)
+        return start  # the stream cancels it as compacted
 
     def _refusal(self, request: rpc_pb2.WatchCreateRequest) -> str | None:
         """Return why the user may not watch a range, or None if it is allowed.

@@ -106,6 +106,11 @@ async def test_a_revision_that_has_lost_an_event_counts_as_compacted(branch):
             await stream.send(rpc_pb2.WatchRequest(create_request=create))
             assert (await stream.receive()).created
             assert (await stream.receive()).compact_revision == 4
+            create.key = b"another"
+            await stream.send(rpc_pb2.WatchRequest(create_request=create))
+            assert (await stream.receive()).created
+            await etcd.put(b"another")
+            assert (await stream.receive()).events
         assert EtcdBug.PARTIAL_REVISION in warnings(etcd)
 
 
