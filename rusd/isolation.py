@@ -184,7 +184,7 @@ def _foreign_paths() -> list[str]:
 
 def _has_foreign_libraries(without: dict[str, str]) -> bool:
     """Return whether the library path replaces a library of this Python, which also works ``without`` it."""
-    folders = {os.path.abspath(folder) for folder in os.environ[_LIBRARY_PATH].split(os.pathsep)}
+    folders = {os.path.normpath(folder) for folder in os.environ[_LIBRARY_PATH].split(os.pathsep)}
     if not any(
         name.startswith(_LIBRARIES)
         for folder in folders - {f"{sys.base_prefix}/lib"}

@@ -85,3 +85,12 @@ def test_a_scenario_file_imports_from_the_project(project, tmp_path) -> None:
     )
     command = (*MODULE, "chaos", "--scenarios=mine.py", "--show-schedule")
     assert "the helper is imported" in output(*command, env=project, cwd=tmp_path)
+
+
+def test_a_relative_library_path_needs_no_current_folder(tmp_path, monkeypatch) -> None:
+    name = "DYLD_LIBRARY_PATH" if sys.platform == "darwin" else "LD_LIBRARY_PATH"
+    monkeypatch.setenv(name, "lib:")
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    monkeypatch.chdir(tmp_path)
+    tmp_path.rmdir()
+    assert own_environment()[name] == "lib:"
