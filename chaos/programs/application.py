@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import signal
 import subprocess
-import tempfile
 from collections import deque
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
 import trio
 
 from rusd.testing.commands import Family
-from rusd.testing.etcdctl import write_wrapper
 
 from ..history import Output, Recorder
 from ..words import counted, cut
@@ -41,10 +37,7 @@ async def play_application(
     Its output goes to ``on_line``, or else to the terminal.  Returns what went wrong, or an empty text if
     the exit status was 0.
     """
-    with contextlib.closing(Family()) as family, tempfile.TemporaryDirectory(prefix="rusd-") as programs:
-        if "ETCDCTL_ENDPOINTS" in variables:
-            write_wrapper(Path(programs), variables)
-            variables = {"PATH": os.pathsep.join([programs, *os.get_exec_path()]), **variables}
+    with contextlib.closing(Family()) as family:
         family.guard()
         return await _play(family, command, variables, seconds, on_line)
 

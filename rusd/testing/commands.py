@@ -9,17 +9,20 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from rusd.environment import system
 from rusd.environment.system import processes
 from rusd.isolation import caller_environment, own_environment
-from rusd.testing.etcdctl import without_leftovers
+from rusd.testing.etcdctl import without_leftovers, write_wrapper
 
 _END_SECONDS = 2.0
 
@@ -41,6 +44,7 @@ class Family:
         """The id of the first process, until it is killed."""
         self._first = 0
         self._mark = mark or (1 << 40) + secrets.randbits(40)
+        self._programs = ""  # the folder of the wrapper for etcdctl
         self._guard: subprocess.Popen[bytes] | None = None
 
     @property
@@ -49,8 +53,15 @@ class Family:
         return {processes.MARK_VARIABLE: str(self._mark)}
 
     def options(self, variables: Mapping[str, str]) -> dict[str, Any]:
-        """Return arguments for :class:`subprocess.Popen`, with further ``variables`` for the command."""
+        """Return arguments for :class:`subprocess.Popen`, with further ``variables`` for the command.
+
+        Until :meth:`close`, its path has the wrapper of :mod:`.etcdctl`.  Raises :class:`OSError`.
+        """
         inherited = without_leftovers(caller_environment(), variables)
+        if "ETCDCTL_ENDPOINTS" in variables and shutil.which("etcdctl"):
+            self._programs = self._programs or tempfile.mkdtemp(prefix="rusd-")
+            write_wrapper(Path(self._programs), variables)
+            inherited["PATH"] = os.pathsep.join([self._programs, *os.get_exec_path()])
         # Python would hold back what it prints to a pipe, and lose it if the command is stopped.
         environment = {"PYTHONUNBUFFERED": "1", **inherited, **variables, **self.variables}
         return {"env": environment, "start_new_session": True}
@@ -102,7 +113,10 @@ class Family:
         return killed
 
     def close(self) -> None:
-        """End the guard.  Call :meth:`kill` first."""
+        """End the guard, and remove the wrapper.  Call :meth:`kill` first."""
+        if self._programs:
+            shutil.rmtree(self._programs, ignore_errors=True)
+            self._programs = ""
         if (guard := self._guard) is not None:
             with guard:  # closes the pipe, and waits
                 guard.kill()

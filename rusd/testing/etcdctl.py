@@ -18,7 +18,7 @@ rusd_words=
 for rusd_word do
     case $rusd_word in
         --) break ;;
-        snapshot | save) rusd_words="$rusd_words $rusd_word" ;;
+        snapshot | save) [ "$rusd_words" = " snapshot save" ] || rusd_words="$rusd_words $rusd_word" ;;
         {cases}
     esac
 done

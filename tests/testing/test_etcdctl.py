@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import subprocess
+from types import SimpleNamespace
 
 import pytest
 
+from rusd.explore.programs.actors import CommandActor
 from rusd.testing.etcdctl import without_leftovers, write_wrapper
 
 OURS = {"ETCDCTL_ENDPOINTS": "a,b", "ETCDCTL_USER": "root:it's", "ETCDCTL_CERT": "c"}
@@ -22,6 +24,7 @@ OURS = {"ETCDCTL_ENDPOINTS": "a,b", "ETCDCTL_USER": "root:it's", "ETCDCTL_CERT":
         ("put -- --user --endpoints", "a,b root:it's c"),
         ("get --cacert=x --keys-only", "a,b root:it's c"),
         ("snapshot --debug save file", "a root:it's c"),
+        ("snapshot save snapshot", "a root:it's c"),
         ("snapshot save --endpoints b file", "- root:it's c"),
     ],
 )
@@ -34,6 +37,19 @@ def test_a_flag_replaces_its_variable(line, seen, are_exported, tmp_path, monkey
     write_wrapper(tmp_path, OURS, are_exported=are_exported)
     command = [tmp_path / "etcdctl", *line.split()]
     assert subprocess.check_output(command, env=OURS if are_exported else {}, text=True) == f"{seen} {line}\n"
+
+
+def test_an_actor_of_the_explorer_has_a_wrapper_until_it_is_stopped(tmp_path, monkeypatch) -> None:
+    (tmp_path / "etcdctl").write_text('#!/bin/sh\necho "${ETCDCTL_ENDPOINTS--}"')
+    (tmp_path / "etcdctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    actor = CommandActor("a", "etcdctl get k; etcdctl --endpoints=x get k; command -v etcdctl", {})
+    actor.start(SimpleNamespace(env=OURS))
+    actor.wait(60)
+    actor.stop()
+    *seen, wrapper = actor.output.last_lines()
+    assert seen == ["a,b", "-"]
+    assert not os.path.exists(os.path.dirname(wrapper))
 
 
 def test_without_an_etcdctl_there_is_no_wrapper(tmp_path, monkeypatch) -> None:
