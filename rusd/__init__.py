@@ -13,9 +13,11 @@ import sys
 
 # In rusd's own commands, Ctrl-C during the imports ends the process at once, without a traceback.  This comes
 # first, because main() runs only after more imports.  Other programs that import rusd keep their handler.
-if "".join((sys.orig_argv[-len(sys.argv) :] if sys.argv[:1] == ["-m"] else sys.argv)[:1]).rpartition("/")[
-    2
-] in ("rusd", "rusdutl", "rusd.rusdutl", "etcd", "etcdutl"):
+if (
+    # The name of the program, or with `python -m` that of the module.
+    "".join((sys.orig_argv[-len(sys.argv) :] if sys.argv[:1] == ["-m"] else sys.argv)[:1]).rpartition("/")[2]
+    in ("rusd", "rusdutl", "rusd.rusdutl", "etcd", "etcdutl")
+):
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     from rusd.isolation import isolate
