@@ -12,7 +12,6 @@ import math
 import os
 import random
 import re
-import shlex
 import shutil
 import signal
 import sys
@@ -28,6 +27,7 @@ import trio
 
 from rusd.base.arguments import Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
+from rusd.base.quoting import shell_line
 from rusd.testing.variables import add_address_flags
 
 from . import history
@@ -648,7 +648,7 @@ def replay_command(given: Sequence[str], seed: int) -> str:
     words = ["rusd", "chaos", *given]
     if not any(word == "--seed" or word.startswith("--seed=") for word in given):
         words.append(f"--seed={seed}")
-    return shlex.join(words)
+    return shell_line(words)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
@@ -20,8 +21,12 @@ def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str 
     ``error`` says why the run has no verdict.  Raises :class:`OSError`.
     """
     suite = Element("testsuite", name=_NAME, time=f"{sum(one.seconds for one in results):.3f}")
+    uses: Counter[str] = Counter()
 
     def add(name: str, seconds: float, tag: str, text: str) -> Element:
+        uses[name] += 1
+        if uses[name] > 1:  # as for scenarios from two files; GitLab would ignore this test
+            name = f"{name} ({uses[name]})"
         case = SubElement(suite, "testcase", classname=_NAME, name=printable(name), time=f"{seconds:.3f}")
         lines = [printable(line) for line in text.split("\n")]  # XML can't have control characters
         content = SubElement(case, tag, {} if tag == _TAGS[HELD] else {"message": lines[0]})

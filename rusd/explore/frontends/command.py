@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import shlex
 import signal
 import sys
 import tempfile
@@ -17,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from rusd.base.quoting import shell_line
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import FOLDER, Memory
@@ -185,4 +185,4 @@ def _replay_command(arguments: Sequence[str], token: str) -> str:
         if argument.partition("=")[0] not in _NOT_REPLAYED
         and (before not in _NOT_REPLAYED or argument.startswith("-"))
     ]
-    return shlex.join(["rusd", "explore", *kept, "--replay", token])
+    return shell_line(["rusd", "explore", *kept, "--replay", token])

@@ -8,13 +8,13 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import shlex
 import warnings
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from rusd.base.quoting import shell_line
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.report import write_report
@@ -135,7 +135,7 @@ class PytestRuns:
     def _command(self, token: str) -> str:
         path = os.path.relpath(self._item.path, self._config.invocation_params.dir)
         _, separator, name = self._item.nodeid.partition("::")
-        return shlex.join(["pytest", path + separator + name, f"--etcd-replay={token}"])
+        return shell_line(["pytest", path + separator + name, f"--etcd-replay={token}"])
 
     def _report(self, result: Result) -> str:
         """Write the page if it is wanted, and return a line about it."""

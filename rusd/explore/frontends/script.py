@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-import shlex
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -15,6 +14,7 @@ from typing import Any
 import attrs
 import trio
 
+from rusd.base.quoting import shell_line
 from rusd.explore.findings.exploration import Exploration, Play
 from rusd.explore.findings.memory import FOLDER, Memory
 from rusd.explore.findings.report import write_report
@@ -55,7 +55,7 @@ def run_test(
     """
     token = replay or os.environ.get("RUSD_REPLAY")
     name = f"{getattr(test, '__module__', '')}.{getattr(test, '__qualname__', '')}"
-    script = shlex.join([os.path.basename(sys.executable), *sys.orig_argv[1:]])
+    script = shell_line([os.path.basename(sys.executable), *sys.orig_argv[1:]])
     with Progress(sys.stderr) as progress:
         exploration = Exploration(
             Memory(Path(FOLDER) if remember else None, f"{sys.argv[0]} {name}"),

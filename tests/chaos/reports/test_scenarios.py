@@ -60,3 +60,9 @@ def test_junit_has_a_test_for_each_result_and_is_always_xml(tmp_path: Path) -> N
     (suite,) = ElementTree.parse(tmp_path / "result.xml").getroot()
     assert [suite.get(name) for name in ("tests", "failures", "skipped", "errors")] == ["5", "1", "2", "1"]
     assert f"{tmp_path}/scenarios/bad/report.html" in suite.findtext("testcase[@name='bad']/failure", "")
+
+
+def test_junit_gives_each_test_a_name_of_its_own(tmp_path: Path) -> None:
+    write_junit(tmp_path / "result.xml", [GOOD, BAD, GOOD], tmp_path)
+    cases = ElementTree.parse(tmp_path / "result.xml").iter("testcase")
+    assert [case.get("name") for case in cases] == ["good", "bad", "good (2)"]

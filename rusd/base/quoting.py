@@ -1,0 +1,25 @@
+"""Commands that a user can copy into a shell."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterable
+
+_ESCAPES = {"\\": r"\\", "'": r"\'", "\n": r"\n", "\t": r"\t", "!": r"\041"}
+
+
+def shell_line(words: Iterable[str]) -> str:
+    """Return ``words`` as one line of printable characters, from which a shell gets the same words.
+
+    A tab or a no-break space would not survive a terminal or a report, so such a word is written as ``$'…'``.
+    """
+    return " ".join(
+        shlex.quote(word) if word.isprintable() else f"$'{''.join(map(_escaped, word))}'" for word in words
+    )
+
+
+def _escaped(character: str) -> str:
+    if character in _ESCAPES or character.isprintable():
+        return _ESCAPES.get(character, character)
+    return "".join(f"\\{byte:03o}" for byte in os.fsencode(character))
