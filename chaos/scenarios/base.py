@@ -1,30 +1,19 @@
-"""What a scenario is, and how it says that it can't be played."""
+"""What a scenario is."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING
 
 import attrs
 
 from ..faults import FAULTS
+from .limits import PATIENT_FLAGS, LeftOut, NotReached, require_flags
+from .scene import Scene
 
-if TYPE_CHECKING:
-    from .scene import Scene
+__all__ = ["PATIENT_FLAGS", "LeftOut", "NotReached", "Scenario", "ScenarioError", "require_flags", "scenario"]
 
-PATIENT_FLAGS = ("--election-timeout=20000", "--initial-election-tick-advance=false")
-"""The flags of a *patient* member.  It doesn't run for leader, and as a leader it doesn't step down."""
-
-Play = Callable[["Scene"], Awaitable[None]]
-
-
-class NotReached(Exception):  # noqa: N818 - an outcome's name
-    """The scenario could not bring about its situation.  The text completes "not reached, because"."""
-
-
-class LeftOut(Exception):  # noqa: N818 - an outcome's name
-    """The scenario can't work with this server, system or command line.  The text says why."""
+Play = Callable[[Scene], Awaitable[None]]
 
 
 class ScenarioError(Exception):
@@ -97,12 +86,3 @@ def scenario(
         return Scenario(name, title, play, members, tuple(patient), tuple(needs), tuple(flags), readers)
 
     return make
-
-
-def require_flags(needed: Sequence[str], given: Sequence[str]) -> None:
-    """Raise :class:`LeftOut` if the user has ``given`` one of the flags ``needed`` with another value."""
-    values = {name.lstrip("-"): value for name, _, value in (flag.partition("=") for flag in given)}
-    for flag in needed:
-        name, _, value = flag.partition("=")
-        if values.get(name.lstrip("-"), value) != value:
-            raise LeftOut(f"it needs {flag}, and --flag gives another value")

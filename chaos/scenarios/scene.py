@@ -30,7 +30,7 @@ from ..history import IMPOSSIBLE, Fault, Status
 from ..members.server import is_rusd
 from ..model import Answer, Compact, Grant, OldRange, Put, Range, Request, prefix_end
 from ..words import counted
-from .base import PATIENT_FLAGS, LeftOut, NotReached, require_flags
+from .limits import PATIENT_FLAGS, LeftOut, NotReached, require_flags
 from .wires import Wires
 
 PREFIX = "key/"
@@ -77,6 +77,8 @@ class Scene:
         """Members that need not answer in the end: if they were removed, or because a fault was cut off."""
         self.hits: dict[str, int] = {}
         """How often the situation was reached, by the noun that counts it."""
+        self.cleanups: list[Callable[[], Awaitable[object]]] = []
+        """These undo what would hinder the last checks, such as an alarm.  They run after the faults."""
         self._stage = stage
         self._cluster = stage.cluster
         self._nursery = nursery
@@ -335,8 +337,8 @@ class Scene:
         with self.within(f"n{member} did not start"):
             while True:
                 with contextlib.suppress(OSError):
-                    stream = await trio.open_tcp_stream("127.0.0.1", self._cluster.members[member].peer_port)
-                    return await stream.aclose()
+                    port = self._cluster.members[member].peer_port
+                    return (await self._stage.environment.transport.connect("127.0.0.1", port)).close()
                 await trio.sleep(POLL_SECONDS)
 
     def pause(self, member: int) -> None:
@@ -453,6 +455,14 @@ class Scene:
         }
         for ending, member in list(self._faults):
             endings[ending](member)
+
+    async def clean_up(self) -> None:
+        """Call each of ``cleanups`` until it succeeds."""
+        while self.cleanups:
+            with contextlib.suppress(NotReached):
+                await self.cleanups[-1]()
+                self.cleanups.pop()
+            await trio.sleep(ASK_SECONDS)
 
     def describe_hits(self) -> str:
         """Return how often the situation was reached, such as "3 times"."""
