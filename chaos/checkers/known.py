@@ -1,0 +1,72 @@
+"""Recognise the known bugs of etcd 3.7.4 among the violations of a run.
+
+A bug is recognised by its signs in the history, and not by the scenario.  So another failure in the same
+scenario stays unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ..history import Fault, History, Operation, Run
+from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Txn
+from .log import Log
+from .verdict import Violation
+
+ETCD = "etcd 3.7.4"
+LOST_PLACE = "LOST_PLACE"
+STALE_COMPARISON = "STALE_COMPARISON"
+OLD_TIMERS = "OLD_TIMERS"
+BUGS = (LOST_PLACE, STALE_COMPARISON, OLD_TIMERS)
+"""``docs/chaos/scenarios.md`` explains them."""
+WAKING_SECONDS = 5.0
+"""How long after its standstill the revocations of an old leader may arrive."""
+
+
+def recognise(history: History, log: Log, violations: Sequence[Violation]) -> dict[Violation, str]:
+    """Return the name of the bug for each violation that is a known one.  rusd has none of them."""
+    if not violations or any(run.is_rusd for run in history.of(Run)):
+        return {}
+    operations = {one.id: one for one in history.operations}
+    standstills = [one for one in history.of(Fault) if one.name in ("pause", "slow-disk")]
+    found = {}
+    for violation in violations:
+        match violation.rule, [operations[number] for number in violation.operations]:
+            case "linearizability", [Operation(request=Txn(success=(), failure=())), _]:
+                found[violation] = STALE_COMPARISON
+            case "lock", [Operation(request=Lock()) as one] if _has_lost_place(one, log):
+                found[violation] = LOST_PLACE
+            case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease)) as one]:
+                at = _end_of(lease, log)
+                if one.invoked <= at and any(0 <= at - each.ended < WAKING_SECONDS for each in standstills):
+                    found[violation] = OLD_TIMERS
+    return found
+
+
+def remark(bug: str) -> str:
+    """Return the line that follows a violation on etcd.  ``bug`` is empty for an unknown one."""
+    return f"a known bug of {ETCD}, which --allow {bug} accepts" if bug else f"not a known bug of {ETCD}"
+
+
+def _has_lost_place(one: Operation, log: Log) -> bool:
+    """Return whether the key of a call was deleted while it waited, in a way that etcd overlooks."""
+    assert one.answer is not None
+    kinds = [
+        event.kind
+        for revision, events in sorted(log.changes.items())
+        for event in events
+        if event.kv.key == one.answer.key and log.seen[revision] >= one.invoked
+    ]
+    return kinds[:3] == [PUT, DELETE, PUT]
+
+
+def _end_of(lease: int, log: Log) -> float:
+    """Return when a key of ``lease`` was last seen to be deleted, or 0."""
+    leases: dict[str, int] = {}
+    at = 0.0
+    for revision, events in sorted(log.changes.items()):
+        for event in events:
+            if event.kind == DELETE and leases.get(event.kv.key) == lease:
+                at = log.seen[revision]
+            leases[event.kv.key] = event.kv.lease
+    return at
