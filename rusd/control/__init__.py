@@ -15,6 +15,7 @@ handlers     the way of a unary call through its faults
 streams      the same for streams, and the events of watches
 timeline     the record of calls, events, leases and actions, with its ``entries``
 describing   that record as text and as JSON, with ``values``
+kubernetes   the objects of Kubernetes in keys and values
 errors       etcd's errors by their text
 methods      etcd's methods by their names
 clock        a clock for leases that can be moved

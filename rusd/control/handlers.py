@@ -134,6 +134,8 @@ class Unary:
             effect = await held.wait_turn(planned)
             with held.scope:
                 answer = await self._carry_out(held.entry, effect, detached(call), request)
+                if effect.answer_after is not None:
+                    await effect.answer_after.wait()
                 if not effect.unanswered:
                     held.answer.settle(answer)
         except StatusError as error:

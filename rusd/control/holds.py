@@ -33,7 +33,8 @@ class Effect:
     """What one call meets, in this order: a hold, a delay, and an error or the loss of its answer.
 
     With ``applied``, the call fails only after it was carried out.  With ``revision``, a read is answered as
-    it would have been at that revision.
+    it would have been at that revision.  With ``answer_after``, a held call is carried out at once, and its
+    answer waits for that event.
     """
 
     held: HeldCall | None = None
@@ -42,6 +43,7 @@ class Effect:
     applied: bool = False
     unanswered: bool = False
     revision: int = 0
+    answer_after: trio.Event | None = None
 
 
 class HeldCall:
@@ -70,6 +72,7 @@ class HeldCall:
         applied: bool = False,
         revision: int = 0,
         after: HeldCall | None = None,
+        answer_after: trio.Event | None = None,
     ) -> None:
         """Let the call go on, but not before ``after`` has settled.  See :class:`Effect` for the rest."""
         if applied and self.is_stream:
@@ -82,7 +85,8 @@ class HeldCall:
             self.entry.faults.append(describe_failure(error, applied))
         if revision:
             self.entry.faults.append(f"stale, as at revision {revision}")
-        self._fate, self._after = Effect(error=error, applied=applied, revision=revision), after
+        self._fate = Effect(error=error, applied=applied, revision=revision, answer_after=answer_after)
+        self._after = after
         self._released.set()
         self._on_free(self)
 
