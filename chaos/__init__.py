@@ -5,6 +5,8 @@ because it uses only processes, ports and etcd's API.
 
 Start reading with ``runs/run``.  Each row imports only from the rows under it:
 
+``command/``
+    The flags of the command line, and its signals.
 ``reports/``
     The HTML page with the result, the film, and JUnit XML.
 ``runs/``

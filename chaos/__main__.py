@@ -11,27 +11,23 @@ import argparse
 import math
 import os
 import random
-import re
 import shutil
-import signal
 import sys
 import tempfile
 import traceback
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import attrs
 import trio
 
-from rusd.base.arguments import Parser, offer, seconds
-from rusd.base.guessing import did_you_mean
-from rusd.base.quoting import shell_line
-from rusd.testing.variables import add_address_flags
+from rusd.base.arguments import Parser
 
 from . import history
 from .checkers.judge import Verdict, judge
+from .command.flags import choose, choose_scenarios, make_parser, replay_command, without
+from .command.signals import interruptions, until_interrupted
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
 from .faults.schedule import format_selection, parse_selection
@@ -41,10 +37,9 @@ from .reports.results import REPORT, as_played, indented, tell_findings, tell_pl
 from .runs.aiming import Aiming
 from .runs.progress import Progress
 from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, run
-from .runs.shrink import MOST_RUNS, Failure, Search, Trial, find_failure
+from .runs.shrink import Failure, Search, Trial, find_failure
 from .scenarios import SCENARIOS, Scenario
 from .scenarios.base import ScenarioError
-from .scenarios.files import load
 from .words import counted, listed
 from .workloads import WORKLOADS
 
@@ -54,19 +49,6 @@ TRIAL, SMALLEST = "trial", "smallest"
 COMMAND_SECONDS = 600.0
 _NOT_REPEATED = ("--shrink", "--only", "--duration", "--scenarios", "--junit")
 """The options that a command loses if it repeats only a part of a test."""
-_T = TypeVar("_T")
-
-EPILOG = """\
-Examples:
-  rusd chaos                                      test rusd: scenarios, then random faults
-  rusd chaos --duration 30s                       play only random faults
-  rusd chaos --scenarios deposed-leader           play one scenario
-  rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
-  rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
-  rusd chaos --command ./my-tests.sh              test your own program
-
-The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
-nothing was tested."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -79,133 +61,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if given[0] != options.subcommand:
         parser.error(f"{given[0]} is for a run, and has no effect on check")
     return _check(options.file)
-
-
-def make_parser() -> Parser:
-    """Return the parser of the command line."""
-    parser = Parser(
-        prog="rusd chaos",
-        usage="%(prog)s [options]\n       %(prog)s check FILE",
-        description="Start a cluster, send it requests, break it, and check its answers.",
-        epilog=EPILOG,
-        allow_abbrev=True,
-    )
-    commands = parser.add_subparsers(title="commands", prog=parser.prog, dest="subcommand", metavar="COMMAND")
-    check = commands.add_parser(
-        "check",
-        help="check the history of an earlier run again",
-        description="Check the history of an earlier run again, and write a new report next to it.",
-        allow_abbrev=True,
-    )
-    check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
-    _add_cluster_flags(parser)
-    _add_fault_flags(parser)
-
-    requests = parser.add_argument_group("the requests")
-    add = requests.add_argument
-    workloads = add(
-        "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
-    )
-    offer(workloads, lambda: ["all", "none", *WORKLOADS])
-    add("--rate", metavar="N", type=float, default=60.0, help="send about N requests a second (default: 60)")
-    add(
-        "--command",
-        metavar="COMMAND",
-        help="run this shell command in place of the workloads; it must succeed within --duration",
-    )
-    add(
-        "--serve-clients",
-        action="store_true",
-        help="run no workloads, and print the addresses of the cluster so that you can connect your program",
-    )
-    add_address_flags(requests)
-
-    add = parser.add_argument_group("the result").add_argument
-    add(
-        "--report",
-        metavar="FOLDER",
-        type=Path,
-        help="where to write the report, the history and the logs; a folder that is not empty gets a new"
-        " subfolder (default: a temporary folder)",
-    )
-    add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
-    add(
-        "--shrink",
-        nargs="?",
-        type=int,
-        const=MOST_RUNS,
-        metavar="RUNS",
-        help="after a failure, look for the smallest set of faults that still fails, in at most RUNS more"
-        f" runs (default: {MOST_RUNS})",
-    )
-    add(
-        "--stale-reads",
-        action="store_true",
-        help="see the checks find an error: a proxy returns outdated values, so the result must be FAIL",
-    )
-    return parser
-
-
-def _add_cluster_flags(parser: Parser) -> None:
-    group = parser.add_argument_group("the cluster")
-    add = group.add_argument
-    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
-    program = group.add_mutually_exclusive_group().add_argument
-    program("--etcd-binary", metavar="PATH", help="test this etcd program in place of rusd")
-    program("--e", dest="etcd_binary", help=argparse.SUPPRESS)  # this abbreviation is older than --env
-    server = program(
-        "--server",
-        metavar="NAME",
-        help="rusd (the default) or etcd, which comes from ETCD_BIN, a build in a checkout, or PATH",
-    )
-    offer(server, lambda: ["rusd", "etcd"])
-    add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
-    add("--auth", action="store_true", help="enable access control; each workload has a user with few rights")
-    add(
-        "--flag",
-        action="append",
-        default=[],
-        help="give every member this flag, as in --flag=--snapshot-count=100; can be repeated",
-    )
-
-
-def _add_fault_flags(parser: Parser) -> None:
-    add = parser.add_argument_group("the faults").add_argument
-    scenarios = add(
-        "--scenarios",
-        metavar="NAMES",
-        help="play these scenarios, written like --faults, or those in your FILE.py; random faults then"
-        " follow only with --faults or --duration (default: all, or none with --faults, --only, --duration,"
-        " --command or --serve-clients)",
-    )
-    offer(scenarios, lambda: ["all", "none", *SCENARIOS])
-    add(
-        "--duration",
-        metavar="TIME",
-        type=seconds,
-        help="how long the random faults go on, such as 30, 30s or 5m (default: 60s, or at most 10m with"
-        " --command)",
-    )
-    faults = add(
-        "--faults",
-        metavar="NAMES",
-        help="names with commas between them, or all, or none; all,-kill is all except kill (default: all)",
-    )
-    offer(faults, lambda: ["all", "none", *FAULTS])
-    add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
-    add(
-        "--seed",
-        metavar="N",
-        type=int,
-        help="the same seed gives the same faults and requests again (default: a random one)",
-    )
-    add("--show-schedule", action="store_true", help="print a numbered list of the faults, and run nothing")
-    add(
-        "--only",
-        metavar="NUMBERS",
-        help="play only these faults of --show-schedule, or none; 3,7@2.5 plays fault 3 as planned, and"
-        " fault 7 after 2.5 seconds",
-    )
 
 
 def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> int:
@@ -266,7 +121,7 @@ def _start(
         progress.say(line)
     test = _Test(attrs.evolve(settings, folder=folder), given, progress)
     try:
-        with _terminate_as_interrupt():
+        with interruptions():
             status = test.play(scenarios, options.shrink)
             if options.junit is not None:
                 write_junit(options.junit, test.results, folder, test.untested)
@@ -274,11 +129,14 @@ def _start(
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs of this tool.  They must not lead to exit status 1, which means that the
         # cluster has broken a promise.
-        _give_up(_reason(error, progress), options.junit, progress, test.results, folder)
-        if test.has_failed and isinstance(error, Exception):  # not if it was interrupted
-            progress.say("FAIL: before that, a violation was found")
-            return BROKEN
-        return NOTHING
+        reason = _reason(error, progress)
+        if not test.has_failed:
+            return _give_up(reason, options.junit, progress, test.results, folder)
+        if options.junit is not None:
+            with suppress(OSError):
+                write_junit(options.junit, test.results, folder, reason)
+        progress.say(f"FAIL: a violation was found, and then the run ended early: {indented(reason)}")
+        return BROKEN
     finally:
         if options.report is None and not test.has_failed and not (folder / REPORT).exists():
             shutil.rmtree(folder, ignore_errors=True)
@@ -306,21 +164,6 @@ def _parts(options: argparse.Namespace) -> tuple[list[Scenario], bool]:
         return [] if wants_faults else list(SCENARIOS.values()), True
     scenarios = choose_scenarios(options.scenarios)
     return scenarios, wants_faults or not scenarios
-
-
-def choose_scenarios(text: str) -> list[Scenario]:
-    """Return the scenarios that ``text`` selects.  It is as for :func:`choose`, and may have files.
-
-    Raises :class:`ValueError` and :class:`ScenarioError`.
-    """
-    names, own = [], []
-    for word in (part.strip() for part in text.split(",")):
-        if found := re.fullmatch(r"(.+\.py)(?::(.+))?", word):
-            known = load(found[1])
-            own += [known[name] for name in choose(found[2] or "all", known, "scenario")]
-        else:
-            names.append(word)
-    return [*(SCENARIOS[name] for name in choose(",".join(names), SCENARIOS, "scenario")), *own]
 
 
 def _settings(options: argparse.Namespace, command: str) -> Settings:
@@ -424,11 +267,17 @@ class _Test:
         later: list[history.Record] = []
         if scenarios:
             aiming = Aiming(settings, self._command_of, self._keep, self._tell)
-            later += trio.run(_until_terminated, aiming.play, scenarios, progress)
+            later += trio.run(until_interrupted, aiming.play, scenarios, progress)
         if settings.duration:
-            happened, verdict = _play(settings, progress)
-            write_pages(happened, verdict, settings.folder)
+            try:
+                happened, verdict = _play(settings, progress)
+            except KeyboardInterrupt:
+                happened, shrink_runs = _interrupted_history(settings.folder), None
+                verdict = judge(happened)
+                if not verdict.violations:
+                    raise
             self.results.append(as_played(verdict))
+            write_pages(happened, verdict, settings.folder)
             if scenarios:
                 tell_played(attrs.evolve(self.results[-1], report=""), settings.folder, progress)
             tell_findings(happened, verdict, progress)
@@ -457,7 +306,7 @@ class _Test:
 
     def _command_of(self, scenario: Scenario) -> str:
         others = ("--faults", "--command", "--serve-clients", "--port", "--env", "--workloads", "--report")
-        kept = _without(self._given, *_NOT_REPEATED, *others)
+        kept = without(self._given, *_NOT_REPEATED, *others)
         return replay_command([*kept, f"--scenarios={scenario.selector}"], self._settings.seed)
 
     def _keep(self, happened: history.History, verdict: Verdict, settings: Settings) -> str:
@@ -476,25 +325,25 @@ def _status(verdict: Verdict) -> int:
 
 def _play(settings: Settings, progress: Progress) -> tuple[history.History, Verdict]:
     """Run the test and check it."""
-    happened = trio.run(_until_terminated, run, settings, progress)
+    happened = trio.run(until_interrupted, run, settings, progress)
     progress.begin("checking")
     verdict = judge(happened)
     _tidy(verdict, settings.folder)
     return happened, verdict
 
 
+def _interrupted_history(folder: Path) -> history.History:
+    """Mark the history in ``folder`` as interrupted, and return it."""
+    with (folder / HISTORY).open("a+") as file:
+        file.write(history.to_line(history.Unfinished(history.INTERRUPTED)))
+        file.seek(0)
+        return history.read(file)
+
+
 def _tidy(verdict: Verdict, folder: Path) -> None:
     if not verdict.violations:
         for data in folder.glob(f"{MEMBERS}/*/data"):
             shutil.rmtree(data, ignore_errors=True)  # keep the logs; the data only helps after a failure
-
-
-def _without(given: Sequence[str], *options: str) -> list[str]:
-    """Return the command line ``given`` without these options and their values."""
-    dropped = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    for option in options:
-        dropped.add_argument(option, nargs="?")
-    return dropped.parse_known_args(make_parser().with_usual_names(given))[1]
 
 
 class _Shrinking:
@@ -556,29 +405,9 @@ class _Shrinking:
         self._folder.rename(self._settings.folder / SMALLEST)
 
     def _command(self, trial: Trial) -> str:
-        kept = _without(self._given, *_NOT_REPEATED)
+        kept = without(self._given, *_NOT_REPEATED)
         words = [*kept, f"--duration={trial.duration:g}", f"--only={format_selection(trial.only)}"]
         return replay_command(words, self._settings.seed)
-
-
-@contextmanager
-def _terminate_as_interrupt(handler: Callable[..., object] = signal.default_int_handler) -> Iterator[None]:
-    """Let SIGTERM and SIGHUP end the block as Ctrl-C does, so that no process and no data is left."""
-    is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
-    numbers = [signal.SIGTERM] if is_under_nohup else [signal.SIGTERM, signal.SIGHUP]
-    before = {number: signal.signal(number, handler) for number in numbers}
-    try:
-        yield
-    finally:
-        for number, former in before.items():
-            signal.signal(number, former)
-
-
-async def _until_terminated(work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
-    token = trio.lowlevel.current_trio_token()
-    with trio.CancelScope() as scope, _terminate_as_interrupt(lambda *_: token.run_sync_soon(scope.cancel)):
-        return await work(*arguments)
-    raise KeyboardInterrupt
 
 
 def _reason(error: BaseException, progress: Progress) -> str:
@@ -605,31 +434,6 @@ def _check(file: Path) -> int:
     return _status(verdict)
 
 
-def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
-    """Return the names from ``known`` that ``text`` selects.
-
-    ``text`` is a comma-separated list of names, ``all``, ``none`` and ``-name``, which
-    removes a name.
-
-    Raises :class:`ValueError` if a name is not in ``known``.
-    """
-    chosen: list[str] = []
-    for word in (part.strip() for part in text.split(",")):
-        name = word.removeprefix("-")
-        if word == "all":
-            chosen += [one for one in known if one not in chosen]
-        elif word in ("none", ""):
-            continue
-        elif name not in known:
-            guess = did_you_mean(name, [*known, "all", "none"])
-            raise ValueError(f"there is no {kind} {name!r}; choose from {', '.join(known)}{guess}")
-        elif word.startswith("-"):
-            chosen = [one for one in chosen if one != name]
-        elif name not in chosen:
-            chosen.append(name)
-    return chosen
-
-
 def _list(progress: Progress) -> int:
     progress.say("scenarios:")
     for scenario in SCENARIOS.values():
@@ -641,14 +445,6 @@ def _list(progress: Progress) -> int:
     for workload in WORKLOADS.values():
         progress.say(f"  {workload.name:12} {workload.summary}")
     return PASSED
-
-
-def replay_command(given: Sequence[str], seed: int) -> str:
-    """Return the command line that repeats this run."""
-    words = ["rusd", "chaos", *given]
-    if not any(word == "--seed" or word.startswith("--seed=") for word in given):
-        words.append(f"--seed={seed}")
-    return shell_line(words)
 
 
 if __name__ == "__main__":

@@ -34,6 +34,9 @@ COMMAND = "command"
 """The rule that the command of the user must succeed."""
 EXIT = "exit"
 """The rule that no member exits without a fault."""
+RECOVERY = "recovery"
+"""The rule that every member answers again after the faults."""
+INTERRUPTED = "the run was interrupted"
 HELD, VIOLATED, NOT_REACHED, LEFT_OUT = "held", "violated", "not reached", "left out"
 MARKS = {HELD: "✓", VIOLATED: "✗", NOT_REACHED: "?", LEFT_OUT: "-"}
 """The outcomes of a scenario, and their signs."""
@@ -209,7 +212,7 @@ class Trouble:
     at: float
     text: str
     fatal: bool = False
-    rule: str = "recovery"
+    rule: str = RECOVERY
 
 
 @attrs.frozen
@@ -219,6 +222,13 @@ class End:
     at: float
     revision: int
     watchers: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Unfinished:
+    """The run ended early, for a ``reason`` that is no violation.  Watchers may lack the last events."""
+
+    reason: str
 
 
 @attrs.frozen
@@ -349,6 +359,7 @@ Record = (
     | Hash
     | Trouble
     | End
+    | Unfinished
     | Load
     | Call
     | Traffic
@@ -379,6 +390,12 @@ class History:
     def faults(self) -> list[Fault]:
         """The faults that have happened, in the order in which they began."""
         return sorted((one for one in self.of(Fault) if one.happened), key=lambda one: one.begun)
+
+    def was_starved(self, begun: float, ended: float) -> bool:
+        """Return whether this tool could not run for most of this period."""
+        stalls = (one for one in self.of(Fault) if one.name == STALL)
+        lost = sum(max(0.0, min(one.ended, ended) - max(one.begun, begun)) for one in stalls)
+        return lost > (ended - begun) / 2
 
     @property
     def has_application(self) -> bool:

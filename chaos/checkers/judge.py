@@ -7,11 +7,30 @@ from collections import Counter
 
 import attrs
 
-from ..history import HELD, IMPOSSIBLE, MARKS, VIOLATED, Aim, End, Fault, History, Load, Played, Run, Trouble
+from ..history import (
+    HELD,
+    IMPOSSIBLE,
+    MARKS,
+    RECOVERY,
+    VIOLATED,
+    Aim,
+    End,
+    Fault,
+    History,
+    Load,
+    Played,
+    Run,
+    Trouble,
+    Unfinished,
+)
 from ..words import alike, counted
 from . import access, durability, election, hashes, lease, linearize, lock, log, past, replay, totals, watch
 from .usage import Usage, describe_outcomes, why_untested
 from .verdict import Violation
+
+LAST_WAIT_SECONDS = 30.0
+"""At its end, a run waits at least so long before it blames a member."""
+STARVED = "the tool itself got too little CPU time, so it could not see whether the cluster recovers"
 
 
 @attrs.frozen
@@ -128,22 +147,44 @@ def has_failed(history: History) -> bool:
     return bool(is_fatal or whole.violations or durability.check(history, whole) or election.check(history))
 
 
-def judge(history: History) -> Verdict:
-    """Run all checks."""
-    runs = history.of(Run)
-    whole = log.build(history)
+def _check(history: History, whole: log.Log) -> list[Violation]:
+    """Return the violations.  If the log is not complete, return those that more events could not undo."""
     violations = list(whole.violations)
     if not history.has_application:
         violations += _check_requests(history, whole)
     violations += watch.check(history, whole)
+    if not whole.is_complete:
+        violations = [one for one in violations if one.at is not None and one.at < math.inf]
     violations += hashes.check(history)
     violations += election.check(history)
+    violations += [Violation(one.rule, one.text, one.at) for one in history.of(Trouble) if one.fatal]
+    return violations
+
+
+def _without_starved_end(history: History) -> History | None:
+    """Return the history as an unfinished one, if the tool could hardly run while it waited for the end."""
+    deadlines: list[End | Trouble] = [
+        *history.of(End),
+        *(one for one in history.of(Trouble) if one.fatal and one.rule == RECOVERY),
+    ]
+    if not any(history.was_starved(one.at - LAST_WAIT_SECONDS, one.at) for one in deadlines):
+        return None
+    return History([*(one for one in history.records if one not in deadlines), Unfinished(STARVED)])
+
+
+def judge(history: History) -> Verdict:
+    """Run all checks."""
+    runs = history.of(Run)
+    whole = log.build(history)
+    violations = _check(history, whole)
+    if violations and (starved := _without_starved_end(history)):
+        return judge(starved)
     troubles = history.of(Trouble)
-    violations += [Violation(trouble.rule, trouble.text, trouble.at) for trouble in troubles if trouble.fatal]
+    unfinished = next((one.reason for one in history.of(Unfinished)), "")
     scenarios = tuple(history.of(Played))
     is_summary = bool(scenarios) and not any(run.duration for run in runs)
-    if not is_summary and not history.of(End) and not any(trouble.fatal for trouble in troubles):
-        violations.append(Violation("recovery", "the run was interrupted, so its history is incomplete"))
+    if not (is_summary or unfinished or history.of(End) or any(trouble.fatal for trouble in troubles)):
+        violations.append(Violation(RECOVERY, "the run was interrupted, so its history is incomplete"))
     played = [fault for fault in history.of(Fault) if fault.number]
     impossible = [f"{one.name} was {one.detail}" for one in played if one.detail.startswith(IMPOSSIBLE)]
     untested = "none of the faults was possible" if impossible and len(impossible) == len(played) else ""
@@ -164,7 +205,7 @@ def judge(history: History) -> Verdict:
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
-        untested="" if violations else why_untested(history) or untested,
+        untested="" if violations else unfinished or why_untested(history) or untested,
         refusals=_once_each(impossible),
         scenarios=scenarios,
         reached="".join(aim.reached for aim in history.of(Aim)),

@@ -25,6 +25,7 @@ LATE_SECONDS = 10.0
 """How long after its time to live a lease may end, if there are no faults."""
 TAKEOVER_SECONDS = 2.0
 """How long an old leader may still renew leases, while the timers of a new leader are already running."""
+_TOO_LATE = "A lease did not end in time"
 
 
 @attrs.define
@@ -96,7 +97,7 @@ def _check_overdue(history: History, leases: Mapping[int, _Lease]) -> list[Viola
                     f"lease {key.lease:x} has a TTL of {ttl} s, but its key {key.key} still existed after"
                     f" {calm:.1f} s without a renewal, a fault or an election"
                 )
-                found[key.lease] = Violation("lease", text, one.returned, (one.id,))
+                found[key.lease] = Violation("lease", text, one.returned, (one.id,), _TOO_LATE)
     return list(found.values())
 
 
@@ -129,6 +130,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
             f"lease {lease:x} ended at revision {revision}, but was renewed for {_ttl(one)} s after that",
             one.returned,
             (one.id,),
+            "A lease was renewed after its end",
         )
         for one in asked.renewals
         if one.invoked > at and _earliest_end(one, one.invoked, skews) - _ttl(one) > at
@@ -142,9 +144,10 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
             Violation(
                 "lease",
                 f"lease {lease:x} ended at revision {revision}, at least {left:.2f} s before the end of its"
-                f" {_ttl(last)} s",
+                f" {_ttl(last)} s to live",
                 settled([last, *asked.refused], at),
                 (last.id,),
+                "A lease ended too early",
             )
         )
     return violations
@@ -166,9 +169,10 @@ def _check_late(
     latest = asked.doubtful + ttl + LATE_SECONDS + _drift(skews, asked.doubtful, at, is_slow=True)
     if at <= latest or _disturbed(faults, statuses, asked.doubtful, at):
         return []
-    return [
-        Violation("lease", f"lease {lease:x} lived {at - asked.doubtful:.1f} s after its last renewal", at)
-    ]
+    text = (
+        f"lease {lease:x} has a TTL of {ttl} s, but lived {at - asked.doubtful:.1f} s after its last renewal"
+    )
+    return [Violation("lease", text, at, (asked.renewals[-1].id,), _TOO_LATE)]
 
 
 def _disturbed(faults: Sequence[Fault], statuses: Sequence[Status], begin: float, end: float) -> bool:

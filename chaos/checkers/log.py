@@ -7,6 +7,7 @@ request has caused it.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Iterator
 from functools import cached_property
@@ -14,7 +15,7 @@ from itertools import accumulate
 
 import attrs
 
-from ..history import Delivery, End, History, Watch
+from ..history import Delivery, End, History, Unfinished, Watch
 from ..model import WHOLE, Event
 from .verdict import Violation
 
@@ -24,13 +25,18 @@ class Log:
     """All changes.
 
     ``changes`` maps each revision to its events, and ``seen`` to the time when the first
-    watcher received them.  ``ended`` is the time after which no more could arrive.
+    watcher received them.  ``ended`` is the time after which no more could arrive.  It is infinite
+    if later changes are unknown, and then so is the time of each proof that needs them.
     """
 
     changes: dict[int, tuple[Event, ...]] = attrs.Factory(dict)
     seen: dict[int, float] = attrs.Factory(dict)
     violations: list[Violation] = attrs.Factory(list)
     ended: float = 0.0
+
+    @property
+    def is_complete(self) -> bool:
+        return self.ended < math.inf
 
     @property
     def last(self) -> int:
@@ -68,7 +74,7 @@ def build(history: History) -> Log:
         if watch.key == watch.end == WHOLE and not watch.drop
     }
     ends = [end.at for end in history.of(End)] or [one.returned or one.invoked for one in history.operations]
-    log = Log(ended=max(ends, default=0.0))
+    log = Log(ended=math.inf if history.of(Unfinished) else max(ends, default=0.0))
     tellers: dict[int, Watch] = {}
     for delivery in history.of(Delivery):
         watch = whole.get((delivery.watcher, delivery.session))

@@ -15,13 +15,15 @@ class Violation:
 
     ``rule`` is the name of the check.  ``operations`` are the ids of the requests that show the problem.
     ``at`` is the time in seconds at which it became provable: that of the latest answer or event that the
-    proof needs.  An earlier time would clear a fault that came in between.
+    proof needs.  An earlier time would clear a fault that came in between.  ``headline`` says what has
+    happened, if the name of the rule leaves that open.
     """
 
     rule: str
     text: str
     at: float | None = None
     operations: tuple[int, ...] = ()
+    headline: str = ""
 
 
 def settled(operations: Iterable[Operation], at: float) -> float:

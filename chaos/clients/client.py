@@ -130,7 +130,7 @@ class Client:
     ) -> None:
         self.member = first % len(addresses)
         self._credentials = credentials
-        self._token = ""
+        self.token = ""
         self._addresses = addresses
         self._environment = environment
         self._log = make_logger(Silence(), environment.clock)
@@ -189,9 +189,9 @@ class Client:
         """Start a streaming call.  Raises :class:`Failed`."""
         connection = await self._connected()
         try:
-            if self._credentials.user and not self._token:
-                self._token = await self._log_in(connection)
-            metadata = [("token", self._token.encode())] if self._token else []
+            if self._credentials.user and not self.token:
+                self.token = await self._log_in(connection)
+            metadata = [("token", self.token.encode())] if self.token else []
             return connection.stream(path, metadata, timeout)
         except StatusError as error:
             self.disconnect()
@@ -200,7 +200,7 @@ class Client:
     def note_end(self, reason: str) -> None:
         """Log in again before the next call, if a call has ended for a ``reason`` that requires this."""
         if _LOGIN_LOST in reason:
-            self._token = ""
+            self.token = ""
 
     async def _log_in(self, connection: Connection) -> str:
         """Return a new token, which is valid on all members.  Raises :class:`StatusError`."""

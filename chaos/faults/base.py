@@ -71,6 +71,11 @@ class Stage:
     fault_ended: trio.lowlevel.ParkingLot = attrs.Factory(trio.lowlevel.ParkingLot)
     """Its tasks are woken whenever a random fault ends."""
 
+    @property
+    def size(self) -> int:
+        """The number of members."""
+        return self.cluster.size
+
     async def status(self, client: Client, member: int, timeout: float) -> Status:
         """Ask ``member`` for its status, and record that.  Raises :class:`CallError`."""
         answer = await client.call(_STATUS, rpc_pb2.StatusRequest(), rpc_pb2.StatusResponse, timeout)

@@ -131,7 +131,7 @@ _MEANINGS = {
     "completeness": "A revision is missing",
     "past": "A read of an old revision was wrong",
     "watch": "A watcher missed events, or got wrong ones",
-    "lease": "A lease or its keys did not end when they should have",
+    "lease": "A lease or its keys ended too early or too late",
     "lock": "A lock did not keep other clients out",
     "totals": "A counter, a list or the sum of the accounts was wrong",
     "access": "A request was executed or refused against the rights of its user",
@@ -161,7 +161,7 @@ def headline(history: History, verdict: Verdict) -> str:
         return f"The command {problem}, after {verdict.seconds:.1f}\xa0s"
     if first.rule not in _MEANINGS:
         return _capital(cut(first.text.partition("\n")[0], LONGEST_TEXT))
-    text = _MEANINGS[first.rule]
+    text = first.headline or _MEANINGS[first.rule]
     return text if first.at is None else f"{text}, as seen at {first.at:.1f}\xa0s"
 
 

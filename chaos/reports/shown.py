@@ -9,7 +9,7 @@ from rusd.teaching.events.requests import describe_request, shorten
 from ..clients.client import CALL_SECONDS
 from ..clients.translate import to_message
 from ..history import Call, History, Load, Operation
-from ..model import Answer
+from ..model import Answer, Grant, KeepAlive, Revoke
 
 
 @attrs.frozen
@@ -39,6 +39,13 @@ class Shown:
         """What the client has asked for."""
         if isinstance(self.record, Call):
             return self.record.text
+        match self.record.request:
+            case Grant(lease, ttl):
+                return f"grant lease {lease:x} with a TTL of {ttl} s"
+            case KeepAlive(lease):
+                return f"renew lease {lease:x}"
+            case Revoke(lease):
+                return f"revoke lease {lease:x}"
         return describe_request(to_message(self.record.request)[1])
 
     @property
@@ -70,7 +77,7 @@ def requests_of(history: History) -> list[Shown]:
 
 
 def _describe_answer(answer: Answer) -> str:
-    texts = []
+    texts = [f"TTL {answer.ttl} s"] if answer.ttl else []
     for result in answer.results:
         if isinstance(result, int):
             texts.append(f"{result} deleted")

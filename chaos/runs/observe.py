@@ -15,6 +15,7 @@ from ..history import STALL, Fault, Hash, Recorder, Trouble
 STATUS_SECONDS = 0.5
 LOOK_SECONDS = 0.25
 STALL_SECONDS = 1.0
+PUNCTUAL_SECONDS = 0.1
 _HASH = "/etcdserverpb.Maintenance/HashKV"
 HASH_SECONDS = 30.0
 
@@ -38,12 +39,19 @@ async def watch_self(recorder: Recorder) -> None:
     During that time no client could receive an answer, and no data passed through the
     proxies.  A stall excuses a late lease, but does not count as a fault.
     """
+    begun, lost = recorder.now(), 0.0
     while True:
-        begun = recorder.now()
-        await trio.sleep(LOOK_SECONDS)
-        late = recorder.now() - begun - LOOK_SECONDS
-        if late > STALL_SECONDS:
-            recorder.add(Fault(STALL, begun, recorder.now(), f"the tool itself stood still for {late:.1f} s"))
+        asleep = recorder.now()
+        try:
+            await trio.sleep(LOOK_SECONDS)
+        finally:  # a stall can make a deadline pass, which cancels this task
+            late = recorder.now() - asleep - LOOK_SECONDS
+            lost += late  # a throttled process has many short delays in a row
+            if lost > STALL_SECONDS:
+                text = f"the tool itself stood still for {lost:.1f} s"
+                recorder.add(Fault(STALL, begun, recorder.now(), text))
+            if lost > STALL_SECONDS or late < PUNCTUAL_SECONDS:
+                begun, lost = recorder.now(), 0.0
 
 
 async def compare_hashes(stage: Stage, revision: int, members: Sequence[int] | None = None) -> None:

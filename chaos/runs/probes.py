@@ -7,12 +7,15 @@ they hardly ask the members that it has hit, which are those that may give a wro
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager
+from typing import Protocol
 
 import trio
 
+from ..clients.client import Client
 from ..clients.session import Session
-from ..faults import Stage
+from ..history import Recorder
 from ..model import Put, Range, prefix_end
 
 NAME = "probe"
@@ -21,15 +24,28 @@ CLIENTS = 2
 """For each member, so that one of them has a request on its way at any time."""
 
 
+class Probed(Protocol):
+    """The part of :class:`chaos.faults.Stage` that probes need."""
+
+    recorder: Recorder
+    processes: Iterator[int]
+    fault_ended: trio.lowlevel.ParkingLot
+
+    @property
+    def size(self) -> int: ...
+
+    def client(self, member: int) -> AbstractAsyncContextManager[Client]: ...
+
+
 async def ask_every_member(
-    stage: Stage, rate: float = 60.0, *, prefix: str = f"{NAME}/", writes: bool = True
+    stage: Probed, rate: float = 60.0, *, prefix: str = f"{NAME}/", writes: bool = True
 ) -> None:
     """Read the keys under ``prefix`` from every member, until cancelled.
 
     All members together get about a quarter of ``rate`` requests a second, and each one more at the moment
     when a fault ends.  With ``writes``, every fourth request of a client is a put.
     """
-    pause = 4 * CLIENTS * stage.cluster.size / rate
+    pause = 4 * CLIENTS * stage.size / rate
 
     async def ask(member: int, delay: float, wait: Callable[[], Awaitable[None]]) -> None:
         async with stage.client(member) as client:
@@ -46,7 +62,7 @@ async def ask_every_member(
                 await session.do(request, timeout=TIMEOUT_SECONDS)
 
     async with trio.open_nursery() as nursery:
-        for member in range(stage.cluster.size):
+        for member in range(stage.size):
             for number in range(CLIENTS):
                 nursery.start_soon(
                     ask, member, pause * number / CLIENTS, _Beat(pause).wait, name=f"{NAME} of n{member}"

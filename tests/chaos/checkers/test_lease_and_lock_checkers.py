@@ -9,6 +9,7 @@ from chaos.checkers import lease, log
 from chaos.checkers.judge import judge
 from chaos.history import OK, UNKNOWN, Fault, History, Status
 from chaos.model import Compare, Grant, KeepAlive, Lock, Put, Range, Revoke, Txn, Unlock
+from chaos.reports.report import render
 from tests.chaos.histories import Play, changed, rules
 
 LEASE = 0x17
@@ -35,6 +36,9 @@ def test_a_lease_that_ends_too_early_is_caught() -> None:
     verdict = judge(play.history())
     assert rules(verdict.violations) == {"lease"}
     assert "before the end of its 10 s" in verdict.violations[0].text
+    first_screen = render(play.history(), verdict).partition("</header>")[0]
+    assert "A lease ended too early" in first_screen
+    assert "grant lease 17 with a TTL of 10 s" in first_screen
 
 
 def test_a_renewal_counts_from_when_it_was_sent() -> None:

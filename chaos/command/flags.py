@@ -1,0 +1,214 @@
+"""The flags of ``rusd chaos``, and the command lines that repeat a run."""
+
+from __future__ import annotations
+
+import argparse
+import re
+from collections.abc import Collection, Sequence
+from pathlib import Path
+
+from rusd.base.arguments import Parser, offer, seconds
+from rusd.base.guessing import did_you_mean
+from rusd.base.quoting import shell_line
+from rusd.testing.variables import add_address_flags
+
+from ..faults import FAULTS
+from ..runs.shrink import MOST_RUNS
+from ..scenarios import SCENARIOS, Scenario
+from ..scenarios.files import load
+from ..workloads import WORKLOADS
+
+EPILOG = """\
+Examples:
+  rusd chaos                                      test rusd: scenarios, then random faults
+  rusd chaos --duration 30s                       play only random faults
+  rusd chaos --scenarios deposed-leader           play one scenario
+  rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
+  rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
+  rusd chaos --command ./my-tests.sh              test your own program
+
+The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
+nothing was tested."""
+
+
+def make_parser() -> Parser:
+    """Return the parser of the command line."""
+    parser = Parser(
+        prog="rusd chaos",
+        usage="%(prog)s [options]\n       %(prog)s check FILE",
+        description="Start a cluster, send it requests, break it, and check its answers.",
+        epilog=EPILOG,
+        allow_abbrev=True,
+    )
+    commands = parser.add_subparsers(title="commands", prog=parser.prog, dest="subcommand", metavar="COMMAND")
+    check = commands.add_parser(
+        "check",
+        help="check the history of an earlier run again",
+        description="Check the history of an earlier run again, and write a new report next to it.",
+        allow_abbrev=True,
+    )
+    check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
+    _add_cluster_flags(parser)
+    _add_fault_flags(parser)
+
+    requests = parser.add_argument_group("the requests")
+    add = requests.add_argument
+    workloads = add(
+        "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
+    )
+    offer(workloads, lambda: ["all", "none", *WORKLOADS])
+    add("--rate", metavar="N", type=float, default=60.0, help="send about N requests a second (default: 60)")
+    add(
+        "--command",
+        metavar="COMMAND",
+        help="run this shell command in place of the workloads; it must succeed within --duration",
+    )
+    add(
+        "--serve-clients",
+        action="store_true",
+        help="run no workloads, and print the addresses of the cluster so that you can connect your program",
+    )
+    add_address_flags(requests)
+
+    add = parser.add_argument_group("the result").add_argument
+    add(
+        "--report",
+        metavar="FOLDER",
+        type=Path,
+        help="where to write the report, the history and the logs; a folder that is not empty gets a new"
+        " subfolder (default: a temporary folder)",
+    )
+    add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
+    add(
+        "--shrink",
+        nargs="?",
+        type=int,
+        const=MOST_RUNS,
+        metavar="RUNS",
+        help="after a failure, look for the smallest set of faults that still fails, in at most RUNS more"
+        f" runs (default: {MOST_RUNS})",
+    )
+    add(
+        "--stale-reads",
+        action="store_true",
+        help="see the checks find an error: a proxy returns outdated values, so the result must be FAIL",
+    )
+    return parser
+
+
+def _add_cluster_flags(parser: Parser) -> None:
+    group = parser.add_argument_group("the cluster")
+    add = group.add_argument
+    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
+    program = group.add_mutually_exclusive_group().add_argument
+    program("--etcd-binary", metavar="PATH", help="test this etcd program in place of rusd")
+    program("--e", dest="etcd_binary", help=argparse.SUPPRESS)  # this abbreviation is older than --env
+    server = program(
+        "--server",
+        metavar="NAME",
+        help="rusd (the default) or etcd, which comes from ETCD_BIN, a build in a checkout, or PATH",
+    )
+    offer(server, lambda: ["rusd", "etcd"])
+    add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
+    add("--auth", action="store_true", help="enable access control; each workload has a user with few rights")
+    add(
+        "--flag",
+        action="append",
+        default=[],
+        help="give every member this flag, as in --flag=--snapshot-count=100; can be repeated",
+    )
+
+
+def _add_fault_flags(parser: Parser) -> None:
+    add = parser.add_argument_group("the faults").add_argument
+    scenarios = add(
+        "--scenarios",
+        metavar="NAMES",
+        help="play these scenarios, written like --faults, or those in your FILE.py; random faults then"
+        " follow only with --faults or --duration (default: all, or none with --faults, --only, --duration,"
+        " --command or --serve-clients)",
+    )
+    offer(scenarios, lambda: ["all", "none", *SCENARIOS])
+    add(
+        "--duration",
+        metavar="TIME",
+        type=seconds,
+        help="how long the random faults go on, such as 30, 30s or 5m (default: 60s, or at most 10m with"
+        " --command)",
+    )
+    faults = add(
+        "--faults",
+        metavar="NAMES",
+        help="names with commas between them, or all, or none; all,-kill is all except kill (default: all)",
+    )
+    offer(faults, lambda: ["all", "none", *FAULTS])
+    add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
+    add(
+        "--seed",
+        metavar="N",
+        type=int,
+        help="the same seed gives the same faults and requests again (default: a random one)",
+    )
+    add("--show-schedule", action="store_true", help="print a numbered list of the faults, and run nothing")
+    add(
+        "--only",
+        metavar="NUMBERS",
+        help="play only these faults of --show-schedule, or none; 3,7@2.5 plays fault 3 as planned, and"
+        " fault 7 after 2.5 seconds",
+    )
+
+
+def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
+    """Return the names from ``known`` that ``text`` selects.
+
+    ``text`` is a comma-separated list of names, ``all``, ``none`` and ``-name``, which
+    removes a name.
+
+    Raises :class:`ValueError` if a name is not in ``known``.
+    """
+    chosen: list[str] = []
+    for word in (part.strip() for part in text.split(",")):
+        name = word.removeprefix("-")
+        if word == "all":
+            chosen += [one for one in known if one not in chosen]
+        elif word in ("none", ""):
+            continue
+        elif name not in known:
+            guess = did_you_mean(name, [*known, "all", "none"])
+            raise ValueError(f"there is no {kind} {name!r}; choose from {', '.join(known)}{guess}")
+        elif word.startswith("-"):
+            chosen = [one for one in chosen if one != name]
+        elif name not in chosen:
+            chosen.append(name)
+    return chosen
+
+
+def choose_scenarios(text: str) -> list[Scenario]:
+    """Return the scenarios that ``text`` selects.  It is as for :func:`choose`, and may have files.
+
+    Raises :class:`ValueError` and :class:`ScenarioError`.
+    """
+    names, own = [], []
+    for word in (part.strip() for part in text.split(",")):
+        if found := re.fullmatch(r"(.+\.py)(?::(.+))?", word):
+            known = load(found[1])
+            own += [known[name] for name in choose(found[2] or "all", known, "scenario")]
+        else:
+            names.append(word)
+    return [*(SCENARIOS[name] for name in choose(",".join(names), SCENARIOS, "scenario")), *own]
+
+
+def without(given: Sequence[str], *options: str) -> list[str]:
+    """Return the command line ``given`` without these options and their values."""
+    dropped = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for option in options:
+        dropped.add_argument(option, nargs="?")
+    return dropped.parse_known_args(make_parser().with_usual_names(given))[1]
+
+
+def replay_command(given: Sequence[str], seed: int) -> str:
+    """Return the command line that repeats this run."""
+    words = ["rusd", "chaos", *given]
+    if not any(word == "--seed" or word.startswith("--seed=") for word in given):
+        words.append(f"--seed={seed}")
+    return shell_line(words)

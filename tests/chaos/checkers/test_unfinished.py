@@ -1,0 +1,56 @@
+"""A run that was starved or interrupted fails only for what it has shown."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from chaos.__main__ import BROKEN, NOTHING, main
+from chaos.checkers.judge import judge
+from chaos.history import STALL, VIOLATED, Delivery, End, Fault, History, Played, Trouble, to_line
+from chaos.model import Put, Range
+from tests.chaos.histories import Play, with_answer
+
+
+def cut_off(*, is_wrong: bool) -> History:
+    """A history without its end, whose watchers have received nothing."""
+    play = Play()
+    play.do(Put("register/a", "x"))
+    read = play.do(Range("register/a"))
+    history = with_answer(play.history(), read, results=((),)) if is_wrong else play.history()
+    return History([one for one in history.records if not isinstance(one, End | Delivery)])
+
+
+@pytest.mark.parametrize("end", [Trouble(100, "n0 did not answer", True), End(100, 2)])
+@pytest.mark.parametrize(
+    ("stall", "is_wrong", "word"),
+    [((40, 101), False, "NOT TESTED"), ((40, 101), True, "FAIL"), ((0, 70), False, "FAIL")],
+)
+def test_a_starved_tool_does_not_blame_the_cluster_for_its_deadlines(end, stall, is_wrong, word) -> None:
+    history = cut_off(is_wrong=is_wrong)
+    history.records += [end, Fault(STALL, *stall)]
+    assert judge(history).word == word
+
+
+@pytest.mark.parametrize(("is_wrong", "status"), [(True, BROKEN), (False, NOTHING)])
+def test_interrupted_random_faults_are_judged(is_wrong, status, tmp_path: Path, monkeypatch) -> None:
+    async def run(*_: object) -> None:
+        (tmp_path / "history.jsonl").write_text("".join(map(to_line, cut_off(is_wrong=is_wrong).records)))
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("chaos.__main__.run", run)
+    assert main(["--faults=none", f"--report={tmp_path}"]) == status
+
+
+def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monkeypatch, capsys) -> None:
+    class Interrupted:
+        def __init__(self, _settings, _command_of, _keep, tell) -> None:
+            tell(Played("a", "a", VIOLATED, "it was lost", "durability"))
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr("chaos.__main__.Aiming", Interrupted)
+    assert main(["--scenarios=all", f"--report={tmp_path}"]) == BROKEN
+    said = capsys.readouterr()
+    assert said.out.splitlines()[-1].startswith("FAIL")
+    assert not said.err
