@@ -1,23 +1,31 @@
 """A cluster of whole servers under load and faults, all of them chosen by one seed.
 
-Everything is real but the network, the disks and the clock.
+Everything is real but the network, the disks and the clock.  The checkers of ``rusd chaos`` judge the run.
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 import random
+from contextlib import suppress
 
+import attrs
 import trio
 
+from chaos.checkers.judge import judge
+from chaos.clients.translate import to_answer, to_event, to_message
+from chaos.history import OK, UNKNOWN, Delivery, End, Hash, Operation, Recorder, Watch
+from chaos.model import WHOLE, Put, Range
 from etcdpb import rpc_pb2
 from rusd.rpc.grpc import StatusError
 from rusd.testing import MemoryTransport
-from tests.cluster.history import Answer, History
 from tests.support.cluster import Cluster, Machine, running_cluster
 
-KEYS = tuple(b"k%d" % number for number in range(5))
+KEYS = tuple(f"k{number}" for number in range(5))
 CLIENTS = 4
 SETTLE_SECONDS = 90.0
+DELIVERY_SECONDS = 1.0
 CALL_SECONDS = 4.0
 LATENCY_SECONDS = 0.008
 DISK_SECONDS = 0.003
@@ -27,16 +35,16 @@ class RandomRun:
     """One run of a cluster with ``size`` members, which has faults for ``seconds`` of simulated time."""
 
     def __init__(self, seed: int, size: int, seconds: float) -> None:
-        self.history = History()
-        self.refusals: dict[str, int] = {}
-        """How often clients got which error."""
+        self._recorder = Recorder(self._now)
+        self.history = self._recorder.history
         self.crashes = 0
         self.transfers = 0
         self._random = random.Random(seed)
         self._seconds = seconds
-        self._names = [f"n{number}" for number in range(1, size + 1)]
+        self._names = [f"n{number}" for number in range(size)]
         self._latency = LATENCY_SECONDS
-        self._values = 0
+        self._values = (f"v{number}" for number in itertools.count(1))
+        self._time = 0.0
         self._cluster: Cluster
 
     async def run(self) -> None:
@@ -51,61 +59,70 @@ class RandomRun:
             log_level="warn",
         ) as self._cluster:
             async with trio.open_nursery() as watchers:
-                for name in self._names:
-                    watchers.start_soon(self._watch, self._cluster[name])
+                for member, machine in enumerate(self._machines):
+                    watchers.start_soon(self._watch, member, machine)
                 async with trio.open_nursery() as clients:
-                    for _ in range(CLIENTS):
-                        clients.start_soon(self._client, random.Random(self._random.random()))
+                    for process in range(CLIENTS):
+                        clients.start_soon(self._client, process, random.Random(self._random.random()))
                     with trio.move_on_after(self._seconds):
                         await self._play_faults()
                     clients.cancel_scope.cancel()
                 await self._settle()
                 watchers.cancel_scope.cancel()
-        self.history.check()
+            verdict = judge(self.history)
+            assert verdict.passed, "\n".join([verdict.line(), *(one.text for one in verdict.to_show[:5])])
+            with trio.fail_after(SETTLE_SECONDS):
+                await self._cluster.agree()
+
+    def _now(self) -> float:
+        """Return a time that is later than all earlier ones.
+
+        The simulated clock stands still while tasks run.  With equal times, the checkers would allow a read
+        to miss a write that was answered just before it.
+        """
+        self._time = max(trio.current_time(), math.nextafter(self._time, math.inf))
+        return self._time
 
     # -- clients ----------------------------------------------------------------------
 
-    async def _client(self, chance: random.Random) -> None:
+    async def _client(self, process: int, chance: random.Random) -> None:
         while True:
             machine, key = chance.choice(self._machines), chance.choice(KEYS)
             if machine.client is not None:
-                try:
-                    if chance.random() < 0.6:
-                        await self._put(machine, key)
-                    else:
-                        await self._get(machine, key)
-                except StatusError as error:
-                    self.refusals[error.message] = self.refusals.get(error.message, 0) + 1
+                request = Put(key, next(self._values)) if chance.random() < 0.6 else Range(key)
+                with suppress(StatusError):
+                    await self._send(process, machine, request)
             await trio.sleep(chance.uniform(0, 0.1))
 
-    async def _put(self, machine: Machine, key: bytes) -> None:
-        self._values += 1
-        value, known = b"v%d" % self._values, self.history.newest_known
-        request = rpc_pb2.PutRequest(key=key, value=value)
-        answer = await machine.call("KV/Put", request, timeout=CALL_SECONDS)
-        self.history.answered(Answer(True, key, value, known, answer.header.revision))
+    async def _send(self, process: int, machine: Machine, request: Put | Range) -> None:
+        """Send a request of the client ``process``, and record it.  Raises :class:`StatusError`."""
+        number, member = self._recorder.next_id(), self._names.index(machine.name)
+        operation = Operation(number, process, member, "random", request, self._now(), None, UNKNOWN)
+        path, message, _ = to_message(request)
+        try:
+            answer = await machine.call(path.removeprefix("/etcdserverpb."), message, timeout=CALL_SECONDS)
+            operation = attrs.evolve(operation, returned=self._now(), outcome=OK, answer=to_answer(answer))
+        except StatusError as error:
+            operation = attrs.evolve(operation, error=error.message)
+            raise
+        finally:
+            self._recorder.add(operation)
 
-    async def _get(self, machine: Machine, key: bytes) -> None:
-        known = self.history.newest_known
-        answer = await machine.call("KV/Range", rpc_pb2.RangeRequest(key=key), timeout=CALL_SECONDS)
-        value = answer.kvs[0].value if answer.kvs else b""
-        self.history.answered(Answer(False, key, value, known, answer.header.revision))
-
-    async def _watch(self, machine: Machine) -> None:
-        """Follow what a member publishes, from one life of its server to the next."""
-        revision = 1
+    async def _watch(self, member: int, machine: Machine) -> None:
+        """Record what a member publishes, from one life of its server to the next."""
+        name, session, start = machine.name, 0, 2
         while True:
             if machine.client is not None:
-                create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=revision + 1)
-                try:
+                session += 1
+                self._recorder.add(Watch(name, session, member, WHOLE, WHOLE, start, self._now()))
+                create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=start)
+                with suppress(StatusError):
                     async with machine.open("Watch/Watch") as stream:
                         await stream.send(rpc_pb2.WatchRequest(create_request=create))
                         while (answer := await stream.receive()) is not None:
-                            for event in answer.events:
-                                revision = event.kv.mod_revision
-                                self.history.published(machine.name, revision, event.kv.key, event.kv.value)
-                except StatusError:
-                    pass
+                            if events := tuple(map(to_event, answer.events)):
+                                start, revision = events[-1].kv.mod + 1, answer.header.revision
+                                self._recorder.add(Delivery(name, session, self._now(), revision, events))
             await trio.sleep(0.01)
 
     # -- faults -----------------------------------------------------------------------
@@ -195,7 +212,7 @@ class RandomRun:
     # -- the end ----------------------------------------------------------------------
 
     async def _settle(self) -> None:
-        """Without faults, all members agree soon."""
+        """End the faults, wait until all members work again, and record their hashes."""
         self._cluster.network.heal()
         self._latency = LATENCY_SECONDS
         for machine in self._machines:
@@ -204,24 +221,22 @@ class RandomRun:
         with trio.fail_after(SETTLE_SECONDS):
             while not await self._all_accept_writes():
                 await trio.sleep(0.2)
-            revision = self.history.newest_known
-            hashes = {await self._hash(machine, revision) for machine in self._machines}
-            while len(self.history.writes) + 1 < revision:
-                await trio.sleep(0.1)
-            await self._cluster.agree()
-        assert len(hashes) == 1
+            revision = max(one.answer.revision for one in self.history.operations if one.answer)
+            for member, machine in enumerate(self._machines):
+                answer = await machine.call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
+                # The checker compares only hashes of the same revisions, and nothing was compacted.
+                assert (answer.hash_revision, answer.compact_revision) == (revision, -1)
+                self._recorder.add(Hash(member, self._now(), revision, answer.hash, answer.compact_revision))
+        await trio.sleep(DELIVERY_SECONDS)
+        self._recorder.add(End(self._now(), revision, tuple(self._names)))
 
     async def _all_accept_writes(self) -> bool:
         try:
             for machine in self._machines:
                 await machine.wait_serving()
-                await self._put(machine, b"last")
+                await self._send(CLIENTS, machine, Put("last", next(self._values)))
             for machine in self._machines:
-                await self._get(machine, b"last")
+                await self._send(CLIENTS, machine, Range("last"))
         except StatusError:
             return False
         return True
-
-    async def _hash(self, machine: Machine, revision: int) -> tuple[int, int, int]:
-        answer = await machine.call("Maintenance/HashKV", rpc_pb2.HashKVRequest(revision=revision))
-        return answer.hash, answer.compact_revision, answer.hash_revision
