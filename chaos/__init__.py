@@ -7,8 +7,8 @@ Start reading with ``runs/run``.  Each row imports only from the rows under it:
 
 ``command/``
     The flags of the command line, and its signals.
-``reports/``
-    The HTML page with the result, the film, and JUnit XML.
+``reports/``, ``external/``
+    The HTML page with the result, the film, and JUnit XML.  A run on a cluster of the user.
 ``runs/``
     One complete run: start a cluster, send requests, play faults, let it recover.  ``aiming`` makes such a
     run for each scenario, and ``shrink`` searches for the smallest set of faults that still fails.

@@ -26,6 +26,7 @@ from rusd.base.arguments import Parser
 
 from . import history
 from .checkers.judge import Verdict, judge
+from .command import endpoints
 from .command.flags import choose, choose_scenarios, make_parser, replay_command, without
 from .command.signals import interruptions, until_interrupted
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
@@ -73,6 +74,14 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
     if options.junit is not None and (options.junit.is_dir() or not os.access(options.junit.parent, os.W_OK)):
         parser.error(f"--junit needs a file that can be written, not {options.junit}")
     try:
+        endpoints.check_flags(given)
+        if options.endpoints:
+            return _start(
+                parser,
+                options,
+                endpoints.ExternalTest(endpoints.settings_of(options, given), progress),
+                progress,
+            )
         settings = _settings(options, replay_command(given, options.seed))
         scenarios, has_random_faults = _parts(options)
         impossible = obstacles([fault.name for fault in settings.faults], settings.server, tls=settings.tls)
@@ -96,41 +105,39 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         for line in preview(plans, settings.nodes):
             progress.say(line)
         return PASSED
-    return _start(parser, options, given, settings=settings, scenarios=scenarios, left_out=left_out)
+    return _start(
+        parser, options, _Test(settings, given, progress, scenarios, options.shrink), progress, left_out
+    )
 
 
 def _start(
     parser: Parser,
     options: argparse.Namespace,
-    given: Sequence[str],
-    *,
-    settings: Settings,
-    scenarios: Sequence[Scenario],
-    left_out: Sequence[str],
+    test: _Test | endpoints.ExternalTest,
+    progress: Progress,
+    left_out: Sequence[str] = (),
 ) -> int:
     """Play a valid command line in a new folder, and return the exit status."""
-    progress = Progress()
     try:
         folder = _new_folder(options.report)
     except OSError as error:
         parser.error(f"--report needs a folder that can be written: {error}")
-    progress.say(f"seed={settings.seed} server={settings.server.name} nodes={settings.nodes}")
+    progress.say(test.heading)
     if options.report not in (None, folder):
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
     for line in left_out:
         progress.say(line)
-    test = _Test(attrs.evolve(settings, folder=folder), given, progress)
     try:
         with interruptions():
-            status = test.play(scenarios, options.shrink)
+            verdict = test.play(folder)
             if options.junit is not None:
-                write_junit(options.junit, test.results, folder, test.untested)
-            return status
+                write_junit(options.junit, test.results, folder, verdict.untested)
+            return _status(verdict)
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         # This includes bugs of this tool.  They must not lead to exit status 1, which means that the
         # cluster has broken a promise.
         reason = _reason(error, progress)
-        if not test.has_failed:
+        if not _has_failed(test.results):
             return _give_up(reason, options.junit, progress, test.results, folder)
         if options.junit is not None:
             with suppress(OSError):
@@ -138,8 +145,12 @@ def _start(
         progress.say(f"FAIL: a violation was found, and then the run ended early: {indented(reason)}")
         return BROKEN
     finally:
-        if options.report is None and not test.has_failed and not (folder / REPORT).exists():
+        if options.report is None and not _has_failed(test.results) and not (folder / REPORT).exists():
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _has_failed(results: Sequence[history.Played]) -> bool:
+    return any(one.outcome == history.VIOLATED for one in results)
 
 
 def _give_up(
@@ -248,22 +259,26 @@ def _new_folder(chosen: Path | None) -> Path:
 class _Test:
     """All that one command line plays.  ``results`` has the parts that have ended."""
 
-    def __init__(self, settings: Settings, given: Sequence[str], progress: Progress) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        given: Sequence[str],
+        progress: Progress,
+        scenarios: Sequence[Scenario],
+        shrink_runs: int | None,
+    ) -> None:
         self.results: list[history.Played] = []
-        self.untested = ""
-        """Why there is no verdict, if so."""
+        self.heading = f"seed={settings.seed} server={settings.server.name} nodes={settings.nodes}"
+        self._scenarios = scenarios
+        self._shrink_runs = shrink_runs
         self._settings = settings
         self._given = given
         self._progress = progress
 
-    @property
-    def has_failed(self) -> bool:
-        """Whether a part that has ended has found a violation."""
-        return any(one.outcome == history.VIOLATED for one in self.results)
-
-    def play(self, scenarios: Sequence[Scenario], shrink_runs: int | None) -> int:
-        """Play the scenarios, and then the random faults if they have a duration.  Return the exit status."""
-        settings, progress = self._settings, self._progress
+    def play(self, folder: Path) -> Verdict:
+        """Play the scenarios, and then the random faults if they have a duration."""
+        settings = self._settings = attrs.evolve(self._settings, folder=folder)
+        scenarios, shrink_runs, progress = self._scenarios, self._shrink_runs, self._progress
         later: list[history.Record] = []
         if scenarios:
             aiming = Aiming(settings, self._command_of, self._keep, self._tell)
@@ -291,8 +306,7 @@ class _Test:
             verdict = judge(happened)
             write_pages(happened, verdict, settings.folder)
         tell_result(happened, verdict, settings.folder, progress)
-        self.untested = verdict.untested if _status(verdict) == NOTHING else ""
-        return _status(verdict)
+        return verdict
 
     def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:
         if runs and (failure := find_failure(happened, verdict)) is not None:

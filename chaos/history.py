@@ -51,7 +51,8 @@ class Run:
     With an ``application``, the clients of a user change keys.  Their requests are :class:`Call`
     records, which the checks do not judge.  ``flags`` are those that the user has given to every member.
     ``scenario`` is the title of the scenario that was played in place of random faults.  ``duration`` is 0 if
-    the history only sums up scenarios, in :class:`Played` records.
+    the history only sums up scenarios, in :class:`Played` records.  A cluster of the user has
+    ``endpoints``.  Its members count from 1, and all keys of the history are under ``prefix`` there.
     """
 
     seed: int
@@ -68,6 +69,8 @@ class Run:
     flags: tuple[str, ...] = ()
     scenario: str = ""
     is_rusd: bool = False
+    endpoints: tuple[str, ...] = ()
+    prefix: str = ""
 
 
 @attrs.frozen(cache_hash=True)
@@ -225,6 +228,13 @@ class End:
 
 
 @attrs.frozen
+class Note:
+    """A line for the result, such as what was left out."""
+
+    text: str
+
+
+@attrs.frozen
 class Unfinished:
     """The run ended early, for a ``reason`` that is no violation.  Watchers may lack the last events."""
 
@@ -359,6 +369,7 @@ Record = (
     | Hash
     | Trouble
     | End
+    | Note
     | Unfinished
     | Load
     | Call
@@ -396,6 +407,11 @@ class History:
         stalls = (one for one in self.of(Fault) if one.name == STALL)
         lost = sum(max(0.0, min(one.ended, ended) - max(one.begun, begun)) for one in stalls)
         return lost > (ended - begun) / 2
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the cluster is the user's, so that unknown clients may write and compact."""
+        return any(run.endpoints for run in self.of(Run))
 
     @property
     def has_application(self) -> bool:

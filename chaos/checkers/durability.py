@@ -7,7 +7,7 @@ the changes of one of the two are in no revision, the cluster has gone on withou
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import accumulate
+from itertools import accumulate, pairwise
 
 import attrs
 
@@ -54,6 +54,13 @@ def check(history: History, log: Log) -> list[Violation]:
             at = max(later.returned, log.known(later.revision))
             found[lost.id] = Violation(RULE, text, at, (lost.id, later.id))
     return list(found.values())
+
+
+def longest_pause(history: History, begun: float, ended: float) -> float:
+    """Return the longest time in this period in which no write was acknowledged, in seconds."""
+    recent = History([one for one in history.operations if begun < (one.returned or begun) < ended])
+    times = [begun, *(one.returned for one in _writes(recent)), ended]
+    return max(later - earlier for earlier, later in pairwise(times))
 
 
 def _newer(one: _Write, other: _Write) -> _Write:

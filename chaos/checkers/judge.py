@@ -24,7 +24,21 @@ from ..history import (
     Unfinished,
 )
 from ..words import alike, counted
-from . import access, durability, election, hashes, lease, linearize, lock, log, past, replay, totals, watch
+from . import (
+    access,
+    durability,
+    election,
+    hashes,
+    lease,
+    limits,
+    linearize,
+    lock,
+    log,
+    past,
+    replay,
+    totals,
+    watch,
+)
 from .usage import Usage, describe_outcomes, why_untested
 from .verdict import Violation
 
@@ -54,6 +68,7 @@ class Verdict:
     refusals: tuple[str, ...] = ()
     scenarios: tuple[Played, ...] = ()
     reached: str = ""
+    notes: tuple[str, ...] = ()
 
     @property
     def passed(self) -> bool:
@@ -205,7 +220,10 @@ def judge(history: History) -> Verdict:
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
-        untested="" if violations else unfinished or why_untested(history) or untested,
+        untested=""
+        if violations
+        else unfinished or why_untested(history) or limits.why_untested(history) or untested,
+        notes=limits.notes(history, whole),
         refusals=_once_each(impossible),
         scenarios=scenarios,
         reached="".join(aim.reached for aim in history.of(Aim)),

@@ -55,13 +55,17 @@ def check(history: History, log: Log, ends: Mapping[int, int]) -> list[Violation
                 leases[lease].refused.append(one)
     faults = [fault for fault in history.of(Fault) if fault.name != "clock"]
     statuses, skews = history.of(Status), history.of(Skew)
+    knows_faults = not history.is_external
     violations: list[Violation] = []
     for lease, revision in sorted(ends.items()):
         at = log.seen.get(revision)
         if at is not None:
             violations += _check_end(lease, leases[lease], revision, at, skews)
+        if at is not None and knows_faults:
             violations += _check_late(lease, leases[lease], at, faults=faults, statuses=statuses, skews=skews)
-    return violations + _check_revoked(leases, log) + _check_overdue(history, leases)
+    return (
+        violations + _check_revoked(leases, log) + (_check_overdue(history, leases) if knows_faults else [])
+    )
 
 
 def overdue_after(ttl: int) -> float:
@@ -135,7 +139,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
         for one in asked.renewals
         if one.invoked > at and _earliest_end(one, one.invoked, skews) - _ttl(one) > at
     ]
-    if any(one.invoked < at for one in asked.revocations):
+    if any(one.invoked <= at for one in asked.revocations):
         return violations
     before = [one for one in asked.renewals if one.invoked <= at]
     last = max(before, key=lambda one: _earliest_end(one, at, skews), default=None)

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import accumulate
 
 import attrs
 
-from ..history import Delivery, End, History, Unfinished, Watch
+from ..history import Delivery, End, History, Unfinished, Watch, WatchEnd
 from ..model import WHOLE, Event
 from .verdict import Violation
 
@@ -33,6 +33,8 @@ class Log:
     seen: dict[int, float] = attrs.Factory(dict)
     violations: list[Violation] = attrs.Factory(list)
     ended: float = 0.0
+    hidden_from: int = 0
+    """The first revision that a compaction by an unknown client has hidden from all watchers, or 0."""
 
     @property
     def is_complete(self) -> bool:
@@ -94,7 +96,27 @@ def build(history: History) -> Log:
                         delivery.at,
                     )
                 )
+    if history.is_external and (hidden := _first_hidden(history, whole)):
+        changes = {revision: events for revision, events in log.changes.items() if revision < hidden}
+        seen = {revision: log.seen[revision] for revision in changes}
+        return Log(changes, seen, log.violations, math.inf, hidden)
     return log
+
+
+def _first_hidden(history: History, streams: Mapping[tuple[str, int], Watch]) -> int:
+    """Return the first revision that all ``streams`` have skipped because of a compaction, or 0."""
+    reached = {
+        (one.watcher, one.session): one.events[-1].kv.mod for one in history.of(Delivery) if one.events
+    }
+    compacted = {one.watcher for one in history.of(WatchEnd) if one.compacted}
+    # A run begins with a write, before which its prefix is empty.
+    first = next((one.answer.revision for one in history.operations if one.answer), 0)
+    for name, watch in sorted(streams.items(), key=lambda item: item[1].start):
+        if watch.start <= first:
+            first = max(first, reached.get(name, 0) + 1)
+        elif watch.watcher in compacted and all(first <= end.revision for end in history.of(End)):
+            return first
+    return 0
 
 
 def _brief(events: tuple[Event, ...]) -> str:

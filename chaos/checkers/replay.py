@@ -89,6 +89,7 @@ _Cause = Operation | _Ended | _Part
 class _Replay:
     def __init__(self, history: History, log: Log) -> None:
         self._log = log
+        self._has_gaps = history.is_external
         self._found = Replayed()
         self._store = Store()
         operations = [one for one in history.operations if isinstance(one.request, KeyRequest)]
@@ -111,7 +112,8 @@ class _Replay:
         for one in self._answered:
             at[_answer(one).revision].append(one)
         self._check_reads(1, at.pop(1, []))
-        for revision in range(2, max(self._log.last, *at, 1) + 1):
+        known = sorted({*self._log.changes, *at})
+        for revision in known if self._has_gaps else range(2, max(known, default=1) + 1):
             if not self._step(revision, at.get(revision, [])):
                 break
         self._explain()
@@ -128,6 +130,9 @@ class _Replay:
         writers = [one for one in here if _changed(one)]
         events = self._log.changes.get(revision)
         if events is None:
+            if not writers and self._has_gaps:  # an unknown client has changed other keys
+                self._check_reads(revision, here)
+                return True
             if not writers:
                 text = f"revision {revision} is missing: no watcher and no request has seen it"
                 self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))

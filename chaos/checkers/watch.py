@@ -15,6 +15,7 @@ server must report it when it ends the stream.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable
@@ -33,6 +34,8 @@ def check(history: History, log: Log) -> list[Violation]:
     compacted = sorted(
         (one.invoked, one.request.revision) for one in history.operations if isinstance(one.request, Compact)
     )
+    if history.is_external:  # an unknown client may compact at any time
+        compacted = [(0.0, sys.maxsize)]
     chains: defaultdict[str, list[Watch | Delivery | WatchEnd]] = defaultdict(list)
     for record in history.records:
         if isinstance(record, Watch | Delivery | WatchEnd):

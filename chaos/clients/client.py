@@ -33,6 +33,7 @@ from rusd.rpc.net.client import DEFAULT_LIMITS
 from rusd.rpc.net.tls import TlsDialer
 
 from ..model import Answer, KeepAlive, Request
+from .confinement import ConfinedStream, Confinement
 from .translate import to_answer, to_message
 
 CONNECT_SECONDS = 1.0
@@ -57,7 +58,7 @@ _REFUSALS = frozenset(
 )
 _ETCD = "etcdserver: "  # all errors of etcd itself begin like this; others come from the gRPC library
 _TOO_MANY = "etcdserver: too many requests"
-_LOGIN_LOST = "invalid auth token"
+_LOGIN_LOST = ("invalid auth token", "revision of auth store is old")
 
 
 class CallError(Exception):
@@ -101,6 +102,13 @@ class Address:
     port: int
 
 
+@attrs.define(eq=False)
+class SharedLogin:
+    """The latest token of several clients.  A real cluster needs about 0.1 s of CPU time for each login."""
+
+    token: str = attrs.field(default="", repr=False)
+
+
 @attrs.frozen
 class Credentials:
     """How a client proves who it is.
@@ -112,6 +120,7 @@ class Credentials:
     dialer: TlsDialer | None = None
     user: str = ""
     password: str = attrs.field(default="", repr=False)
+    shared: SharedLogin | None = None
 
 
 ANONYMOUS = Credentials()
@@ -127,7 +136,11 @@ class Client:
         environment: Environment,
         nursery: trio.Nursery,
         credentials: Credentials,
+        *,
+        confinement: Confinement | None = None,
     ) -> None:
+        self.confinement = confinement
+        self._refused_token = ""
         self.member = first % len(addresses)
         self._credentials = credentials
         self.token = ""
@@ -185,32 +198,40 @@ class Client:
         except DecodeError as error:
             raise Unclear(f"the answer cannot be decoded: {error}") from error
 
-    async def stream(self, path: str, timeout: float | None = None) -> ClientStream:
-        """Start a streaming call.  Raises :class:`Failed`."""
+    async def stream(self, path: str, timeout: float | None = None) -> ClientStream | ConfinedStream:
+        """Start a call.  Every request but the login passes through here.  Raises :class:`Failed`."""
+        if self.confinement is not None:
+            self.confinement.check_method(path)
         connection = await self._connected()
         try:
             if self._credentials.user and not self.token:
                 self.token = await self._log_in(connection)
             metadata = [("token", self.token.encode())] if self.token else []
-            return connection.stream(path, metadata, timeout)
+            stream = connection.stream(path, metadata, timeout)
         except StatusError as error:
             self.disconnect()
             raise Failed(f"not sent: {error.message}") from error
+        return stream if self.confinement is None else ConfinedStream(stream, path, self.confinement)
 
     def note_end(self, reason: str) -> None:
         """Log in again before the next call, if a call has ended for a ``reason`` that requires this."""
-        if _LOGIN_LOST in reason:
-            self.token = ""
+        if any(sign in reason for sign in _LOGIN_LOST):
+            self._refused_token, self.token = self.token, ""
 
     async def _log_in(self, connection: Connection) -> str:
         """Return a new token, which is valid on all members.  Raises :class:`StatusError`."""
+        shared = self._credentials.shared or SharedLogin()
+        if shared.token not in ("", self._refused_token):
+            return shared.token
+        seconds = CALL_SECONDS if self._credentials.shared else LOGIN_SECONDS
         request = rpc_pb2.AuthenticateRequest(
             name=self._credentials.user, password=self._credentials.password
         )
         answer = await connection.unary(
-            "/etcdserverpb.Auth/Authenticate", request.SerializeToString(), timeout=LOGIN_SECONDS
+            "/etcdserverpb.Auth/Authenticate", request.SerializeToString(), timeout=seconds
         )
-        return rpc_pb2.AuthenticateResponse.FromString(answer).token
+        shared.token = rpc_pb2.AuthenticateResponse.FromString(answer).token
+        return shared.token
 
     def move(self, member: int | None = None) -> None:
         """Use ``member`` from now on, or the next member if none is given."""
@@ -260,6 +281,7 @@ async def opened(
     first: int,
     environment: Environment,
     credentials: Credentials = ANONYMOUS,
+    confinement: Confinement | None = None,
 ) -> AsyncIterator[Client]:
     """Provide a client of the servers at ``addresses``.  It uses the one with index ``first`` first.
 
@@ -268,7 +290,7 @@ async def opened(
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
         try:
-            yield Client(addresses, first, environment, nursery, credentials)
+            yield Client(addresses, first, environment, nursery, credentials, confinement=confinement)
         except Exception as error:
             # Raise it outside the nursery, which would wrap it in an exception group.  The caller knows
             # nothing about this nursery.

@@ -25,6 +25,9 @@ class Session:
     that ``stays`` never changes to another member.
     """
 
+    first_lease = 0
+    """The ids of new leases must begin here."""
+
     def __init__(
         self,
         process: int,
@@ -45,6 +48,8 @@ class Session:
         self._client = client
         self._recorder = recorder
         self._interval = interval
+        if client.confinement is not None:
+            self.first_lease = client.confinement.first_lease
         self._values = 0
         self._watchers = 0
 

@@ -17,6 +17,7 @@ from rusd.rpc.net import ClientStream
 from ..history import Delivery, Recorder, Watch, WatchEnd
 from ..model import DELETE, PUT, WHOLE
 from .client import CallError, Client
+from .confinement import ConfinedStream
 from .translate import to_event
 
 _PATH = "/etcdserverpb.Watch/Watch"
@@ -57,7 +58,7 @@ class Watcher:
     impatient: bool = False
     member: int | None = None
     session: int = 0
-    _stream: ClientStream | None = None
+    _stream: ClientStream | ConfinedStream | None = None
 
     async def run(self) -> None:
         """Watch until cancelled, with a new stream whenever one ends."""
@@ -65,8 +66,8 @@ class Watcher:
             await self.one_stream()
             await trio.sleep(AGAIN_SECONDS)
 
-    async def one_stream(self) -> None:
-        """Watch until the stream ends."""
+    async def one_stream(self) -> int:
+        """Watch until the stream ends.  Return the revision of the compaction that has ended it, or 0."""
         reason = "cancelled"
         compacted = 0
         try:
@@ -97,11 +98,12 @@ class Watcher:
                         WatchEnd(self.name, self.session, self.recorder.now(), reason, compacted)
                     )
         except CallError:
-            return  # the stream could not be opened
+            return 0  # the stream could not be opened
         if compacted:
             self.next = max(self.next, compacted)
         self.client.note_end(reason)
         self.client.disconnect()
+        return compacted
 
     async def ask_progress(self) -> None:
         """Request a progress notification, if there is a stream."""
@@ -119,7 +121,7 @@ class Watcher:
         )
         return rpc_pb2.WatchRequest(create_request=create).SerializeToString()
 
-    async def _read(self, stream: ClientStream) -> tuple[str, int]:
+    async def _read(self, stream: ClientStream | ConfinedStream) -> tuple[str, int]:
         """Record all messages of ``stream``.
 
         Returns the reason for its end, and the compacted revision or 0.

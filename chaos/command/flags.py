@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
-from rusd.base.arguments import Parser, offer, seconds
+from rusd.base.arguments import OTHER_NAMES, Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
 from rusd.base.quoting import shell_line
 from rusd.testing.variables import add_address_flags
@@ -26,14 +26,47 @@ Examples:
   rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
   rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
   rusd chaos --command ./my-tests.sh              test your own program
+  rusd chaos --endpoints a:2379,b:2379,c:2379 --break './kill $MEMBER' --heal './start $MEMBER'
+                                                  test your own cluster
 
 The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
 nothing was tested."""
 
+_ETCDCTL_FLAGS = {
+    "--cacert": ("FILE", "trust the certificates that this authority has signed"),
+    "--cert": ("FILE", "the certificate of the client"),
+    "--key": ("FILE", "the key of that certificate"),
+    "--user": ("NAME[:PASSWORD]", "log in as this user"),
+    "--password": ("PASSWORD", "the password of that user"),
+    "--insecure-skip-tls-verify": ("BOOL", "do not check the certificates of the members"),
+    "--insecure-transport": ("BOOL", "if false, use TLS also without these files"),
+}
+EXTERNAL_FLAGS = (
+    *("--endpoints", "--break", "--heal", "--name", "--hold", "--script-timeout", "--recovery-timeout"),
+    *("--prefix", *_ETCDCTL_FLAGS),
+)
+"""The flags that are only for a cluster of the user."""
+
+
+class _Parser(Parser):
+    def with_usual_names(self, arguments: Iterable[str]) -> list[str]:
+        """Also write out abbreviations.  ``EXTERNAL_FLAGS`` are newer, so they make none ambiguous."""
+        older = [flag for flag in self._flags() if flag not in EXTERNAL_FLAGS]
+        words = []
+        for word in arguments:
+            name, equals, value = word.partition("=")
+            found = (
+                self._matches(name, older)
+                or self._matches(name, OTHER_NAMES)
+                or self._matches(name, self._flags())
+            )
+            words.append(found[0] + equals + value if len(found) == 1 and name != "--" else word)
+        return super().with_usual_names(words)
+
 
 def make_parser() -> Parser:
     """Return the parser of the command line."""
-    parser = Parser(
+    parser = _Parser(
         prog="rusd chaos",
         usage="%(prog)s [options]\n       %(prog)s check FILE",
         description="Start a cluster, send it requests, break it, and check its answers.",
@@ -50,6 +83,7 @@ def make_parser() -> Parser:
     check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
     _add_cluster_flags(parser)
     _add_fault_flags(parser)
+    _add_external_flags(parser)
 
     requests = parser.add_argument_group("the requests")
     add = requests.add_argument
@@ -156,6 +190,43 @@ def _add_fault_flags(parser: Parser) -> None:
         help="play only these faults of --show-schedule, or none; 3,7@2.5 plays fault 3 as planned, and"
         " fault 7 after 2.5 seconds",
     )
+
+
+def _add_external_flags(parser: Parser) -> None:
+    about = "With --endpoints, etcdctl's variables for TLS and logins count too, such as ETCDCTL_CACERT."
+    add = parser.add_argument_group("your own cluster", about).add_argument
+    add(
+        "--endpoints",
+        metavar="ADDRESSES",
+        action="append",
+        help="start no cluster, but test the one with these members, or behind this load balancer",
+    )
+    for flag, metavar, text in (
+        (
+            "break",
+            "COMMAND",
+            "begin a fault with this shell command; $MEMBER is a place in --endpoints, from 1",
+        ),
+        ("heal", "COMMAND", "end that fault with this shell command"),
+        ("name", "NAME", "the name of that fault; repeat all three flags for more faults"),
+    ):
+        add(f"--{flag}", dest=f"{flag}s", metavar=metavar, action="append", default=[], help=text)
+    for flag, default, text in (
+        ("--hold", 5.0, "the time between --break and --heal"),
+        ("--script-timeout", 60.0, "how long each of these commands may take"),
+        ("--recovery-timeout", 60.0, "how long the members may take to answer after --heal"),
+    ):
+        add(flag, metavar="TIME", type=seconds, default=default, help=f"{text} (default: {default:g}s)")
+    add(
+        "--prefix",
+        default="rusd-chaos/",
+        help="all keys of the run begin with this and a random name (default: rusd-chaos/)",
+    )
+    for flag, (metavar, text) in _ETCDCTL_FLAGS.items():
+        if metavar == "BOOL":
+            add(flag, metavar=metavar, nargs="?", const="true", help=text)
+        else:
+            add(flag, metavar=metavar, help=text)
 
 
 def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:

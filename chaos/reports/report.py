@@ -193,6 +193,7 @@ class _Page:
             *self._first_screen(),
             self._links(),
             f'<p class="about">{escape(verdict.line())}</p></header>',
+            _section("Your cluster", self._external()),
             _section("Scenarios", _scenario_table(verdict.scenarios)),
             *(() if verdict.is_summary else self._run(end)),
             _section("Repeat this run", f"<pre>{escape(command)}</pre>" if command else ""),
@@ -277,11 +278,13 @@ class _Page:
         elif run is not None and run.stale_reads:
             yield "With --stale-reads, a proxy in front of n0 returns outdated values on purpose."
         elif not any(first is None or fault.begun <= first for fault in self._faults):
-            tried = any(one.number and (first is None or one.begun <= first) for one in self._no_faults)
+            tried = self._history.is_external or any(
+                one.number and (first is None or one.begun <= first) for one in self._no_faults
+            )
             yield (
                 "No fault is known to have had an effect by then." if tried else "No fault had begun by then."
             )
-        elif not self._history.of(Shrunk):
+        elif not (self._history.of(Shrunk) or self._history.is_external):
             yield 'One run cannot show which fault matters, if any. <code class="flag">--shrink</code> can.'
 
     def _links(self) -> str:
@@ -295,6 +298,14 @@ class _Page:
         return "<p>" + " · ".join(f'<a href="{escape(to)}">{text}</a>' for to, text in links) + "</p>"
 
     # -- details --------------------------------------------------------------------------
+
+    def _external(self) -> str:
+        run = self._verdict.run
+        if run is None or not run.endpoints:
+            return ""
+        members = listed(f"n{number} is {url}" for number, url in enumerate(run.endpoints, 1))
+        texts = [f"{members}. All keys were under {run.prefix}", *self._verdict.notes]
+        return "".join(f"<p>{escape(_capital(text))}</p>" for text in texts)
 
     def _legend(self) -> str:
         entries = "".join(

@@ -56,8 +56,10 @@ def indented(text: str) -> str:
 
 def tell_result(happened: history.History, verdict: Verdict, folder: Path, progress: Progress) -> None:
     """Print the last lines."""
+    for note in verdict.notes:
+        progress.say(f"  {indented(note)}")
     if verdict.unplayed:
-        text = f"not played: {', '.join(verdict.unplayed)}"
+        text = f"not played{', or without effect' * happened.is_external}: {', '.join(verdict.unplayed)}"
         progress.say(
             textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 14, break_on_hyphens=False)
         )

@@ -19,14 +19,14 @@ LOCK_PATIENCE_SECONDS = 4.0
 _IDS_PER_PROCESS = 1_000_000
 
 
-def lease_ids(process: int) -> itertools.count[int]:
+def lease_ids(process: int, first: int = 0) -> itertools.count[int]:
     """Return the ids for the leases of one client.  No other client uses them."""
-    return itertools.count(process * _IDS_PER_PROCESS + 1)
+    return itertools.count(first + process * _IDS_PER_PROCESS + 1)
 
 
 async def play_leases(session: Session, rng: random.Random) -> None:
     """Create a lease with two keys, renew it for a while, then revoke it or let it expire."""
-    for lease in lease_ids(session.process):
+    for lease in lease_ids(session.process, session.first_lease):
         await session.pace()
         granted = await session.do(Grant(lease, rng.choice((2, 3, 5))))
         renewals = rng.randrange(4)
@@ -51,7 +51,7 @@ async def play_locks(session: Session, rng: random.Random) -> None:
     Sometimes the client sleeps until its lease has expired, and then tries to write.  The
     condition must prevent this write.
     """
-    for lease in lease_ids(session.process):
+    for lease in lease_ids(session.process, session.first_lease):
         await session.pace()
         granted = await session.do(Grant(lease, rng.choice((2, 3))))
         writes, sleeps = rng.randint(1, 4), rng.random() < 0.25

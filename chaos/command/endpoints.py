@@ -1,0 +1,210 @@
+"""``rusd chaos --endpoints``: from its flags to its result."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import math
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import attrs
+import trio
+
+from rusd.base.logs import make_logger
+from rusd.config import Url
+from rusd.config.urls import parse_url
+from rusd.environment import Environment, real_environment
+from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.tls import TlsDialer
+
+from ..checkers.judge import Verdict, judge
+from ..clients.client import Credentials, SharedLogin, Silence
+from ..external.run import Settings, run, without_password
+from ..external.scripts import Scripts
+from ..history import Fault, History, Played
+from ..reports.results import as_played, tell_findings, tell_result, write_pages
+from ..runs.progress import Progress
+from ..workloads import WORKLOADS
+from .flags import EXTERNAL_FLAGS, choose, make_parser, replay_command, without
+from .signals import interruptions
+
+WATCH_SECONDS = 60.0
+_COMMON_FLAGS = (
+    "--members",
+    "--duration",
+    "--faults",
+    "--seed",
+    "--workloads",
+    "--rate",
+    "--report",
+    "--junit",
+)
+
+
+class ExternalTest:
+    """The run of a command line with ``--endpoints``.  ``results`` has its result once it has ended."""
+
+    def __init__(self, settings: Settings, progress: Progress) -> None:
+        self.results: list[Played] = []
+        self.heading = f"seed={settings.seed} endpoints={','.join(map(str, settings.urls))}"
+        self._settings = settings
+        self._progress = progress
+
+    def play(self, folder: Path) -> Verdict:
+        """Play the run, and tell its result.  Raises :class:`NotStartedError`."""
+        with interruptions(lambda *_: None):  # the result may say that a member is down
+            happened = trio.run(self._run, folder)
+            self._progress.begin("checking")
+            verdict = judge(happened)
+            played = as_played(verdict)
+            faults = [f"{one.name}: {one.detail}" for one in happened.of(Fault) if one.number]
+            detail = "\n".join([played.detail, *faults, *verdict.notes])
+            self.results.append(attrs.evolve(played, name="your-cluster", detail=detail))
+            write_pages(happened, verdict, folder)
+            tell_findings(happened, verdict, self._progress)
+            tell_result(happened, verdict, folder, self._progress)
+        return verdict
+
+    async def _run(self, folder: Path) -> History:
+        """Play the run.  No signal stops the healing and the cleaning, which have time limits instead."""
+        playing, token = trio.CancelScope(), trio.lowlevel.current_trio_token()
+
+        def interrupt() -> None:
+            playing.cancel()
+            self._progress.say(
+                "  Stopping.  First, the fault is healed, and the keys of this run are removed."
+            )
+
+        with interruptions(lambda *_: token.run_sync_soon(interrupt)):
+            return await run(self._settings, folder, self._progress, playing)
+
+
+def _flags_in(given: Sequence[str]) -> list[str]:
+    parser = make_parser()
+    names = (word.partition("=")[0] for word in parser.with_usual_names(given))
+    return [name for name in names if name.startswith("--") and name != "--" and parser.knows(name)]
+
+
+def check_flags(given: Sequence[str]) -> None:
+    """Raise :class:`ValueError` if a flag is for the other kind of cluster."""
+    flags = _flags_in(given)
+    for flag in flags:
+        if "--endpoints" not in flags and flag in EXTERNAL_FLAGS:
+            raise ValueError(f"{flag} is for your own cluster, so give its addresses with --endpoints")
+        if "--endpoints" in flags and flag not in (*EXTERNAL_FLAGS, *_COMMON_FLAGS):
+            instead = {"--tls": "; use --cacert", "--auth": "; use --user"}.get(flag, "")
+            raise ValueError(f"{flag} is for a cluster that rusd starts, and not for --endpoints{instead}")
+
+
+def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
+    """Return the settings.  Raises :class:`ValueError`."""
+    for name in ("members", "duration", "rate", "hold", "script_timeout", "recovery_timeout"):
+        if (number := getattr(options, name)) is not None and not 0 < number < math.inf:
+            raise ValueError(f"--{name.replace('_', '-')} must be positive")
+    if not options.prefix.isprintable():
+        raise ValueError("--prefix must be printable text")
+    faults = _faults(options)
+    workloads = [WORKLOADS[name] for name in choose(options.workloads or "all", WORKLOADS, "workload")]
+    for one in workloads:
+        if one.needs_users and one.name in (options.workloads or "").split(","):
+            raise ValueError(f"the workload {one.name} needs users of its own, so it is not for --endpoints")
+    environment = real_environment()
+    urls, dialer = _connections(options, environment)
+    credentials = Credentials(dialer, *_login(options), SharedLogin())
+    words = [without_password(word, credentials) for word in without(given, "--user", "--password")]
+    if options.user:
+        words.append(f"--user={credentials.user}")
+    return Settings(
+        urls=urls,
+        credentials=credentials,
+        environment=environment,
+        faults=faults,
+        workloads=[one for one in workloads if not one.needs_users],
+        seed=options.seed,
+        duration=options.duration or (None if faults else WATCH_SECONDS),
+        members=options.members if "--members" in _flags_in(given) else 0,
+        prefix=options.prefix,
+        rate=options.rate,
+        hold=options.hold,
+        recovery=options.recovery_timeout,
+        command=replay_command(words, options.seed),
+    )
+
+
+def _faults(options: argparse.Namespace) -> list[Scripts]:
+    count = len(options.breaks)
+    if len(options.heals) != count:
+        raise ValueError(
+            "each --break needs one --heal; if the member comes back by itself, write --heal true"
+        )
+    if not all(text.strip() for text in (*options.breaks, *options.heals, *options.names)):
+        raise ValueError("--break, --heal and --name must not be empty")
+    names = options.names or [f"script-{number + 1}" if count > 1 else "script" for number in range(count)]
+    if not len(names) == len(set(names)) == count:
+        raise ValueError("give each pair of --break and --heal a --name of its own, or give no --name")
+    pairs = {
+        name: Scripts(name, breaking, healing, options.script_timeout)
+        for name, breaking, healing in zip(names, options.breaks, options.heals, strict=True)
+    }
+    return [pairs[name] for name in choose("all" if options.faults is None else options.faults, pairs)]
+
+
+def _etcdctl(options: argparse.Namespace, name: str) -> str:
+    """Return the value of one of etcdctl's flags, or else that of its variable."""
+    value: str | None = getattr(options, name)
+    return os.environ.get(f"ETCDCTL_{name.upper()}", "") if value is None else value
+
+
+def _switch(options: argparse.Namespace, name: str, default: str) -> bool:
+    text = (_etcdctl(options, name) or default).lower()
+    if text not in ("true", "t", "1", "false", "f", "0"):
+        raise ValueError(f"--{name.replace('_', '-')} is true or false, not {text!r}")
+    return text in ("true", "t", "1")
+
+
+def _connections(options: argparse.Namespace, environment: Environment) -> tuple[list[Url], TlsDialer | None]:
+    ca, cert, key = (_etcdctl(options, name) for name in ("cacert", "cert", "key"))
+    trusts_all = _switch(options, "insecure_skip_tls_verify", "false")
+    wants_tls = ca or cert or key or trusts_all or not _switch(options, "insecure_transport", "true")
+    urls = [
+        _url(text.strip(), "https" if wants_tls else "http")
+        for text in ",".join(options.endpoints).split(",")
+    ]
+    if len({url.scheme for url in urls}) > 1:
+        raise ValueError("--endpoints must all use http, or all use https")
+    if not urls[0].is_tls:
+        return urls, None
+    if bool(cert) != bool(key):
+        raise ValueError("--cert and --key must be given together")
+    tls = TlsSettings(cert_file=cert, key_file=key, trusted_ca_file=ca, self_signed=trusts_all)
+    return urls, TlsDialer(tls, environment, make_logger(Silence(), environment.clock))
+
+
+def _url(text: str, scheme: str) -> Url:
+    if "@" in text:
+        raise ValueError("--endpoints takes no login; use --user")
+    with suppress(ValueError):
+        url = parse_url((text if "://" in text else f"{scheme}://{text}").removesuffix("/"))
+        if url.host and url.port:
+            return url
+    raise ValueError(
+        f"--endpoints takes addresses such as localhost:2379 or https://etcd1:2379, not {text!r}"
+    )
+
+
+def _login(options: argparse.Namespace) -> tuple[str, str]:
+    """Return the user and the password.  As for etcdctl, the name may have a colon if there is --password."""
+    user = _etcdctl(options, "user")
+    name, colon, password = user.partition(":")
+    if not user or (colon and options.password is None):
+        return name, password
+    if password := _etcdctl(options, "password"):
+        return user, password
+    if sys.stdin.isatty():
+        with suppress(EOFError):
+            return name, getpass.getpass(f"Password of {name}: ")
+    raise ValueError(f"the user {name} needs a password; set ETCDCTL_PASSWORD, or give --password")

@@ -1,0 +1,170 @@
+"""Runs on a cluster that the tool did not start, here in memory and with a simulated clock."""
+
+from __future__ import annotations
+
+import itertools
+from contextlib import suppress
+
+import attrs
+import pytest
+import trio
+
+from chaos.checkers.judge import judge
+from chaos.clients.client import Address, CallError, Credentials, SharedLogin, opened
+from chaos.external.run import Settings, run
+from chaos.history import Fault
+from chaos.members.security import PASSWORD, Right, Security, User
+from chaos.model import WHOLE, Compact, Put, Range
+from chaos.reports.results import write_pages
+from chaos.runs.progress import Silent
+from chaos.runs.run import NotStartedError
+from chaos.workloads import WORKLOADS
+from rusd.config import Url
+from tests.chaos.served import served, simulated
+from tests.support.cluster import running_cluster
+
+HOST = "127.0.0.1"
+
+
+class Restarts:
+    """Stops a member, and starts it again."""
+
+    name = "restart"
+
+    def __init__(self, cluster, *, breaks=True, heals=True, meanwhile=lambda: None) -> None:
+        self.cluster, self.breaks, self.heals, self.meanwhile = cluster, breaks, heals, meanwhile
+        self.turns: list[dict[str, str]] = []
+
+    async def play(self, turn) -> None:
+        self.turns.append(turn.variables)
+        if self.breaks:
+            name = "abc"[int(turn.variables["MEMBER"]) - 1]
+            await self.cluster.stop(name)
+            self.meanwhile()
+            await turn.hold()
+            if self.heals:
+                await self.cluster.launch(name)
+
+
+class Balancer:
+    """A transport that gives each connection to the next member."""
+
+    def __init__(self, cluster) -> None:
+        self.network, self.ports = cluster.network, itertools.cycle(cluster[name].port for name in "abc")
+
+    def __getattr__(self, name):
+        return getattr(self.network, name)
+
+    async def connect(self, host, _port):
+        return await self.network.connect(host, next(self.ports))
+
+
+def settings_for(cluster, *faults, names="abc", transport=None, **more) -> Settings:
+    urls = [Url("http", HOST, cluster[name].port) for name in names]
+    environment = attrs.evolve(simulated(), transport=transport or cluster.network)
+    workloads = [one for one in WORKLOADS.values() if not one.needs_users]
+    return Settings(
+        urls, Credentials(), environment, faults, workloads, 1, rate=10, hold=3, recovery=5, **more
+    )
+
+
+async def played(settings, folder, playing=None):
+    history = await run(settings, folder, Silent(), playing or trio.CancelScope())
+    return history, judge(history)
+
+
+async def keys_of(cluster, settings) -> list[str]:
+    async with opened([Address(HOST, cluster["c"].port)], 0, settings.environment) as client:
+        (found,) = (await client.send(Range(WHOLE, WHOLE))).results
+    assert isinstance(found, tuple)
+    return [one.key for one in found]
+
+
+async def write_and_compact(settings) -> None:
+    async with opened(
+        [Address(url.host, url.port) for url in settings.urls], 0, settings.environment
+    ) as client:
+        while True:
+            with suppress(CallError):
+                await client.send(Compact((await client.send(Put("secret", "secret"))).revision))
+            client.move()
+            await trio.sleep(0.5)
+
+
+@pytest.mark.full
+async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_path, autojump_clock) -> None:
+    async with running_cluster(*"abc") as cluster, trio.open_nursery() as nursery:
+        settings = settings_for(cluster, fault := Restarts(cluster))
+        nursery.start_soon(write_and_compact, settings)
+        history, verdict = await played(settings, tmp_path)
+        assert await keys_of(cluster, settings) == ["secret"]
+        nursery.cancel_scope.cancel()
+    assert verdict.passed, verdict.violations
+    assert [one["MEMBER"] for one in fault.turns] == ["1", "2", "3", fault.turns[-1]["LEADER"]]
+    assert "a leader was elected; no write succeeded for " in history.of(Fault)[-1].detail
+    write_pages(history, verdict, tmp_path)
+    assert not any("secret" in path.read_text() for path in tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("is_balanced", "word", "said"), [(False, "FAIL", "n1 (127.0.0.1:"), (True, "NOT TESTED", "member a did")]
+)
+async def test_no_fault_follows_while_a_member_is_down(
+    is_balanced, word, said, tmp_path, autojump_clock
+) -> None:
+    async with running_cluster(*"abc") as cluster:
+        fault = Restarts(cluster, heals=False)
+        way = {"names": "a", "transport": Balancer(cluster)} if is_balanced else {}
+        _, verdict = await played(settings_for(cluster, fault, **way), tmp_path)
+    assert (verdict.word, len(fault.turns)) == (word, 1)
+    (text,) = [one.text for one in verdict.violations] or [verdict.untested]
+    assert text.startswith(said)
+
+
+async def test_an_address_that_hides_members_gets_one_fault_which_must_show(tmp_path, autojump_clock) -> None:
+    async with running_cluster(*"abc") as cluster:
+        fault = Restarts(cluster, breaks=False)
+        with pytest.raises(NotStartedError, match="give the address of each"):
+            await played(settings_for(cluster, fault, names="ab"), tmp_path)
+        with pytest.raises(NotStartedError, match="the same member"):
+            await played(settings_for(cluster, fault, names="aab"), tmp_path)
+        _, verdict = await played(settings_for(cluster, fault, names="a"), tmp_path)
+    assert len(fault.turns) == 1
+    assert verdict.untested.startswith("no script had a visible effect")
+
+
+async def test_an_interrupted_run_cleans_up_and_says_who_is_down(tmp_path, autojump_clock) -> None:
+    playing = trio.CancelScope()
+    async with running_cluster(*"abc") as cluster:
+        settings = settings_for(cluster, Restarts(cluster, meanwhile=playing.cancel))
+        _, verdict = await played(settings, tmp_path, playing)
+        assert await keys_of(cluster, settings) == []
+        with pytest.raises(NotStartedError, match=r"n1 .* does not answer"):
+            await played(settings, tmp_path)
+    assert verdict.untested == "the run was interrupted"
+    assert verdict.notes[-1].startswith("still down: n1")
+
+
+async def test_a_user_needs_rights_to_one_prefix_only(tmp_path, autojump_clock) -> None:
+    async with served() as (environment, address):
+        async with opened([address], 0, environment) as client:
+            await Security().enable(client, [User("app", (Right("app/"),))])
+
+        def settings(user: str, password: str, prefix: str) -> Settings:
+            urls, login = (
+                [Url("http", address.host, address.port)],
+                Credentials(None, user, password, SharedLogin()),
+            )
+            return Settings(urls, login, environment, [], [WORKLOADS["lock"]], 1, duration=1, prefix=prefix)
+
+        for user, password, advice in (
+            ("", "", "log in"),
+            ("app", "x", "password"),
+            ("app", PASSWORD, "--prefix"),
+        ):
+            with pytest.raises(NotStartedError, match=advice):
+                await played(settings(user, password, "other/"), tmp_path)
+        history, verdict = await played(settings("app", PASSWORD, "app/"), tmp_path)
+    assert verdict.passed
+    assert not any("denied" in one.error for one in history.operations)
+    assert verdict.notes[-1].startswith("seen: no outage")
