@@ -26,6 +26,7 @@ from rusd.base.arguments import Parser
 
 from . import history
 from .checkers.judge import Verdict, judge
+from .checkers.known import BUGS
 from .command import endpoints
 from .command.flags import choose, choose_scenarios, make_parser, replay_command, without
 from .command.signals import interruptions, until_interrupted
@@ -221,6 +222,7 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         stale_reads=options.stale_reads,
         tls=options.tls,
         auth=options.auth,
+        allowed=choose(options.allow, BUGS, "known bug"),
         serve_clients=serve_clients,
         application=options.command or "",
         port=options.port,

@@ -38,8 +38,9 @@ RECOVERY = "recovery"
 """The rule that every member answers again after the faults."""
 INTERRUPTED = "the run was interrupted"
 HELD, VIOLATED, NOT_REACHED, LEFT_OUT = "held", "violated", "not reached", "left out"
-MARKS = {HELD: "✓", VIOLATED: "✗", NOT_REACHED: "?", LEFT_OUT: "-"}
-"""The outcomes of a scenario, and their signs."""
+ACCEPTED = "accepted"
+MARKS = {HELD: "✓", VIOLATED: "✗", ACCEPTED: "!", NOT_REACHED: "?", LEFT_OUT: "-"}
+"""The outcomes of a scenario, and their signs.  ``ACCEPTED`` is for known bugs that the user allows."""
 ALLOWED, FORBIDDEN = "allowed", "forbidden"
 """Notes of operations for the check of access control: whether the user has the right to them."""
 
@@ -71,6 +72,8 @@ class Run:
     is_rusd: bool = False
     endpoints: tuple[str, ...] = ()
     prefix: str = ""
+    allowed: tuple[str, ...] = ()
+    """The known bugs of etcd that don't fail the run."""
 
 
 @attrs.frozen(cache_hash=True)
@@ -216,6 +219,8 @@ class Trouble:
     text: str
     fatal: bool = False
     rule: str = RECOVERY
+    etcd_bug: str = ""
+    """The known bug that explains it on etcd."""
 
 
 @attrs.frozen
@@ -333,7 +338,7 @@ class Aim:
 class Played:
     """The result of a scenario, which has had a cluster and a history of its own.
 
-    ``outcome`` is ``HELD``, ``VIOLATED``, ``NOT_REACHED`` or ``LEFT_OUT``.  ``detail`` says how often the
+    ``outcome`` is one of the keys of ``MARKS``.  ``detail`` says how often the
     situation was reached, what broke the ``rule``, or why nothing was shown.  ``report`` is the relative
     path of its page, and ``command`` repeats it alone.
     """

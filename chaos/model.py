@@ -138,6 +138,13 @@ class Lock:
 
     name: str
     lease: int
+    is_campaign: bool = False
+    """Whether it calls ``Campaign``, because the leadership of an election is a lock too."""
+
+    @property
+    def key(self) -> str:
+        """The key that the call creates."""
+        return f"{self.name}/{self.lease:x}"
 
 
 @attrs.frozen

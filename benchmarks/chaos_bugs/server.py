@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 
-from . import bugs, held_out
+from . import bugs, held_out, state
 
-BUGS = {one.name: one for one in (*bugs.BUGS, *held_out.BUGS)}
+BUGS = {one.name: one for one in (*bugs.BUGS, *held_out.BUGS, *state.BUGS)}
 
 if __name__ == "__main__":
     from rusd.cli import main

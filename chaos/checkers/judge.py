@@ -8,9 +8,12 @@ from collections import Counter
 import attrs
 
 from ..history import (
+    ACCEPTED,
+    COMMAND,
     HELD,
     IMPOSSIBLE,
     MARKS,
+    NOT_REACHED,
     RECOVERY,
     VIOLATED,
     Aim,
@@ -29,6 +32,7 @@ from . import (
     durability,
     election,
     hashes,
+    known,
     lease,
     limits,
     linearize,
@@ -69,6 +73,10 @@ class Verdict:
     scenarios: tuple[Played, ...] = ()
     reached: str = ""
     notes: tuple[str, ...] = ()
+    accepted: tuple[Violation, ...] = ()
+    """The violations that don't count, because the user allows these known bugs."""
+    bugs: dict[Violation, str] = attrs.Factory(dict)
+    """The name of each violation that is a known bug of etcd."""
 
     @property
     def passed(self) -> bool:
@@ -86,10 +94,19 @@ class Verdict:
 
     @property
     def to_show(self) -> list[Violation]:
-        """The same, but the earliest lost write is the first, because it explains many others."""
-        ordered = self.in_order
+        """The same, but the earliest lost write is the first, because it explains many others.
+
+        Known bugs are last, so that they hide no other failure.
+        """
+        ordered = sorted(self.in_order, key=lambda one: one in self.bugs)
         lost = [one for one in ordered if one.rule == durability.RULE][:1]
         return lost + [one for one in ordered if one not in lost]
+
+    @property
+    def lacking(self) -> str:
+        """What a run that has passed did not find."""
+        has_accepted = self.accepted or any(one.outcome == ACCEPTED for one in self.scenarios)
+        return "violation but for known bugs" if has_accepted else "violation"
 
     @property
     def is_summary(self) -> bool:
@@ -119,6 +136,17 @@ class Verdict:
             )
         return " and ".join(parts)
 
+    def outcome(self, held: str) -> tuple[str, str, str]:
+        """Return outcome, detail and rule for a :class:`Played`.  ``held`` is the detail if all went well."""
+        if self.untested:
+            return NOT_REACHED, self.untested, ""
+        if not (found := self.to_show or self.accepted):
+            return HELD, held, ""
+        text = found[0].text
+        if self.run is not None and not (self.run.is_rusd or self.run.endpoints) and found[0].rule != COMMAND:
+            text += f"\n{known.remark(found, self.bugs)}"
+        return VIOLATED if self.violations else ACCEPTED, text, found[0].rule
+
     def line(self) -> str:
         """Return the result as one line."""
         about = ""
@@ -133,7 +161,7 @@ class Verdict:
                 f"{' stale-reads' * self.run.stale_reads} faults={faults}"
             )
         if not self.violations:
-            result = self.untested or f"{self.work}, no violation"
+            result = self.untested or f"{self.work}, no {self.lacking}"
             return f"{self.word}{about}: {result}"
         rules = Counter(violation.rule for violation in self.violations)
         broken = ", ".join(f"{count} {rule}" for rule, count in sorted(rules.items()))
@@ -158,7 +186,7 @@ def _check_requests(history: History, whole: log.Log) -> list[Violation]:
 def has_failed(history: History) -> bool:
     """Return whether a history that is not complete yet has a violation that no later record can undo."""
     whole = log.build(history)
-    is_fatal = any(trouble.fatal for trouble in history.of(Trouble))
+    is_fatal = any(trouble.fatal and not trouble.etcd_bug for trouble in history.of(Trouble))
     return bool(is_fatal or whole.violations or durability.check(history, whole) or election.check(history))
 
 
@@ -194,18 +222,26 @@ def judge(history: History) -> Verdict:
     violations = _check(history, whole)
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)
+    bugs = known.recognise(history, whole, violations)
+    accepted = [one for one in violations if runs and bugs.get(one) in runs[0].allowed]
+    violations = [one for one in violations if one not in accepted]
     troubles = history.of(Trouble)
     unfinished = next((one.reason for one in history.of(Unfinished)), "")
     scenarios = tuple(history.of(Played))
     is_summary = bool(scenarios) and not any(run.duration for run in runs)
-    if not (is_summary or unfinished or history.of(End) or any(trouble.fatal for trouble in troubles)):
+    if not (
+        is_summary
+        or unfinished
+        or history.of(End)
+        or any(trouble.fatal and not trouble.etcd_bug for trouble in troubles)
+    ):
         violations.append(Violation(RECOVERY, "the run was interrupted, so its history is incomplete"))
     played = [fault for fault in history.of(Fault) if fault.number]
     impossible = [f"{one.name} was {one.detail}" for one in played if one.detail.startswith(IMPOSSIBLE)]
     untested = "none of the faults was possible" if impossible and len(impossible) == len(played) else ""
     for aim in history.of(Aim):
         untested = aim.missed and f"its situation was not reached, because {aim.missed}"
-    if is_summary and not any(one.outcome == HELD for one in scenarios):
+    if is_summary and not any(one.outcome in (HELD, ACCEPTED) for one in scenarios):
         untested = "no scenario has reached its situation"
     violations += [
         Violation(one.rule, f'in the scenario "{one.title}": {one.detail}')
@@ -216,7 +252,10 @@ def judge(history: History) -> Verdict:
         run=runs[0] if runs else None,
         violations=tuple(violations),
         outcomes=Counter(operation.outcome for operation in history.operations),
-        troubles=_once_each([trouble.text for trouble in troubles if not trouble.fatal]),
+        troubles=_once_each(
+            [trouble.text for trouble in troubles if not trouble.fatal]
+            + [f"the known bug {bugs[one]}: {one.text}" for one in accepted]
+        ),
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
@@ -226,6 +265,8 @@ def judge(history: History) -> Verdict:
         notes=limits.notes(history, whole),
         refusals=_once_each(impossible),
         scenarios=scenarios,
+        accepted=tuple(accepted),
+        bugs=bugs,
         reached="".join(aim.reached for aim in history.of(Aim)),
     )
 

@@ -6,18 +6,22 @@ scenario stays unknown.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
-from ..history import Fault, History, Operation, Run
+from ..history import Fault, History, Operation, Run, Trouble
 from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Txn
+from .lease import TOO_EARLY
 from .log import Log
 from .verdict import Violation
 
 ETCD = "etcd 3.7.4"
 LOST_PLACE = "LOST_PLACE"
 STALE_COMPARISON = "STALE_COMPARISON"
+SHARED_KEY = "SHARED_KEY"
+LOWERED_PERMISSION = "LOWERED_PERMISSION"
+OLD_TOKEN = "OLD_TOKEN"
 OLD_TIMERS = "OLD_TIMERS"
-BUGS = (LOST_PLACE, STALE_COMPARISON, OLD_TIMERS)
+BUGS = (LOST_PLACE, STALE_COMPARISON, SHARED_KEY, LOWERED_PERMISSION, OLD_TOKEN, OLD_TIMERS)
 """``docs/chaos/scenarios.md`` explains them."""
 WAKING_SECONDS = 5.0
 """How long after its standstill the revocations of an old leader may arrive."""
@@ -29,35 +33,43 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
         return {}
     operations = {one.id: one for one in history.operations}
     standstills = [one for one in history.of(Fault) if one.name in ("pause", "slow-disk")]
-    found = {}
+    found = {
+        Violation(one.rule, one.text, one.at): one.etcd_bug for one in history.of(Trouble) if one.etcd_bug
+    }
     for violation in violations:
         match violation.rule, [operations[number] for number in violation.operations]:
             case "linearizability", [Operation(request=Txn(success=(), failure=())), _]:
                 found[violation] = STALE_COMPARISON
             case "lock", [Operation(request=Lock()) as one] if _has_lost_place(one, log):
                 found[violation] = LOST_PLACE
-            case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease)) as one]:
+            case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease))]:
                 at = _end_of(lease, log)
-                if one.invoked <= at and any(0 <= at - each.ended < WAKING_SECONDS for each in standstills):
+                has_woken = any(0 <= at - each.ended < WAKING_SECONDS for each in standstills)
+                if has_woken and violation.headline == TOO_EARLY:
                     found[violation] = OLD_TIMERS
     return found
 
 
-def remark(bug: str) -> str:
-    """Return the line that follows a violation on etcd.  ``bug`` is empty for an unknown one."""
-    return f"a known bug of {ETCD}, which --allow {bug} accepts" if bug else f"not a known bug of {ETCD}"
+def remark(violations: Sequence[Violation], bugs: Mapping[Violation, str]) -> str:
+    """Return whether all ``violations`` are known, in words.  ``bugs`` is from :func:`recognise`."""
+    if not all(one in bugs for one in violations):
+        return f"not a known bug of {ETCD}"
+    names = dict.fromkeys(bugs[one] for one in violations)
+    what = "known bugs" if len(names) > 1 else "a known bug"
+    return f"{what} of {ETCD}, which --allow {','.join(names)} accepts"
 
 
 def _has_lost_place(one: Operation, log: Log) -> bool:
     """Return whether the key of a call was deleted while it waited, in a way that etcd overlooks."""
     assert one.answer is not None
+    assert isinstance(one.request, Lock)
     kinds = [
         event.kind
         for revision, events in sorted(log.changes.items())
         for event in events
         if event.kv.key == one.answer.key and log.seen[revision] >= one.invoked
     ]
-    return kinds[:3] == [PUT, DELETE, PUT]
+    return kinds[:3] == [PUT, DELETE, PUT] or (one.request.is_campaign and kinds == [PUT, DELETE])
 
 
 def _end_of(lease: int, log: Log) -> float:

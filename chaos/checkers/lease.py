@@ -25,6 +25,7 @@ LATE_SECONDS = 10.0
 """How long after its time to live a lease may end, if there are no faults."""
 TAKEOVER_SECONDS = 2.0
 """How long an old leader may still renew leases, while the timers of a new leader are already running."""
+TOO_EARLY = "A lease ended too early"
 _TOO_LATE = "A lease did not end in time"
 
 
@@ -151,7 +152,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
                 f" {_ttl(last)} s to live",
                 settled([last, *asked.refused], at),
                 (last.id,),
-                "A lease ended too early",
+                TOO_EARLY,
             )
         )
     return violations

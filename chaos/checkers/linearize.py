@@ -20,7 +20,7 @@ from collections.abc import Sequence
 import attrs
 
 from ..history import FAILED, OK, History, Operation
-from ..model import Compare, Delete, KeyRequest, Put, Range, Result, as_txn, in_range, puts
+from ..model import Compare, Delete, KeyRequest, Lock, Put, Range, Result, as_txn, in_range, puts
 from .verdict import Violation, settled
 
 STEPS = 300_000
@@ -88,6 +88,8 @@ def calls_by_key(history: History) -> dict[str, list[Call]]:
     unfit: set[str] = set()
     wiped: list[tuple[str, str]] = []  # ranges that were deleted; their keys cannot be checked
     for one in history.operations:
+        if isinstance(one.request, Lock):
+            unfit.add(one.request.key)
         if not isinstance(one.request, KeyRequest) or one.outcome == FAILED:
             continue
         if isinstance(one.request, Range) and one.request.serializable:

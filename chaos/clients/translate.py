@@ -6,7 +6,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from etcdpb import auth_pb2, kv_pb2, rpc_pb2, v3lock_pb2
+from etcdpb import auth_pb2, kv_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 
 from ..model import (
     DELETE,
@@ -66,8 +66,7 @@ def to_message(request: Request) -> tuple[str, Message, type[Message]]:
         case Grant() | Revoke() | KeepAlive():
             return _lease(request)
         case Lock():
-            lock = v3lock_pb2.LockRequest(name=request.name.encode(), lease=request.lease)
-            return "/v3lockpb.Lock/Lock", lock, v3lock_pb2.LockResponse
+            return _lock(request)
         case Unlock():
             unlock = v3lock_pb2.UnlockRequest(key=request.key.encode())
             return "/v3lockpb.Lock/Unlock", unlock, v3lock_pb2.UnlockResponse
@@ -89,6 +88,14 @@ def _lease(request: Grant | Revoke | KeepAlive) -> tuple[str, Message, type[Mess
         case KeepAlive():
             renew = rpc_pb2.LeaseKeepAliveRequest(ID=request.lease)
             return "/etcdserverpb.Lease/LeaseKeepAlive", renew, rpc_pb2.LeaseKeepAliveResponse
+
+
+def _lock(request: Lock) -> tuple[str, Message, type[Message]]:
+    if request.is_campaign:
+        campaign = v3election_pb2.CampaignRequest(name=request.name.encode(), lease=request.lease)
+        return "/v3electionpb.Election/Campaign", campaign, v3election_pb2.CampaignResponse
+    lock = v3lock_pb2.LockRequest(name=request.name.encode(), lease=request.lease)
+    return "/v3lockpb.Lock/Lock", lock, v3lock_pb2.LockResponse
 
 
 def _right(request: Allow | Deny) -> tuple[str, Message, type[Message]]:
@@ -162,6 +169,8 @@ def to_answer(message: Any) -> Answer:
             return Answer(revision, ttl=message.TTL)
         case v3lock_pb2.LockResponse():
             return Answer(revision, key=message.key.decode())
+        case v3election_pb2.CampaignResponse():
+            return Answer(revision, key=message.leader.key.decode())
     return Answer(revision)
 
 

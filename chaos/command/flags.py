@@ -12,6 +12,7 @@ from rusd.base.guessing import did_you_mean
 from rusd.base.quoting import shell_line
 from rusd.testing.variables import add_address_flags
 
+from ..checkers.known import BUGS, ETCD
 from ..faults import FAULTS
 from ..runs.shrink import MOST_RUNS
 from ..scenarios import SCENARIOS, Scenario
@@ -113,6 +114,13 @@ def make_parser() -> Parser:
         " subfolder (default: a temporary folder)",
     )
     add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
+    allow = add(
+        "--allow",
+        metavar="NAMES",
+        default="none",
+        help=f"accept these known bugs of {ETCD}, written like --faults (default: none)",
+    )
+    offer(allow, lambda: ["all", "none", *BUGS])
     add(
         "--shrink",
         nargs="?",
@@ -145,6 +153,7 @@ def _add_cluster_flags(parser: Parser) -> None:
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
     add("--auth", action="store_true", help="enable access control; each workload has a user with few rights")
+    add("--a", dest="auth", action="store_true", help=argparse.SUPPRESS)  # older than --allow
     add(
         "--flag",
         action="append",

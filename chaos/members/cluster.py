@@ -346,13 +346,17 @@ class Cluster:
         member.cache = member.clocks = None
         self._know(member, member_id)
 
+    def free_port(self) -> int:
+        """Return a port for an additional member."""
+        return free_port()
+
     def prepare(self) -> Member:
         """Prepare an additional member.  Add its ``peer_url`` to the cluster, then call :meth:`joins`.
 
         It has no proxy, so faults of the network do not affect it.
         """
         index = self.size
-        client_port, peer_port = free_ports(2)
+        client_port, peer_port = self.free_port(), self.free_port()
         folder = self.members[0].folder.parent / f"n{index}"
         member = Member(
             index,
@@ -367,6 +371,11 @@ class Cluster:
         member.belongs = False
         self.members.append(member)
         return member
+
+    async def add_proxy(self, member: Member, nursery: trio.Nursery) -> None:
+        """Put a proxy in front of a prepared member.  This changes its ``peer_url``."""
+        ((listener, member.proxy_port),) = await open_listeners(1)
+        await nursery.start(self.proxy.serve, member.index, listener, member.peer_port)
 
     def joins(self, index: int, member_id: int) -> None:
         """Start a member that was added to the cluster with the id ``member_id``."""

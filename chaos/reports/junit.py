@@ -9,10 +9,16 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
 
-from ..history import HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Played
+from ..history import ACCEPTED, HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Played
 
 _NAME = "rusd chaos"
-_TAGS = {HELD: "system-out", VIOLATED: "failure", NOT_REACHED: "skipped", LEFT_OUT: "skipped"}
+_TAGS = {
+    HELD: "system-out",
+    VIOLATED: "failure",
+    ACCEPTED: "skipped",
+    NOT_REACHED: "skipped",
+    LEFT_OUT: "skipped",
+}
 
 
 def write_junit(path: Path, results: Sequence[Played], folder: Path, error: str = "") -> None:

@@ -19,6 +19,7 @@ from ..checkers.judge import Verdict
 from ..checkers.repeats import Doubt, find_doubts
 from ..checkers.verdict import Violation
 from ..history import (
+    ACCEPTED,
     COMMAND,
     FAILED,
     HELD,
@@ -136,6 +137,7 @@ _MEANINGS = {
     "totals": "A counter, a list or the sum of the accounts was wrong",
     "access": "A request was executed or refused against the rights of its user",
     "certificate": "A member with a wrong certificate was accepted",
+    "state": "A member did not have the state that the cluster had acknowledged",
     "hash": "Members have different data",
     "election": "Members named different leaders for the same term",
     "exit": "A member exited without a fault",
@@ -153,7 +155,7 @@ def headline(history: History, verdict: Verdict) -> str:
     if verdict.untested:
         return _capital(verdict.untested.partition(";")[0].partition(":")[0].partition(",")[0])
     if verdict.passed:
-        return f"No violation in {verdict.work}"
+        return f"No {verdict.lacking} in {verdict.work}"
     first = verdict.to_show[0]
     command = next((load.command for load in history.of(Load)), "")
     if first.rule == COMMAND and command:
@@ -396,7 +398,10 @@ def _scenario_table(scenarios: Sequence[Played]) -> str:
         return f'<table class="scenarios">{rows}</table>' if rows else ""
 
     text = table(
-        one for outcome in (VIOLATED, NOT_REACHED, LEFT_OUT) for one in scenarios if one.outcome == outcome
+        one
+        for outcome in (VIOLATED, ACCEPTED, NOT_REACHED, LEFT_OUT)
+        for one in scenarios
+        if one.outcome == outcome
     )
     if held := [one for one in scenarios if one.outcome == HELD]:
         summary = f"<summary>{counted(len(held), 'scenario')} without a violation</summary>"

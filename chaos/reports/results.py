@@ -8,9 +8,10 @@ from pathlib import Path
 from rusd.teaching import viewer
 
 from .. import history
+from ..checkers import known
 from ..checkers.judge import Verdict
 from ..checkers.repeats import find_doubts
-from ..history import HELD, LEFT_OUT, MARKS, NOT_REACHED, VIOLATED, Played
+from ..history import HELD, LEFT_OUT, MARKS, Played
 from ..runs.progress import Progress
 from ..runs.shrink import describe
 from ..words import alike, counted
@@ -42,6 +43,8 @@ def tell_findings(happened: history.History, verdict: Verdict, progress: Progres
         at = "" if first.at is None else f" at {first.at:.3f} s"
         more = f", and {len(others)} more like it" if others else ""
         progress.say(f"  {first.rule}{at}{more}: {indented(first.text)}")
+        if first in verdict.bugs:
+            progress.say(f"      {known.remark([first], verdict.bugs)}")
     if groups[SHOWN:]:
         progress.say(f"  … and {sum(map(len, groups[SHOWN:]))} more")
     doubts = find_doubts(happened)[:SHOWN_DOUBTS] if verdict.violations else []
@@ -85,10 +88,7 @@ def as_played(verdict: Verdict) -> Played:
     """Return the result of a run with random faults in the form of a scenario's."""
     assert verdict.run is not None
     name, title = "random-faults", f"random faults for {verdict.seconds:.0f} s"
-    outcome, rule = HELD, ""
-    detail = str(verdict.usage or counted(verdict.outcomes.total(), "operation"))
-    if verdict.violations:
-        outcome, rule, detail = VIOLATED, verdict.to_show[0].rule, verdict.to_show[0].text
-    elif verdict.untested:
-        outcome, detail = NOT_REACHED, verdict.untested
+    outcome, detail, rule = verdict.outcome(
+        str(verdict.usage or counted(verdict.outcomes.total(), "operation"))
+    )
     return Played(name, title, outcome, detail, rule, verdict.seconds, REPORT, verdict.run.command)

@@ -14,7 +14,7 @@ from rusd.testing.process import UNKNOWN_FLAG
 
 from ..checkers.judge import Verdict, judge
 from ..faults import FAULTS, obstacles
-from ..history import EXIT, HELD, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
+from ..history import EXIT, LEFT_OUT, NOT_REACHED, VIOLATED, Aim, History, Played
 from ..members.server import is_rusd
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
 from ..words import counted
@@ -37,6 +37,23 @@ def at_once(*, tls: bool) -> int:
     """
     cores = usable_cores()
     return min(3, cores) if tls else min(8, 2 * cores + 1)
+
+
+def settings_for(scenario: Scenario, settings: Settings) -> Settings:
+    """Return the settings of a run that plays ``scenario`` in place of workloads and random faults."""
+    return attrs.evolve(
+        settings,
+        scenario=scenario,
+        nodes=scenario.members,
+        faults=[FAULTS[name] for name in scenario.needs],
+        workloads=(),
+        revival_seconds=0.1,
+        stale_reads=False,
+        auth=False,  # a login needs a majority, so a client could not ask a member that is cut off
+        serve_clients=False,
+        application="",
+        only=None,
+    )
 
 
 class Aiming:
@@ -95,19 +112,9 @@ class Aiming:
         began = time.monotonic()
         folder = scenario.name if not scenario.file else f"{scenario.name}-{number + 1}"  # names may repeat
         settings = attrs.evolve(
-            self._settings,
-            scenario=scenario,
-            nodes=scenario.members,
-            faults=[FAULTS[name] for name in scenario.needs],
-            workloads=(),
+            settings_for(scenario, self._settings),
             folder=self._settings.folder / SCENARIOS / folder,
             command=self._command_of(scenario),
-            revival_seconds=0.1,
-            stale_reads=False,
-            auth=False,  # a login needs a majority, so a client could not ask a member that is cut off
-            serve_clients=False,
-            application="",
-            only=None,
         )
         try:
             self._check_needs(scenario)
@@ -153,10 +160,7 @@ class Aiming:
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
             self._settings.folder
         )
-        if verdict.violations:
-            first = verdict.to_show[0]
-            return Played(name, title, VIOLATED, first.text, first.rule, report=str(report))
-        (aim,) = happened.of(Aim)
-        return Played(
-            name, title, NOT_REACHED if aim.missed else HELD, aim.missed or aim.reached, report=str(report)
-        )
+        outcome, detail, rule = verdict.outcome(verdict.reached)
+        if outcome == NOT_REACHED:
+            detail = "".join(aim.missed for aim in happened.of(Aim)) or detail
+        return Played(name, title, outcome, detail, rule, report=str(report))

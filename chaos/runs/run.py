@@ -120,6 +120,8 @@ class Settings:
     scenario: Scenario | None = None
     port: int = 0
     own_variables: Sequence[tuple[str, str]] = ()
+    allowed: Sequence[str] = ()
+    """The value of ``--allow``."""
 
     @property
     def roles(self) -> list[int]:
@@ -192,7 +194,7 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
                 lambda: counted(recorder.operations, noun) if recorder.operations else "",
                 name="show progress",
             )
-            problem = await _Running(settings, cluster, recorder, environment, progress).play(nursery)
+            problem = await Running(settings, cluster, recorder, environment, progress).play(nursery)
             nursery.cancel_scope.cancel()
     if problem is not None:
         raise problem
@@ -224,6 +226,7 @@ def head(settings: Settings) -> Run:
         flags=tuple(settings.flags),
         scenario=settings.scenario.title if settings.scenario else "",
         is_rusd=is_rusd(settings.server),
+        allowed=tuple(settings.allowed),
     )
 
 
@@ -237,7 +240,7 @@ def _first(error: Exception) -> Exception:
     return _first(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
 
 
-class _Running:
+class Running:
     """The state of a run."""
 
     def __init__(
@@ -489,6 +492,8 @@ class _Running:
         scene.end_faults()
 
         async def end() -> None:
+            with trio.move_on_after(RECOVERY_SECONDS):
+                await scene.clean_up()
             await self._return_to_normal(scene)
             await self._recover(scene)
 

@@ -1,18 +1,20 @@
 """Scenarios: short stories that each bring about the situation in which one promise is hard to keep.
 
-A scenario has no verdict of its own.  Its requests go into the history, and the checkers judge that.
+The requests go into the history, and the checkers judge that.  Only for what they don't look at, such as
+users and alarms, does a scenario say what it expects.
+
 ``SCENARIOS`` contains all of them by name.  ``docs/chaos/scenarios.md`` explains how to write one.
 """
 
 from ..model import Compare, Delete, KeepAlive, Lock, Put, Range, Revoke, Txn, Unlock
-from . import disks, leases, logs, membership, reads, snapshots, votes, watches
+from . import disks, leases, logs, membership, promises, reads, snapshots, state, votes, watches
 from .base import NotReached, Scenario, scenario
 from .scene import Scene
 from .wires import between
 
 SCENARIOS: dict[str, Scenario] = {
     one.name: one
-    for topic in (votes, logs, reads, leases, disks, snapshots, membership, watches)
+    for topic in (votes, logs, reads, leases, state, disks, snapshots, membership, promises, watches)
     for one in topic.SCENARIOS
 }
 

@@ -154,7 +154,7 @@ async def lock_without_lease(scene: Scene) -> None:
     async with trio.open_nursery() as nursery:
         for count, waiter in enumerate(waiters, 2):
             nursery.start_soon(scene.do, member, Lock("lock", waiter))
-            await _queued(scene, member, count)
+            await queued(scene, member, count)
         revoked = await scene.do(member, Revoke(waiters[0]))
         await trio.sleep(RENEW_SECONDS)  # for the last client, which must go on waiting
         await scene.do(member, Unlock(locked.key))
@@ -162,11 +162,11 @@ async def lock_without_lease(scene: Scene) -> None:
     scene.reached()
 
 
-async def _queued(scene: Scene, member: int, count: int) -> None:
+async def queued(scene: Scene, member: int, count: int, name: str = "lock") -> None:
     """Wait for ``count`` keys of the lock."""
     with scene.within("a client did not enter the queue of the lock", 5.0):
         while True:
-            answer = await scene.insist(member, lambda: Range("lock/", prefix_end("lock/")))
+            answer = await scene.insist(member, lambda: Range(f"{name}/", prefix_end(f"{name}/")))
             if isinstance(keys := answer.results[0], tuple) and len(keys) >= count:
                 return
 

@@ -26,7 +26,8 @@ from ..faults import FAULTS, Plan, Stage
 from ..faults.processes import named
 from ..faults.storage import described
 from ..faults.upkeep import defragment
-from ..history import IMPOSSIBLE, Fault, Status
+from ..history import IMPOSSIBLE, Fault, Status, Trouble
+from ..members.cluster import Member
 from ..members.server import is_rusd
 from ..model import Answer, Compact, Grant, OldRange, Put, Range, Request, prefix_end
 from ..words import counted
@@ -39,6 +40,8 @@ KEYS = tuple(f"{PREFIX}{number}" for number in range(8))
 EVERY_KEY = Range(PREFIX, prefix_end(PREFIX))
 PATIENCE_SECONDS = 15.0
 """How long a scenario waits for one condition.  A patient member waits longer for its leader."""
+ONCE_SECONDS = 10.0
+"""How long it waits for the answer to a request that it can't repeat."""
 POLL_SECONDS = 0.02
 ASK_SECONDS = 0.08
 """The pause between repeated requests, which cost more than a look at a condition."""
@@ -70,6 +73,7 @@ class Scene:
         self.members = tuple(members)
         self.rng = rng
         self.is_rusd = is_rusd(stage.cluster.server)
+        self.has_tls = stage.cluster.security.certificates is not None
         self.network = Wires(stage.cluster.proxy, stage.recorder, members)
         self.watchers: list[Watcher] = []
         self.maybe_removed: set[int] = set()
@@ -85,6 +89,7 @@ class Scene:
         self._lasting = lasting
         self._user_flags = user_flags
         self._idle: defaultdict[int, list[tuple[Session, Client]]] = defaultdict(list)
+        self._tokens: dict[int, str] = {}
         self._numbers = itertools.count(1)
         self._faults: dict[tuple[str, int], Fault] = {}
         """The faults that have begun and not ended, by what ends them, and by member."""
@@ -98,6 +103,18 @@ class Scene:
         """End the scenario unless ``condition`` holds.  ``otherwise`` completes "not reached, because"."""
         if not condition:
             raise NotReached(otherwise)
+
+    def expect(
+        self, subject: str, found: object, right: object, *, rule: str = "state", etcd_bug: str = ""
+    ) -> None:
+        """Fail and end the scenario unless ``found`` is ``right``.  This is for what no check looks at.
+
+        ``etcd_bug`` names the known bug that explains a difference on etcd.  The scenario then goes on.
+        """
+        if found != right:
+            recorder, text = self._stage.recorder, f"{subject}: found {found!r}, expected {right!r}"
+            recorder.add(Trouble(recorder.now(), text, True, rule, etcd_bug=etcd_bug))
+            self.require(etcd_bug and not self.is_rusd, "a rule was broken")
 
     def others(self, *members: int) -> list[int]:
         """Return all other members."""
@@ -154,6 +171,11 @@ class Scene:
         """Send a request once.  Return its answer, or None if it has failed or its result is unknown."""
         with self._session(member) as (session, _):
             return await session.do(request, timeout=timeout)
+
+    async def once(self, member: int, request: Request) -> None:
+        """Send a request once, and end the scenario unless it succeeds."""
+        answer = await self.do(member, request, ONCE_SECONDS)
+        self.require(answer, f"n{member} did not answer a {type(request).__name__}")
 
     async def ask(self, member: int, requests: Iterable[Request], timeout: float = 0.5) -> int:
         """Send requests at the same time, which need not succeed.  Return how many could be sent."""
@@ -250,6 +272,16 @@ class Scene:
             return result
         return None
 
+    @contextlib.contextmanager
+    def client(self, member: int) -> Iterator[Client]:
+        """Lend a client of ``member``.  Its calls are not recorded, so they must change no key."""
+        with self._session(member) as (_, client):
+            yield client
+
+    def use_token(self, member: int, token: str) -> None:
+        """Send the token of a login with all further calls to one of ``members``."""
+        self._tokens[member] = self._stage.full_watchers[member].client.token = token
+
     def _client(self, member: int) -> Client:
         cluster = self._cluster
         if member not in range(len(cluster.members)):
@@ -265,6 +297,7 @@ class Scene:
         else:
             client, process = self._client(member), next(self._stage.processes)
             session = Session(process, "scenario", client, self._stage.recorder, lambda: 0.0, stays=True)
+        client.token = self._tokens.get(member, "")
         try:
             yield session, client
         finally:
@@ -313,6 +346,10 @@ class Scene:
         return self._cluster.id_of(member)
 
     # -- processes --------------------------------------------------------------------------------
+
+    def process(self, member: int) -> Member:
+        """Return the name, the addresses and the process of a member."""
+        return self._cluster.members[member]
 
     async def kill(self, *members: int) -> None:
         """Kill members with SIGKILL."""
@@ -371,8 +408,9 @@ class Scene:
     # -- membership -------------------------------------------------------------------------------
 
     async def add_learner(self, through: int) -> int:
-        """Add and start a learner, and return it.  It can't be cut off, and the final checks leave it out."""
+        """Add and start a learner, and return it.  The final checks leave it out."""
         member = self._cluster.prepare()
+        await self._cluster.add_proxy(member, self._lasting)
         request = rpc_pb2.MemberAddRequest(peerURLs=[member.peer_url], isLearner=True)
         added = await self.call(through, "Cluster/MemberAdd", request, rpc_pb2.MemberAddResponse)
         if added is None:
@@ -380,6 +418,22 @@ class Scene:
         member.is_harmed = True  # a new member exits if it can't reach the cluster
         self._cluster.joins(member.index, added.member.ID)
         return member.index
+
+    def spare_url(self) -> str:
+        """Return a peer URL for a member that is never started."""
+        return f"{self._cluster.security.scheme}://127.0.0.1:{self._cluster.free_port()}"
+
+    def move(self, member: int) -> str:
+        """Give new ports without a proxy to a killed member from :meth:`add_learner`.  Return its URL."""
+        process = self.process(member)
+        process.client_port = self._cluster.free_port()
+        process.peer_port = process.proxy_port = self._cluster.free_port()
+        self._idle.pop(member, None)
+        return process.peer_url
+
+    async def discard(self, member: int) -> None:
+        """Kill a member from :meth:`add_learner`.  It is not started again when the faults end."""
+        await self._cluster.kill(member)
 
     async def remove(self, member: int, through: int, timeout: float = CALL_SECONDS) -> bool:
         """Ask once for the removal of ``member``, which may then exit.  Return whether that was confirmed."""

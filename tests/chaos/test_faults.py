@@ -73,7 +73,7 @@ async def test_who_ends_by_itself_is_started_again_and_that_is_noticed(tmp_path:
     with trio.fail_after(PATIENCE):
         async with running(server, 1, tmp_path) as cluster, trio.open_nursery() as nursery:
             recorder = Recorder(trio.current_time)
-            playing = run._Running(settings, cluster, recorder, real_environment())
+            playing = run.Running(settings, cluster, recorder, real_environment())
             old = cluster.pids()[0]
             os.kill(old, signal.SIGKILL)
             nursery.start_soon(playing._revive)

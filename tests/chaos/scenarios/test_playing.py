@@ -94,7 +94,7 @@ def test_a_correct_server_holds_in_every_scenario(
     server: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     program = etcd_binary() if server == "etcd" else server
-    status = main([f"--server={program}", "--scenarios=all", f"--report={tmp_path}"])
+    status = main([f"--server={program}", "--scenarios=all", "--allow=all", f"--report={tmp_path}"])
     said = capsys.readouterr().out
     assert (status, "not reached" in said) == (PASSED, False), said
 

@@ -1,0 +1,137 @@
+"""The contents through which a cluster goes.  Together, they add, change, remove and empty each part."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from ...members.security import PASSWORD, ROOT
+
+
+@attrs.frozen
+class User:
+    """A user.  Without a ``password``, it can't log in."""
+
+    password: str = ""
+    roles: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Lease:
+    """A lease that lasts longer than a scenario.  ``ttl`` is in seconds."""
+
+    ttl: int
+    keys: tuple[str, ...] = ()
+
+
+@attrs.frozen
+class Contents:
+    """What all members must have.
+
+    ``roles`` have a type of permission for each range: ``a`` is a key, ``a/`` a prefix, and ``a+`` has no
+    end.  ``alarms`` are pairs of a member's id and a type.  ``learners`` are never started, and have the
+    numbers of their peer URLs.  With ``compacts``, the history is compacted on the way here.
+    """
+
+    is_enabled: bool = False
+    users: Mapping[str, User] = attrs.Factory(dict)
+    roles: Mapping[str, Mapping[str, str]] = attrs.Factory(dict)
+    leases: Mapping[int, Lease] = attrs.Factory(dict)
+    alarms: tuple[tuple[int, str], ...] = ()
+    learners: Mapping[str, tuple[int, ...]] = attrs.Factory(dict)
+    is_downgrading: bool = False
+    compacts: bool = False
+
+    @property
+    def is_corrupt(self) -> bool:
+        return any(kind == "CORRUPT" for _, kind in self.alarms)
+
+    def without(self, role: str, lease: int, *, alarms: tuple[tuple[int, str], ...]) -> Contents:
+        """Return these contents without a role and a lease, and with other alarms.
+
+        For these changes, a member needs what it has derived from its state, such as the keys of a lease.
+        """
+        return attrs.evolve(
+            self,
+            users={
+                name: User(user.password, tuple(one for one in user.roles if one != role))
+                for name, user in self.users.items()
+            },
+            roles={name: rights for name, rights in self.roles.items() if name != role},
+            leases={number: one for number, one in self.leases.items() if number != lease},
+            alarms=alarms,
+            compacts=False,
+        )
+
+
+ROOT_USER = User(PASSWORD, (ROOT,))
+_LARGE_ID = 2**62 + 1
+
+EMPTY = Contents()
+FILLED = Contents(
+    is_enabled=True,
+    users={
+        ROOT: ROOT_USER,
+        "ann": User("first", ("editor",)),
+        "bob": User("first", ("guest", "reader")),
+        "eve": User("first", (ROOT,)),
+        "joe": User("first", ("former",)),
+        "nopass": User("", ("reader",)),
+    },
+    roles={
+        ROOT: {},
+        "editor": {"a/": "READWRITE", "b": "READ"},
+        "former": {"b": "READWRITE"},
+        "guest": {"b": "WRITE"},
+        "reader": {"a/": "READ"},
+    },
+    leases={
+        1001: Lease(600, ("leased/a", "leased/b")),
+        1002: Lease(700, ("leased/c",)),
+        1003: Lease(800),
+        _LARGE_ID: Lease(90_000, ("leased/freed", "leased/kept", "leased/moved")),
+    },
+    alarms=((1, "NOSPACE"), (_LARGE_ID, "NOSPACE")),
+    learners={"moved": (0,), "removed": (1,)},
+    compacts=True,
+)
+CHANGED = Contents(
+    is_enabled=True,
+    users={
+        ROOT: ROOT_USER,
+        "ann": User("first", ("editor",)),
+        "bob": User("second", ("reader", "writer")),
+        "eve": User("first"),
+        "nopass": User("", ("writer",)),
+    },
+    roles={
+        ROOT: {},
+        "editor": {"a/": "READ", "c+": "WRITE"},
+        "guest": {},
+        "reader": {},
+        "writer": {"b": "READWRITE"},
+    },
+    leases={
+        1003: Lease(3000),
+        1004: Lease(900, ("leased/moved",)),
+        _LARGE_ID: Lease(90_000, ("leased/kept",)),
+    },
+    learners={"added": (4,), "moved": (2, 3)},
+    is_downgrading=True,
+    compacts=True,
+)
+DISABLED = Contents(
+    users={ROOT: ROOT_USER, "ann": User("first"), "joe": User("second", ("editor",))},
+    roles={ROOT: {}, "editor": {"a/": "READWRITE"}},
+    leases={1004: Lease(900)},
+    alarms=((1, "CORRUPT"), (1, "NOSPACE")),
+    learners={"moved": (2,)},
+)
+STEPS = (
+    (FILLED, FILLED.without("guest", 1001, alarms=((1, "NOSPACE"),))),
+    (CHANGED, CHANGED.without("writer", _LARGE_ID, alarms=((2, "NOSPACE"),))),
+    (DISABLED, attrs.evolve(DISABLED, is_enabled=True, alarms=((1, "CORRUPT"),))),
+    (EMPTY, None),
+)
+"""The contents that a member misses, each with those that it then reaches by applying entries itself."""

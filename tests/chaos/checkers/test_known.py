@@ -1,0 +1,75 @@
+"""Known bugs of etcd are named and can be accepted, and hide no other failure."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from chaos.checkers.judge import judge
+from chaos.checkers.known import BUGS
+from chaos.history import ACCEPTED, VIOLATED, Fault, History, Trouble
+from chaos.model import Compare, Delete, Grant, Lock, Put, Range, Txn
+from tests.chaos.histories import Play, changed, with_answer
+
+
+def stale(*actions):
+    play = Play()
+    play.do(Put("a", "1"))
+    play.do(Put("b", "1"))
+    read = play.do(Txn((Compare("a", "mod", "=", 2),), actions))
+    return with_answer(play.history(), read, revision=2)
+
+
+def second_holder(*, loses_key):
+    play, loser = Play(), Lock("lock", 2, is_campaign=True)
+    play.do(Lock("lock", 1, is_campaign=True))
+    play.do(loser, late=5.0)
+    if loses_key:
+        play.do(Delete(loser.key))
+    return play.history()
+
+
+def early_end(fault):
+    play = Play()
+    play.do(Grant(1, 60), ttl=60)
+    play.do(Put("a", "1", 1))
+    play.expire(1)
+    return History([*play.history().records, Fault(fault, 2.2, 2.8)])
+
+
+def judged(history, *more, **settings):
+    run = history.records[0]
+    return judge(changed(history, run, attrs.evolve(run, **settings), *more))
+
+
+@pytest.mark.parametrize(
+    ("bug", "history"),
+    [
+        ("STALE_COMPARISON", stale()),
+        ("LOST_PLACE", second_holder(loses_key=True)),
+        ("OLD_TIMERS", early_end("pause")),
+        (
+            "OLD_TOKEN",
+            History([*Play().history().records, Trouble(0.5, "served", True, "state", "OLD_TOKEN")]),
+        ),
+    ],
+)
+def test_a_known_bug_passes_only_on_etcd_and_if_it_is_allowed(bug, history):
+    outcome, detail, _ = judged(history, allowed=("SHARED_KEY",)).outcome("")
+    assert (outcome, f"--allow {bug} accepts" in detail) == (VIOLATED, True)
+    allowed = judged(history, allowed=(bug,))
+    assert (allowed.word, allowed.outcome("")[0]) == ("PASS", ACCEPTED)
+    assert allowed.line().endswith("no violation but for known bugs")
+    assert judged(history, allowed=BUGS, is_rusd=True).word == "FAIL"
+
+
+@pytest.mark.parametrize("history", [stale(Range("a")), second_holder(loses_key=False), early_end("kill")])
+def test_a_similar_failure_is_not_known(history):
+    outcome, detail, _ = judged(history, allowed=BUGS).outcome("")
+    assert (outcome, detail.splitlines()[-1]) == (VIOLATED, "not a known bug of etcd 3.7.4")
+
+
+@pytest.mark.parametrize("allowed", [(), BUGS])
+def test_a_known_bug_does_not_hide_a_later_failure(allowed):
+    verdict = judged(stale(), Trouble(9.0, "n0 exited", True, "exit"), allowed=allowed)
+    assert verdict.outcome("") == (VIOLATED, "n0 exited\nnot a known bug of etcd 3.7.4", "exit")
