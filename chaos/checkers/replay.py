@@ -81,6 +81,8 @@ class _Part:
 
     operation: Operation
     kind: str
+    is_rewrite: bool = False
+    """Whether it puts the key of another call with the same lease again, as rusd does to keep that key."""
 
 
 _Cause = Operation | _Ended | _Part
@@ -221,9 +223,10 @@ class _Replay:
             if _bare(step.events) == events:
                 causes.append(one)
         if len(events) == 1:
+            lockers = self._lockers.get((events[0].kind, events[0].kv.key), [])
             causes += [
-                _Part(one, events[0].kind)
-                for one in self._lockers.get((events[0].kind, events[0].kv.key), ())
+                _Part(one, events[0].kind, len(lockers) > 1 and events[0].kv.version > 1)
+                for one in lockers
                 if self._floors.of(one) < 2 * revision
             ]
         if put is None and (lease := self._ended_lease(events)):

@@ -73,3 +73,13 @@ def test_a_similar_failure_is_not_known(history):
 def test_a_known_bug_does_not_hide_a_later_failure(allowed):
     verdict = judged(stale(), Trouble(9.0, "n0 exited", True, "exit"), allowed=allowed)
     assert verdict.outcome("") == (VIOLATED, "n0 exited\nnot a known bug of etcd 3.7.4", "exit")
+
+
+@pytest.mark.parametrize(("calls", "word"), [(1, "FAIL"), (2, "PASS")])
+def test_the_key_of_a_lock_may_be_written_again_only_if_calls_share_it(calls, word):
+    play, lock = Play(), Lock("lock", 1)
+    for _ in range(calls):
+        play.do(Delete(lock.key))
+        play.do(lock, late=9.0)
+    rewrite = play.do(Put(lock.key, "", 1))
+    assert judge(changed(play.history(), rewrite)).word == word
