@@ -22,6 +22,7 @@ from rusd.rpc.net.certificates import TlsSettings
 from rusd.rpc.net.tls import TlsDialer
 
 from ..checkers.judge import Verdict, judge
+from ..checkers.known import BUGS
 from ..clients.client import Credentials, SharedLogin, Silence
 from ..external.run import Settings, run, without_password
 from ..external.scripts import Scripts
@@ -42,6 +43,7 @@ _COMMON_FLAGS = (
     "--rate",
     "--report",
     "--junit",
+    "--allow",
 )
 
 
@@ -127,6 +129,7 @@ def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
         seed=options.seed,
         duration=options.duration or (None if faults else WATCH_SECONDS),
         members=options.members if "--members" in _flags_in(given) else 0,
+        allowed=choose(options.allow, BUGS, "known bug"),
         prefix=options.prefix,
         rate=options.rate,
         hold=options.hold,

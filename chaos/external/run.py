@@ -88,6 +88,8 @@ class Settings:
     hold: float = 5.0
     recovery: float = 60.0
     command: str = ""
+    allowed: Sequence[str] = ()
+    """The known bugs of etcd that the user accepts."""
 
 
 def without_password(text: str, credentials: Credentials) -> str:
@@ -143,6 +145,7 @@ def _head(settings: Settings, remote: Remote, nodes: int) -> Run:
         command=settings.command,
         tls=remote.credentials.dialer is not None,
         auth=bool(remote.credentials.user),
+        allowed=tuple(settings.allowed),
         prefix=remote.confinement.prefix,
         endpoints=tuple(map(str, remote.urls)),
     )
