@@ -42,10 +42,17 @@ func (etcd *Etcd) Hold(method string, options ...Option) *Hold {
 	return etcd.hold("hold", arguments{"method": method}, options)
 }
 
-// HoldEvents lets watchers lag: their events and progress notifications wait. Options: [Key], [Prefix], [Client].
+// HoldEvents stops watchers: their events and progress notifications wait. Options: [Key], [Prefix], [Client].
 func (etcd *Etcd) HoldEvents(options ...Option) *Hold {
 	etcd.t.Helper()
 	return etcd.hold("hold-events", nil, options)
+}
+
+// LagEvents sends each matching event this much later, in order, until [Hold.Release] or [Etcd.ClearFaults].
+// Progress notifications wait only behind events. Options: [Key], [Prefix], [Client].
+func (etcd *Etcd) LagEvents(lag time.Duration, options ...Option) *Hold {
+	etcd.t.Helper()
+	return etcd.hold("lag-events", arguments{"seconds": lag.Seconds()}, options)
 }
 
 func (etcd *Etcd) hold(name string, given arguments, options []Option) *Hold {

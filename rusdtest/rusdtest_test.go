@@ -171,6 +171,10 @@ func eventsWait(t *testing.T, etcd *rusdtest.Etcd) {
 	held.Wait(rusdtest.Timeout(time.Minute))
 	held.Release()
 	wantText(t, next(), "events")
+	etcd.LagEvents(time.Millisecond, rusdtest.Key("a"))
+	etcd.Put("a", "2")
+	wantText(t, next(), "events")
+	wantText(t, etcd.Timeline(), "[lagged]")
 	if count := etcd.BreakWatches("no leader", rusdtest.Key("a")); count != 1 {
 		t.Fatalf("%d watches were broken", count)
 	}

@@ -80,6 +80,7 @@ class Faults:
         levels = [self] if shared is None else [shared, self]
         self._gate: Gate = Gate(
             member=name,
+            clock=clock,
             timeline=self.timeline,
             logins=self.logins,
             delays=Delays(clock) if shared is None else shared._gate.delays,
@@ -242,6 +243,21 @@ class Faults:
         Later events of the same watch wait behind them.  Watches on these keys get no progress meanwhile.
         """
         return self._plans.hold_events(self._select(WATCH, key, prefix, client, 0))
+
+    def lag_events(
+        self,
+        seconds: float,
+        *,
+        key: Text | None = None,
+        prefix: Text | None = None,
+        client: str | None = None,
+    ) -> EventHold:
+        """Send each event of the selected keys ``seconds`` late, until the release.
+
+        Later events of the same watch, and progress, wait only while such an event is before them.
+        """
+        check_seconds("a lag", seconds)
+        return self._plans.hold_events(self._select(WATCH, key, prefix, client, 0), seconds)
 
     async def break_watches(
         self,

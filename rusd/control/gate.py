@@ -67,6 +67,7 @@ class Gate:
     """
 
     member: str
+    clock: Clock
     timeline: Timeline
     logins: Logins
     delays: Delays

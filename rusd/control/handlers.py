@@ -15,6 +15,7 @@ from rusd.control.holds import Effect, HeldCall
 from rusd.control.logins import Logins
 from rusd.control.methods import QUEUEING
 from rusd.control.timeline import KEPT_BYTES, Entry, Timeline
+from rusd.environment import Clock
 from rusd.rpc.grpc import AnswerParts, Call, Code, HandlerKind, LongAnswer, Method, PendingAnswer, StatusError
 from rusd.rpc.grpc.metadata import to_headers
 from rusd.store.state.proposal import AnyRequest
@@ -23,6 +24,7 @@ from rusd.store.state.proposal import AnyRequest
 class Plan(Protocol):
     """What the handlers need of :class:`~rusd.control.gate.Gate`."""
 
+    clock: Clock
     timeline: Timeline
     logins: Logins
 

@@ -240,7 +240,10 @@ class EventKeeper(Protocol):
 
 
 class EventHold:
-    """Holds the events of ``selection`` in the watch ``streams``, which keep them."""
+    """Holds the events of ``selection`` in the watch ``streams``, which keep them.
+
+    With a ``lag``, each event waits only for so many seconds, and progress waits only behind events.
+    """
 
     def __init__(
         self,
@@ -249,7 +252,10 @@ class EventHold:
         timeline: Timeline,
         on_release: Callable[[EventHold], None],
         streams: Callable[[], Iterable[EventKeeper]],
+        *,
+        lag: float | None = None,
     ) -> None:
+        self.lag = lag
         self.id = number
         self.selection = selection
         self._timeline = timeline

@@ -95,10 +95,13 @@ class Plans:
         self._faults.append(Fault(selection, times, hold=hold))
         return hold
 
-    def hold_events(self, selection: Selection) -> EventHold:
-        """Hold the selected events."""
-        self._note(f"hold events{selection.details}")
-        hold = EventHold(next(self._ids), selection, self._timeline, self._end_hold, self._streams.of_watches)
+    def hold_events(self, selection: Selection, lag: float | None = None) -> EventHold:
+        """Hold the selected events until their release, or each for ``lag`` seconds."""
+        events = f"events{selection.details}"
+        self._note(f"hold {events}" if lag is None else f"let {events} lag by {lag:g} s")
+        hold = EventHold(
+            next(self._ids), selection, self._timeline, self._end_hold, self._streams.of_watches, lag=lag
+        )
         self.holds[hold.id] = hold
         return hold
 

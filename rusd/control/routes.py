@@ -90,6 +90,7 @@ class Routes:
             "/drop-answer": faults.drop_answer,
             "/hold": self._hold,
             "/hold-events": self._hold_events,
+            "/lag-events": self._lag_events,
             "/wait": self._wait,
             "/release": self._release,
             "/outage": self._outage,
@@ -164,6 +165,12 @@ class Routes:
         self, key: str | None = None, prefix: str | None = None, client: str | None = None
     ) -> int:
         self._last_hold = self._faults.hold_events(key=key, prefix=prefix, client=client).id
+        return self._last_hold
+
+    def _lag_events(
+        self, seconds: float, key: str | None = None, prefix: str | None = None, client: str | None = None
+    ) -> int:
+        self._last_hold = self._faults.lag_events(seconds, key=key, prefix=prefix, client=client).id
         return self._last_hold
 
     async def _wait(self, hold: int, timeout: float = WAIT_SECONDS, count: int = 1) -> object:

@@ -8,6 +8,7 @@ These classes stand between a handler and its client, so they work in a server a
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -34,6 +35,9 @@ Handler = Callable[[Call, Requests, Responses], Awaitable[None]]
 
 _OVERHEAD_BYTES = 200
 """About what Python needs to keep one response, so that many tiny ones reach the limit too."""
+
+_LAG_STEP_SECONDS = 0.01
+"""Lagging events are sent at most this often, because each round visits all responses that wait."""
 
 
 class FaultyStream:
@@ -224,6 +228,7 @@ class _Waiting:
     payload: bytes
     events: int
     hold: EventHold
+    since: float
 
 
 class FaultyWatchStream(FaultyStream):
@@ -259,6 +264,8 @@ class FaultyWatchStream(FaultyStream):
         self._waiting: list[_Waiting] = []
         self._waiting_bytes = 0
         self._progress_waits = False
+        self._timer = trio.CancelScope()
+        self._timer_due = math.inf
         self._own_requests: deque[rpc_pb2.WatchRequest] = deque()
         self._reading = trio.CancelScope()
         self._client_is_done = False
@@ -270,6 +277,7 @@ class FaultyWatchStream(FaultyStream):
         try:
             await super().serve()
         finally:
+            self._timer.cancel()
             self._callbacks.clear()  # they refer to the handler, which refers to this object
 
     @property
@@ -351,8 +359,8 @@ class FaultyWatchStream(FaultyStream):
                 self._cancelled.discard(response.watch_id)
         elif response.canceled and not response.compact_revision:  # the client waits for this confirmation
             self._send(watch, response, payload)
-        elif (hold := self._holder(watch, response)) is not None:
-            self._keep(_Waiting(watch, payload, len(response.events), hold))
+        elif (hold := self._holder(watch, response, 0.0)) is not None:
+            self._keep(_Waiting(watch, payload, len(response.events), hold, self._plan.clock.monotonic()))
             self._timeline.notify()
         else:
             self._send(watch, response, payload)
@@ -366,13 +374,18 @@ class FaultyWatchStream(FaultyStream):
 
         Return how many were sent.
         """
-        sent = 0
+        sent, now = 0, self._plan.clock.monotonic()
         for each in self._take_waiting():
-            response = rpc_pb2.WatchResponse.FromString(each.payload)
             is_free = each.hold is hold and sent < most and (each.watch is not None or not self._waiting)
-            holder = None if is_free else self._holder(each.watch, response)
+            if not is_free and each.watch is not None and each.watch.holder is each.hold:
+                self._keep(each)  # behind an earlier response, so it need not be decoded
+                continue
+            response = rpc_pb2.WatchResponse.FromString(each.payload)
+            holder = None if is_free else self._holder(each.watch, response, now - each.since)
             if holder is None:
-                self._send(each.watch, response, each.payload, ["held"])
+                self._send(
+                    each.watch, response, each.payload, ["held" if each.hold.lag is None else "lagged"]
+                )
                 sent += 1
             else:
                 self._keep(attrs.evolve(each, hold=holder))
@@ -387,24 +400,29 @@ class FaultyWatchStream(FaultyStream):
             self._watches[response.watch_id] = _Watch(entry, entry.call.access.reads[0])
             self._cancelled.discard(response.watch_id)
 
-    def _holder(self, watch: _Watch | None, response: rpc_pb2.WatchResponse) -> EventHold | None:
+    def _holder(
+        self, watch: _Watch | None, response: rpc_pb2.WatchResponse, waited: float
+    ) -> EventHold | None:
         """Return the hold for which a response must wait.  The responses of a watch stay in order."""
+        holds = [
+            hold for hold in self._holds() if hold.lag is None or (response.events and waited < hold.lag)
+        ]
         if watch is None:
             if response.watch_id != NO_WATCH_ID:
                 return None
             if self._waiting:
                 return self._waiting[-1].hold
-            return next((hold for hold in self._holds() if self.is_selected(hold.selection)), None)
+            return next((hold for hold in holds if self.is_selected(hold.selection)), None)
         if watch.holder is not None or watch.is_mid_response:
             return watch.holder
         if response.events and not response.fragment:
-            for hold in self._holds():
+            for hold in holds:
                 if any(
                     hold.selection.covers(self.client, KeyRange(event.kv.key)) for event in response.events
                 ):
                     return hold
             return None
-        return next((hold for hold in self._holds() if hold.selection.covers(self.client, watch.keys)), None)
+        return next((hold for hold in holds if hold.selection.covers(self.client, watch.keys)), None)
 
     def _send(
         self,
@@ -437,6 +455,19 @@ class FaultyWatchStream(FaultyStream):
             self._progress_waits = True
         else:
             response.watch.holder = response.hold
+        if (lag := response.hold.lag) is not None and response.since + lag < self._timer_due:
+            self._timer.cancel()
+            self._timer, self._timer_due = trio.CancelScope(), response.since + lag
+            self._plan.nursery.start_soon(self._deliver_when_due, self._timer, response.hold, name="lag")
+
+    async def _deliver_when_due(self, timer: trio.CancelScope, hold: EventHold) -> None:
+        with timer:
+            clock = self._plan.clock
+            await clock.sleep_until(max(self._timer_due, clock.monotonic() + _LAG_STEP_SECONDS))
+        if self.is_open and not timer.cancel_called:
+            self._timer_due = math.inf
+            self.deliver(hold, 0)
+            self._timeline.notify()  # another hold may have the events now
 
     def _take_waiting(self) -> list[_Waiting]:
         waiting, self._waiting = self._waiting, []

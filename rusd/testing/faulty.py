@@ -188,6 +188,22 @@ class Faulty:
         hold = self._loop.call(lambda: self._faults.hold_events(key=key, prefix=prefix, client=name))
         return Held(self._loop, hold)
 
+    def lag_events(
+        self,
+        seconds: float,
+        *,
+        key: Text | None = None,
+        prefix: Text | None = None,
+        client: str | Address | None = None,
+    ) -> Held:
+        """Send the watch events of the selected keys ``seconds`` late, until the end of a ``with`` block.
+
+        Each watch stays in order.  Progress notifications wait only behind events.
+        """
+        name = _name_of(client)
+        hold = self._loop.call(lambda: self._faults.lag_events(seconds, key=key, prefix=prefix, client=name))
+        return Held(self._loop, hold)
+
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
         """Make the server unavailable to ``client``, or to all clients, until the end of a ``with`` block.
         ``kind`` is "refused", "no leader", "cut off" or "silent" (docs/testing.md#the-server-is-unavailable).

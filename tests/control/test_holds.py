@@ -287,6 +287,14 @@ async def test_each_held_call_can_get_its_own_fate() -> None:
             (await call("Range", rpc_pb2.RangeRequest(key=b"k", serializable=True))).release(revision=2)
             stale = rpc_pb2.RangeResponse.FromString(await told(4))
             assert (stale.kvs[0].value, stale.header.revision) == (b"applied", 2)
+            slow, may_answer = await call("Put", rpc_pb2.PutRequest(key=b"k")), trio.Event()
+            slow.release(answer_after=may_answer)
+            await slow.wait_settled()
+            (await call("Range", rpc_pb2.RangeRequest(key=b"k"))).release()
+            assert rpc_pb2.RangeResponse.FromString(await told(5)).kvs[0].mod_revision == 4
+            assert not slow.answer.settled
+            may_answer.set()
+            assert rpc_pb2.PutResponse.FromString(await told(6)).header.revision == 4
     faults.close_addresses()
 
 

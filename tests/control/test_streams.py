@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 import pytest
@@ -50,6 +51,50 @@ def test_progress_waits_and_never_leads_back(target: Any, other: Client) -> None
         assert watches.keys(1) == [b"config/1"]
         progress = watches.next()
         assert (progress.watch_id, progress.header.revision) == (-1, newest)
+
+
+def test_each_lagging_event_comes_late_by_itself(target: Any, other: Client) -> None:
+    with Watches(other, b"slow/", b"a/") as watches:
+        target.lag_events(3600, prefix="slow/")
+        target.lag_events(0.03, key="a/1")
+        other.put(b"slow/1", b"1")
+        for _ in range(2):
+            began = time.monotonic()
+            other.put(b"a/1", b"1")
+            other.put(b"a/2", b"1")
+            assert watches.keys(2) == [b"a/1", b"a/2"]
+            assert time.monotonic() - began >= 0.03
+        target.clear_faults()
+        assert watches.keys(1) == [b"slow/1"]
+    assert "[lagged]" in target.timeline
+
+
+def test_under_a_lag_progress_waits_only_behind_events(target: Any, other: Client) -> None:
+    with Watches(other, b"a/") as watches:
+        with target.lag_events(3600) as lag:
+            watches.send(progress_request={})
+            assert watches.next().watch_id == -1
+            other.put(b"a/1", b"1")
+            lag.wait(SECONDS)
+            watches.send(progress_request={})
+            watches.create(b"next/")
+        assert watches.keys(1) == [b"a/1"]
+        assert watches.next().watch_id == -1
+
+
+def test_a_hold_outlasts_a_lag(target: Any, other: Client) -> None:
+    with Watches(other, b"a/") as watches, target.lag_events(0.01):
+        with target.hold_events() as held:
+            other.put(b"a/1", b"1")
+            held.wait(SECONDS)
+            watches.create(b"next/")
+        assert watches.keys(1) == [b"a/1"]
+
+
+@pytest.mark.parametrize("seconds", [-1, "1s", None, float("nan")])
+def test_a_lag_is_a_length_of_time(target: Any, seconds: Any) -> None:
+    with pytest.raises(ValueError, match="a lag must be"):
+        target.lag_events(seconds)
 
 
 def test_one_client_of_the_json_gateway_lags(target: Any, other: Client) -> None:
