@@ -11,7 +11,7 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from importlib import import_module
 from importlib.util import find_spec
 from io import TextIOWrapper
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from types import ModuleType
 
     from rusd.config import UsageError
+    from rusd.environment import Hooks
 
 MODULES = {
     "run": "rusd.testing.run.command",
@@ -39,8 +40,13 @@ MODULES = {
 """A subcommand → its module, which has the functions ``main(arguments)`` and ``make_parser()``."""
 
 
-def main(arguments: Sequence[str] | None = None) -> NoReturn:
-    """Run the command with ``arguments`` (by default ``sys.argv``) and end the process."""
+def main(
+    arguments: Sequence[str] | None = None, *, make_hooks: Callable[[], Hooks] | None = None
+) -> NoReturn:
+    """Run the command with ``arguments`` (by default ``sys.argv``) and end the process.
+
+    A server calls ``make_hooks`` after it has opened its early ports.  ``--control`` replaces these hooks.
+    """
     if problem := platform_problem():
         sys.exit(problem)
     if _is_command() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
@@ -83,7 +89,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
         _refuse(error)
     from rusd.server.process import run
 
-    run(parsed, argv, listening)
+    run(parsed, argv, listening, make_hooks() if make_hooks else None)
 
 
 def _import_command(name: str) -> ModuleType:

@@ -18,7 +18,7 @@ import (
 type Etcd struct {
 	Address
 	Credentials
-	// ShowValues adds the values of keys to the timeline. Kubernetes' objects show as JSON, or with kind and name.
+	// ShowValues adds the values of keys and of Kubernetes' fields to the timeline, but never those of a Secret.
 	ShowValues bool
 
 	t            testing.TB

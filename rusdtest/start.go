@@ -10,12 +10,13 @@
 //
 // Methods return no errors, but end the test with t.Fatal. So call them in the test's own goroutine.
 // When a test ends, its holds are released, and it fails if no call has met a planned error.
-// A failed test logs the timeline.
+// A failed test logs the timeline. Under Kubernetes, that names objects and their changed fields.
 package rusdtest
 
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -98,7 +99,11 @@ func (etcd *Etcd) finish() {
 		}
 	}
 	if t.Failed() {
-		t.Logf("timeline of etcd:\n%s", etcd.Timeline())
+		text, err := etcd.request(http.MethodGet, fmt.Sprint("objects.txt?values=", etcd.ShowValues), nil)
+		if err != nil { // an older rusd lacks this page
+			text = []byte(etcd.Timeline())
+		}
+		t.Logf("timeline of etcd:\n%s", text)
 	}
 	etcd.ClearFaults()
 }

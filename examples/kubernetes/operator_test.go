@@ -2,6 +2,7 @@ package widgets
 
 import (
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/errors"
@@ -47,6 +48,16 @@ func TestAStaleCacheDoesNotLeaveTheOldColor(t *testing.T) {
 	widget := create(t, "a", "red")
 	awaitRollout(t, widget, "red", 1)
 	held.Wait() // The ConfigMap exists, but no cache has it.
+	must(t, paint(t, widget, "green"))
+	awaitRollout(t, widget, "green", 2)
+}
+
+func TestTheOperatorWorksWithCachesThatLag(t *testing.T) {
+	etcd := use(t)
+	startOperator(t)
+	etcd.LagEvents(200*time.Millisecond, rusdtest.Prefix(widgets))
+	widget := create(t, "a", "red")
+	awaitRollout(t, widget, "red", 1)
 	must(t, paint(t, widget, "green"))
 	awaitRollout(t, widget, "green", 2)
 }

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
 from rusd.base.printable import printable
+from rusd.base.wire import LENGTH_DELIMITED, VARINT
 
 Object = dict[str, Any]
 
 ROOT = "/registry/"
+COMPACTION_KEY = b"compact_rev_key"
+PROTOBUF = b"k8s\0"
 
 BOOKKEEPING = ("metadata.managedFields", "metadata.generation", "metadata.resourceVersion")
 """The API server changes these fields by itself when it changes others."""
@@ -23,6 +27,38 @@ _STORED_AS = {
     "replicationcontrollers": "controllers",
     "ingresses": "ingress",
 }
+
+_OWN_KEYS = (
+    "masterleases/",
+    "peerserverleases/",
+    "leases/kube-system/apiserver-",
+    "ranges/",
+    "ipaddresses/",
+    "servicecidrs/kubernetes",
+)
+_OWN_MANAGERS = ("kube-apiserver", "api-priority-and-fairness-")
+
+# Protobuf has numbers in place of names.  These few are the same in all versions of Kubernetes.
+_METADATA = {
+    1: "name", 2: "generateName", 3: "namespace", 5: "uid", 6: "resourceVersion", 7: "generation",
+    8: "creationTimestamp", 9: "deletionTimestamp", 10: "deletionGracePeriodSeconds", 11: "labels",
+    12: "annotations", 13: "ownerReferences", 14: "finalizers", 17: "managedFields",
+}  # fmt: skip
+_WITH_SPEC = (
+    "CronJob", "DaemonSet", "Deployment", "HorizontalPodAutoscaler", "Ingress", "Job", "Lease", "LimitRange",
+    "Namespace", "NetworkPolicy", "Node", "PersistentVolume", "PersistentVolumeClaim", "Pod",
+    "PodDisruptionBudget", "ReplicaSet", "ReplicationController", "ResourceQuota", "Service", "StatefulSet",
+)  # fmt: skip
+_TOP_FIELDS = {kind: {2: "spec", 3: "status"} for kind in _WITH_SPEC} | {
+    "ConfigMap": {2: "data", 3: "binaryData"},
+    "Secret": {2: "data", 3: "type"},
+}
+
+
+class Opaque(str):
+    """The digest of a field that can't be read without a schema.  It shows only whether the field changes."""
+
+    __slots__ = ()
 
 
 def resource_of(key: str) -> str:
@@ -38,8 +74,17 @@ def resources_for(group: str, plural: str) -> tuple[str, ...]:
 
 
 def decode(value: bytes) -> Object | None:
-    """Return the object that a value holds, or None if it is something else."""
+    """Return the object that a value holds, or None if it is something else.
+
+    Of protobuf, only the metadata and the data of ConfigMaps and Secrets are read.  Most else is
+    :class:`Opaque`.
+    """
     with suppress(ValueError, RecursionError):
+        if value.startswith(PROTOBUF):
+            envelope = dict(_fields(value.removeprefix(PROTOBUF)))  # has the type in 1, and the object in 2
+            head = _texts(envelope.get(1, b""), apiVersion=1, kind=2)
+            names = {1: "metadata"} | _TOP_FIELDS.get(head["kind"], {})
+            return {"metadata": {}, **head, **_named(envelope.get(2, b""), names)} if head["kind"] else None
         if value.startswith(b"{"):
             parsed: Object = json.loads(value)
             if isinstance(parsed.get("kind"), str) and isinstance(parsed.get("metadata"), dict):
@@ -66,3 +111,89 @@ def changes(old: Any, new: Any, path: str = "") -> Iterator[tuple[str, Any]]:
             yield from changes(old.get(name), new.get(name), f"{path}.{name}" if path else name)
     else:
         yield path, new
+
+
+def describe_changes(old: Object, new: Object, values: bool = False, most: int = 8) -> str:
+    """Return for example ``spec.replicas, status.phase``.  With ``values``, add those that may be shown."""
+    texts = []
+    for path, value in changes(old, new):
+        is_shown = values and not is_secret(new) and not isinstance(value, Opaque)
+        text = f"{path} = {json.dumps(value, ensure_ascii=False)}" if is_shown else path
+        texts.append(text if len(text) <= 200 else f"{text[:200]}…")
+    return printable(", ".join(texts[:most]) + (f", {len(texts) - most} more" if texts[most:] else ""))
+
+
+def is_secret(content: Object) -> bool:
+    """Return whether all values must be hidden.  Even an annotation can have a copy of a Secret's data."""
+    return bool(content["kind"] == "Secret")
+
+
+def is_background(key: str, written: Object | None) -> bool:
+    """Return whether a write is the API server's own work.  ``written`` is None for a deletion."""
+    if key.removeprefix(ROOT).startswith(_OWN_KEYS):
+        return True
+    match written:
+        case {"metadata": {"managedFields": [_, *_] as managed}}:
+            return all(
+                isinstance(each, dict) and str(each.get("manager")).startswith(_OWN_MANAGERS)
+                for each in managed
+            )
+    return False
+
+
+# -- protobuf
+
+
+def _named(message: bytes, names: dict[int, str]) -> Object:
+    """Return the fields of a message as JSON would have them, as far as that is possible."""
+    content: Object = {}
+    for number, raw in _fields(message):
+        match name := names.get(number, "(other fields)"):
+            case "metadata":
+                content[name] = _named(raw, _METADATA)
+            case "name" | "generateName" | "namespace" | "uid":
+                content[name] = _text(raw)
+            case "labels" | "annotations" | "data":
+                pair = _texts(raw, key=1, value=2)
+                content.setdefault(name, {})[pair["key"]] = pair["value"]
+            case "finalizers":
+                content.setdefault(name, []).append(_text(raw))
+            case "ownerReferences":
+                content.setdefault(name, []).append(_texts(raw, kind=1, name=3, uid=4))
+            case "managedFields":
+                content.setdefault(name, []).append(_texts(raw, manager=1))
+            case _:
+                earlier = f"{content.get(name)} {number} ".encode()
+                content[name] = Opaque(hashlib.sha256(earlier + raw).hexdigest())
+    return content
+
+
+def _texts(message: bytes, **numbers: int) -> dict[str, str]:
+    fields = dict(_fields(message))
+    return {name: _text(fields.get(number, b"")) for name, number in numbers.items()}
+
+
+def _text(raw: bytes) -> str:
+    return raw.decode(errors="backslashreplace")
+
+
+def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the number and the bytes of each field."""
+    end = 0
+    while end < len(message):
+        tag, start = _varint(message, end)
+        length, end = _varint(message, start)
+        if tag & 7 == LENGTH_DELIMITED and end + length <= len(message):
+            start, end = end, end + length
+        elif tag & 7 != VARINT:
+            raise ValueError("a field is cut off, or has a wire type that Kubernetes doesn't use")
+        yield tag >> 3, message[start:end]
+
+
+def _varint(message: bytes, position: int) -> tuple[int, int]:
+    value = 0
+    for count, octet in enumerate(message[position : position + 10]):
+        value |= (octet & 0x7F) << 7 * count
+        if octet < 128:
+            return value, position + count + 1
+    raise ValueError("a number is cut off, or too long")

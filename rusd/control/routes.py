@@ -33,7 +33,7 @@ from rusd.rpc.net import HttpRequest, HttpResponse
 Command = Callable[..., Any]
 
 _JSON = (b"Content-Type", b"application/json")
-_PAGES = ("/calls", "/unmet", "/timeline", "/timeline.txt")
+_PAGES = ("/calls", "/unmet", "/timeline", "/timeline.txt", "/objects.txt")
 _REFUSALS = (ValueError, TimeoutError, RuntimeError)
 """RuntimeError is for a member that is killed or paused."""
 
@@ -84,6 +84,7 @@ class Routes:
         self._last_checkpoint = 0
         self._last_hold = 0
         self._last_outage = 0
+        self._one_thread = trio.CapacityLimiter(1)
         self._commands: Mapping[str, Command] = {
             "/fail": self._fail,
             "/delay": faults.delay,
@@ -121,8 +122,8 @@ class Routes:
             case "GET", "/unmet":
                 everywhere = (self, *self._members.values())
                 return json_response([text for routes in everywhere for text in routes._faults.unmet()])
-            case "GET", "/timeline" | "/timeline.txt":
-                return self._timeline(request.query, as_text=path.endswith(".txt"))
+            case "GET", "/timeline" | "/timeline.txt" | "/objects.txt":
+                return await self._timeline(path, request.query)
             case "POST", _ if path in self._commands:
                 return await run_command(self._commands[path], request.body, _REFUSALS)
         known = [*(f"POST {path}" for path in self._commands), *(f"GET {path}" for path in _PAGES)]
@@ -230,14 +231,18 @@ class Routes:
         calls = self._faults.calls_matching(method, key=key, prefix=prefix, client=client, skip=skip)
         return HttpResponse(200, [_JSON], _encode_calls(calls, '{"result":', "}"))
 
-    def _timeline(self, query: str, *, as_text: bool) -> HttpResponse:
+    async def _timeline(self, path: str, query: str) -> HttpResponse:
         from rusd.control.describing import as_json, as_lines
+        from rusd.control.objects import object_lines
 
         parameters = parse_qsl(query, keep_blank_values=True)
         if parameters not in ([], [("values", "true")], [("values", "false")]):
             return error_response(400, f"the only parameter is values=true, not {query!r}")
         values, entries = ("values", "true") in parameters, self._faults.timeline.entries()
-        if as_text:
+        if path == "/objects.txt":  # in a thread, because it reads all entries before its first line
+            lines = await trio.to_thread.run_sync(object_lines, entries, values, limiter=self._one_thread)
+            return HttpResponse(200, [TEXT], _in_parts(f"{line}\n" for line in lines))
+        if path == "/timeline.txt":
             return HttpResponse(200, [TEXT], _in_parts(f"{line}\n" for line in as_lines(entries, values)))
         texts = (json.dumps(as_json(entry, values), separators=(",", ":")) for entry in entries)
         return HttpResponse(200, [_JSON], _in_parts(_array(texts)))

@@ -28,7 +28,7 @@ import trio
 from rusd.base.collector import Collector, release_memory
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Config, Parsed, parse_url, with_default_host, without_secrets
-from rusd.environment import Environment, LogOutputs, RealClock, SocketTransport, real_environment
+from rusd.environment import Environment, Hooks, LogOutputs, RealClock, SocketTransport, real_environment
 from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
 from rusd.server.listeners import StartError
@@ -67,7 +67,10 @@ _LEVEL_SIGNALS = (signal.SIGUSR1, signal.SIGUSR2)
 
 
 def run(
-    parsed: Parsed, argv: Sequence[str], listening: Mapping[tuple[str, int], socket.socket] | None = None
+    parsed: Parsed,
+    argv: Sequence[str],
+    listening: Mapping[tuple[str, int], socket.socket] | None = None,
+    hooks: Hooks | None = None,
 ) -> NoReturn:
     """Run the server that ``parsed`` describes until a signal comes, and end the process.
 
@@ -91,6 +94,7 @@ def run(
         after_load=gc.freeze,
         release_memory=release_memory,
         command_line=command_line,
+        hooks=hooks or Hooks(),
     )
     log = make_logger(log_outputs, environment.clock, level=config.log_level, format=config.log_format)
     _log_complaints_of_python(log)

@@ -184,6 +184,11 @@ def test_events_are_held_until_the_faults_are_cleared(api: Api, client: Client) 
     assert api("/wait", {"hold": hold, "timeout": 60}) == (200, {})
     api("/clear-faults", {})
     assert next(answers).events[0].kv.value == b"1"
+    api("/lag-events", {"seconds": 0.001, "key": "e"})
+    api("/put", {"key": "e", "value": "2"})
+    assert next(answers).events[0].kv.value == b"2"
+    assert "lagged" in str(api("/timeline")[1])
+    api("/clear-faults", {})
     assert api("/break-watches", {"prefix": "other"}) == (200, {"result": 0})
     assert api("/break-watches", {"prefix": "e"}) == (200, {"result": 1})
 

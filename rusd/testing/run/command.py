@@ -20,7 +20,7 @@ from rusd.base.printable import printable
 from rusd.isolation import caller_environment
 from rusd.testing import etcdctl
 from rusd.testing.run.job import FAILED, Job, RunError
-from rusd.testing.run.programs import ETCD_VARIABLES, has_started_etcd, write_programs
+from rusd.testing.run.programs import ETCD_VARIABLES, has_started_etcd, last_writes, write_programs
 from rusd.testing.run.signals import Signals, describe_status, exit_as
 from rusd.testing.variables import MOST_MEMBERS, PARTS, add_address_flags, fill, with_addresses
 
@@ -67,7 +67,7 @@ _TWO_SERVERS = (
 )
 
 _WITH_VALUE = ("--members", "--port", "--env", "--setup", "--flag")
-_FOR_SERVER = ("port", "tls", "auth", "frozen_time", "flag", "verbose")
+_FOR_SERVER = ("port", "tls", "auth", "frozen_time", "flag")
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -79,9 +79,11 @@ def main(arguments: Sequence[str]) -> NoReturn:
             signals = stack.enter_context(contextlib.closing(Signals()))
             folder = Path(tempfile.mkdtemp(prefix="rusd-run-")).absolute()
             stack.callback(shutil.rmtree, folder, ignore_errors=True)
-            programs = write_programs(folder)
-            job = stack.enter_context(contextlib.closing(Job(options, folder, signals)))
-            status = _run(job, options, programs)
+            programs = write_programs(folder, SHOWN_LINES if options.verbose else 0)
+            with contextlib.closing(Job(options, folder, signals)) as job:
+                status = _run(job, options, programs)
+            if status and options.verbose and has_started_etcd(programs):
+                _show_writes(programs)  # only now, because a test that panics leaves its etcd running
     except ValueError as error:
         parser.error(str(error))
     except (RunError, OSError) as error:
@@ -110,7 +112,7 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
     is_long = time.monotonic() - began > MOMENT_SECONDS and status >= 0 and not job.interruption
     if status > 0 or (status and options.verbose):
         calls = job.take_calls(SHOWN_LINES)  # this also reports a server that has died
-        if options.verbose:
+        if options.verbose and options.members and (calls != [] or not has_started_etcd(programs)):
             _show_calls(calls, status)
             is_long = False  # it has said so if there were no calls
     elif is_long:
@@ -165,6 +167,17 @@ def _show_calls(calls: Sequence[str] | None, status: int) -> None:
         _say("\n".join([f"{ending}. Its last calls to etcd, with the seconds since the start:", *calls]))
     else:
         _say(f"{ending}, and has made no call to this etcd. To tell it the address, see --port and --env.")
+
+
+def _show_writes(programs: Path) -> None:
+    servers = last_writes(programs)
+    for folder, writes in servers:
+        title = (
+            f"the last writes to the `etcd` that was started in {folder}, with the seconds since its start:"
+        )
+        _say("\n".join([title, *writes]))
+    if not servers:
+        _say("the command's own `etcd` had no writes, or was killed, or ran with --control.")
 
 
 def _say(message: str) -> None:

@@ -108,12 +108,18 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, family: Family)
             line.send(error=f"the server has died: {reason}")
             cluster = None
         elif cluster and "calls" in message:
-            lines = cluster.timeline.text(last=message["calls"], since=last_number).splitlines()
+            lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []
             last_number = cluster.timeline.last_number
             before, uses = uses, cluster.uses
             line.send(calls=lines, was_used=uses != before)
     family.kill()
     shutil.rmtree(folder, ignore_errors=True)
+
+
+def _last_calls(cluster: ServedCluster, last: int, since: int) -> list[str]:
+    from rusd.control.objects import object_lines
+
+    return object_lines(cluster.timeline.entries(since=since), last=last) if last else []
 
 
 def _start_cluster(line: Line, options: argparse.Namespace) -> ServedCluster | None:

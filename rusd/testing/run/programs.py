@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import rusd
@@ -16,16 +18,24 @@ ETCD_VARIABLES = ("TEST_ASSET_ETCD", "KWOK_ETCD_BINARY")
 """Where envtest and kwok look for etcd.  They ignore the path."""
 
 _STARTS = "starts"
+_WRITES = "writes"
+_RECORDER = """\
+def recorder():
+    from rusd.testing.run.recording import Recorder
+    return Recorder({!a}, {})
+"""
 _NOTE_START = (
     "case ${{1-}} in -h | -help | --help | -version | --version) ;; *) echo 2>/dev/null >>{} ;; esac"
 )
 
 
-def write_programs(folder: Path) -> Path:
+def write_programs(folder: Path, recorded_writes: int = 0) -> Path:
     """Write the programs under ``folder``, and return the folder for ``PATH``.
 
     They run this rusd even if the command changes ``PYTHONPATH`` or activates another Python.  Each has two
     files, because the line after ``#!`` can't name a Python whose path is long or has spaces.
+
+    With ``recorded_writes``, each ``etcd`` keeps so many for :func:`last_writes`.
     """
     programs, sources = folder / "bin", folder / "python"
     paths = [os.path.abspath(path) for path in sys.path if path]
@@ -35,16 +45,21 @@ def write_programs(folder: Path) -> Path:
     sources.mkdir()
     ours = [f"export {name}={shlex.quote(os.environ[name])}" for name in FOR_PROJECT if name in os.environ]
     for name, module in MODULES.items():
-        source = f"import sys\nsys.path[:] = {paths!a}\nfrom {module} import main\nsys.exit(main())\n"
-        (sources / name).write_text(source)
+        source = f"import sys\nsys.path[:] = {paths!a}\nfrom {module} import main\n"
+        hooks = ""
+        if recorded_writes and name == "etcd":
+            source += _RECORDER.format(str(folder / _WRITES), recorded_writes)
+            hooks = "make_hooks=recorder"
+        (sources / name).write_text(f"{source}sys.exit(main({hooks}))\n")
         start = shlex.join([sys.executable, "-I", str(sources / name)])
         note = _NOTE_START.format(shlex.quote(str(folder / _STARTS))) if name == "etcd" else ""
         lines = ["#!/bin/sh", f"unset {' '.join(FOR_PROJECT)}", *ours, note, f'exec {start} "$@"\n']
         (programs / name).write_bytes(os.fsencode("\n".join(lines)))
     for path in (folder, *folder.rglob("*")):
         path.chmod(0o755)  # a command may start etcd as another user
-    (folder / _STARTS).touch()
-    (folder / _STARTS).chmod(0o622)
+    for name in (_STARTS, _WRITES):
+        (folder / name).touch()
+        (folder / name).chmod(0o622)
     return programs
 
 
@@ -54,3 +69,13 @@ def has_started_etcd(programs: Path) -> bool:
         return (programs.parent / _STARTS).stat().st_size > 0
     except OSError:  # the command has emptied the temporary folder
         return False
+
+
+def last_writes(programs: Path) -> list[tuple[str, list[str]]]:
+    """Return the working folder and the last writes of each ``etcd`` in ``programs`` that has ended."""
+    servers = []
+    with suppress(OSError, ValueError):  # the folder was emptied, or the disk is full
+        for line in (programs.parent / _WRITES).read_bytes().splitlines():
+            folder, writes = json.loads(line)
+            servers.append((folder, writes))
+    return servers

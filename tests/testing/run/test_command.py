@@ -181,6 +181,23 @@ def test_etcd_on_the_path_is_rusd_whatever_python_the_command_prefers(run, tmp_p
     assert re.fullmatch(r"etcd Version: .*\(rusd .*rusdutl version.*", output, re.DOTALL)
 
 
+def test_a_failure_shows_the_last_writes_to_the_commands_own_etcd(run, tmp_path) -> None:
+    code = """
+import base64, subprocess
+flags = [f"--{name}-urls=http://127.0.0.1:0" for name in ("listen-client", "advertise-client", "listen-peer")]
+etcd = subprocess.Popen(["etcd", "--ready-file=-", "--log-level=error", *flags], stdout=subprocess.PIPE)
+os.environ["ETCDCTL_ENDPOINTS"] = json.loads(etcd.stdout.readline())["client_urls"][0]
+key = base64.b64encode(b"/registry/pods/default/a").decode()
+value = base64.b64encode(b'{"kind": "Pod", "metadata": {}}').decode()
+call("kv/txn", compare=[{"key": key}], success=[{"request_put": {"key": key, "value": value}}])
+etcd.terminate()
+raise SystemExit(3)
+"""
+    status, _, errors = run(NO_SERVER, "--verbose", "--", *client(code))
+    assert status == 3
+    assert re.search(rf"the last writes .*{tmp_path.name}, .*\n[ .\d]+create Pod default/a\n$", errors)
+
+
 def test_a_script_without_a_first_line_runs_as_in_a_shell(run, tmp_path) -> None:
     (tmp_path / "script").write_text('echo "$1"')
     (tmp_path / "script").chmod(0o755)
