@@ -25,6 +25,8 @@ LATE_SECONDS = 10.0
 """How long after its time to live a lease may end, if there are no faults."""
 TAKEOVER_SECONDS = 2.0
 """How long an old leader may still renew leases, while the timers of a new leader are already running."""
+_ROUNDING_SECONDS = 2e-6
+"""Times are recorded in microseconds.  With a simulated clock, a lease ends exactly on time."""
 TOO_EARLY = "A lease ended too early"
 _TOO_LATE = "A lease did not end in time"
 
@@ -144,7 +146,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
         return violations
     before = [one for one in asked.renewals if one.invoked <= at]
     last = max(before, key=lambda one: _earliest_end(one, at, skews), default=None)
-    if last is not None and (left := _earliest_end(last, at, skews) - at) > 0:
+    if last is not None and (left := _earliest_end(last, at, skews) - at) > _ROUNDING_SECONDS:
         violations.append(
             Violation(
                 "lease",

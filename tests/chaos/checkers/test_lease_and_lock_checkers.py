@@ -41,6 +41,12 @@ def test_a_lease_that_ends_too_early_is_caught() -> None:
     assert "grant lease 17 with a TTL of 10 s" in first_screen
 
 
+def test_rounded_times_make_no_lease_end_too_early() -> None:
+    history = leased().history()
+    seen = {4: history.operations[0].invoked + 10 - 1e-6}
+    assert lease.check(history, log.Log(seen=seen), {LEASE: 4}) == []
+
+
 def test_a_renewal_counts_from_when_it_was_sent() -> None:
     play = leased()
     play.do(KeepAlive(LEASE), ttl=10, early=0.4)
