@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 
 from ..history import Fault, History, Operation, Run, Trouble
 from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Txn
+from . import limits
 from .lease import TOO_EARLY
 from .log import Log
 from .verdict import Violation
@@ -45,6 +46,7 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
             case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease))]:
                 at = _end_of(lease, log)
                 has_woken = any(0 <= at - each.ended < WAKING_SECONDS for each in standstills)
+                has_woken = has_woken or limits.has_woken(history, at, WAKING_SECONDS)
                 if has_woken and violation.headline == TOO_EARLY:
                     found[violation] = OLD_TIMERS
     return found

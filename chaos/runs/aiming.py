@@ -23,7 +23,7 @@ from .run import EXITED, NotStartedError, Settings, run
 
 SCENARIOS = "scenarios"
 """The subfolder with the folders of the scenarios."""
-RETRY_SECONDS = 80.0
+RETRY_SECONDS = 100.0
 """Until then, a scenario that has not reached its situation gets a second try."""
 
 Keep = Callable[[History, Verdict, Settings], str]
@@ -119,7 +119,8 @@ class Aiming:
         try:
             self._check_needs(scenario)
             played = await self._try(scenario, settings, is_last=False)
-            if played is None or (played.outcome == NOT_REACHED and began < self._began + RETRY_SECONDS):
+            has_time = time.monotonic() < self._began + RETRY_SECONDS
+            if played is None or (played.outcome == NOT_REACHED and has_time):
                 played = await self._try(scenario, settings, is_last=True)
         except LeftOut as reason:
             return Played(scenario.name, scenario.title, LEFT_OUT, str(reason))

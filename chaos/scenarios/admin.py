@@ -30,13 +30,22 @@ CORRUPT = "corrupt cluster"
 NO_LEASE = "requested lease not found"
 COMPACTED = "required revision has been compacted"
 FOR_VOTERS = "rpc not supported for learner"
+NO_MEMBER = "member not found"
+NOT_IN_SYNC = "can only promote a learner member which is in sync with leader"
 DOWNGRADING = "cluster has a downgrade job in progress"
 BAD_TARGET = "invalid downgrade target version"
 _REFUSALS = (
     *(DENIED, NO_USER, BAD_TOKEN, BAD_LOGIN, NO_PASSWORD, NO_SPACE, CORRUPT, NO_LEASE, COMPACTED, FOR_VOTERS),
     *(DOWNGRADING, BAD_TARGET, "wrong downgrade target version format", "cluster version not found"),
     *("user name not found", "role name not found", "user name already exists", "role name already exists"),
-    *(NOT_ENABLED, "revision of auth store is old", "is not granted", "member not found", "too many learner"),
+    *(
+        NOT_ENABLED,
+        "revision of auth store is old",
+        "is not granted",
+        NO_MEMBER,
+        NOT_IN_SYNC,
+        "too many learner",
+    ),
 )
 """The errors that come from the state of a member.  Any other one may be caused by a busy machine."""
 ROUNDS, ROUND_SECONDS = 40, 0.3
@@ -70,6 +79,16 @@ class Admin:
         except CallError as error:
             self.expect(f"the call {method}", _refusal(error) or SERVED, SERVED)
             raise NotReached(f"{method} failed at n{self.member} with {error}") from error
+
+    async def refuses(self, refusal: str, method: str, **fields: Any) -> None:
+        """Ask once for a change that the member must refuse."""
+        outcome = SERVED
+        try:
+            await self._call(method, fields, ONCE_SECONDS)
+        except CallError as error:
+            outcome = _refusal(error)
+            self.scene.require(outcome, f"{method} failed at n{self.member} with {error}")
+        self.expect(f"the call {method}", outcome, refusal)
 
     async def ask(self, method: str, token: str | None = None, **fields: Any) -> Any:
         """Return the response, or the text of a refusal.  Without a ``token``, the user is root."""

@@ -53,6 +53,8 @@ class Access:
         if new.is_enabled and not old.is_enabled:
             await admin.change("AuthEnable")
             await log_in(admin)
+        if new.is_enabled:
+            await _intrude(admin, new)
         self._revision = (await admin.get("AuthStatus")).authRevision
         for name, user in old.users.items():
             is_changed = new.users.get(name, User()).password != user.password
@@ -114,6 +116,17 @@ class Access:
                     right = CORRUPT
                 outcome = await admin.outcome(method, token, key=key)
                 admin.expect(f"{method} of {key.decode()} by {name}", outcome, right)
+
+
+async def _intrude(admin: Admin, contents: Contents) -> None:
+    """Put forbidden requests into the log.  A member must also refuse them when it applies them later."""
+    scene = admin.scene
+    login = await admin.get("Authenticate", "", name="ann", password=contents.users["ann"].password)
+    scene.use_token(admin.member, login.token)
+    await admin.refuses(DENIED, "RoleAdd", name="forbidden")
+    answer = await scene.do(admin.member, scene.put(key="Forbidden"))
+    admin.expect("whether a put without a permission succeeds", answer is not None, False)
+    await log_in(admin)
 
 
 async def _change_roles(admin: Admin, old: Contents, new: Contents) -> None:

@@ -4,12 +4,24 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+import attrs
 import trio
 
 from etcdpb import rpc_pb2
 
 from ...model import Grant, Request, Revoke
-from ..admin import BAD_TARGET, COMPACTED, CORRUPT, DOWNGRADING, NO_LEASE, NO_SPACE, SERVED, Admin
+from ..admin import (
+    BAD_TARGET,
+    COMPACTED,
+    CORRUPT,
+    DOWNGRADING,
+    NO_LEASE,
+    NO_MEMBER,
+    NO_SPACE,
+    NOT_IN_SYNC,
+    SERVED,
+    Admin,
+)
 from ..scene import ASK_SECONDS, Scene
 from . import access
 from .contents import EMPTY, Contents
@@ -38,6 +50,8 @@ class Acknowledged:
         admin, old = Admin(self._scene, member), self._contents
         for owner, alarm in sorted({*old.alarms} - {*new.alarms}):
             await admin.change("Alarm", action="DEACTIVATE", memberID=owner, alarm=alarm)
+        self._contents = attrs.evolve(old, alarms=tuple(one for one in old.alarms if one in new.alarms))
+        await self._examine_alarms(admin)
         await self._change_leases(member, old, new)
         if new.compacts:
             self._compacted = await self._scene.write(member)
@@ -50,6 +64,9 @@ class Acknowledged:
         await self._access.change(admin, old, new)
         for owner, alarm in sorted({*new.alarms} - {*old.alarms}):
             await admin.change("Alarm", action="ACTIVATE", memberID=owner, alarm=alarm)
+        if new.alarms:  # a member must also refuse this entry when it applies it later
+            answer = await self._scene.do(member, self._scene.put())
+            admin.expect("whether a put succeeds during an alarm", answer is not None, False)
         self._contents = new
 
     async def _change_leases(self, member: int, old: Contents, new: Contents) -> None:
@@ -104,6 +121,9 @@ class Acknowledged:
         await self._scene.elect(member)
         admin = Admin(self._scene, member, f"as the leader {after}")
         await self._examine_alarms(admin)
+        for learner in self._learners.values():  # this shows whether Raft knows it too
+            if await admin.outcome("MemberPromote", ID=learner.ID) == NO_MEMBER:
+                admin.expect(f"the promotion of the learner {learner.ID:x}", NO_MEMBER, NOT_IN_SYNC)
         for number, lease in self._contents.leases.items():
             answer = await admin.get("LeaseTimeToLive", ID=number, keys=True)
             keys = sorted(key.decode(errors="replace") for key in answer.keys)

@@ -102,7 +102,7 @@ CHANGED = Contents(
         ROOT: ROOT_USER,
         "ann": User("first", ("editor",)),
         "bob": User("second", ("reader", "writer")),
-        "eve": User("first"),
+        "eve": User("first", ("reader",)),
         "nopass": User("", ("writer",)),
     },
     roles={
