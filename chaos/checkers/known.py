@@ -8,9 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from ..history import Fault, History, Operation, Run, Trouble
-from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Txn
-from . import limits
+from ..history import OK, Fault, History, Operation, Run, Trouble
+from ..model import DELETE, PUT, Grant, KeepAlive, Lock, Range, Txn
 from .lease import TOO_EARLY
 from .log import Log
 from .verdict import Violation
@@ -26,6 +25,7 @@ BUGS = (LOST_PLACE, STALE_COMPARISON, SHARED_KEY, LOWERED_PERMISSION, OLD_TOKEN,
 """``docs/chaos/scenarios.md`` explains them."""
 WAKING_SECONDS = 5.0
 """How long after its standstill the revocations of an old leader may arrive."""
+_AT_ONCE_SECONDS = 0.5
 
 
 def recognise(history: History, log: Log, violations: Sequence[Violation]) -> dict[Violation, str]:
@@ -33,7 +33,6 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
     if not violations or any(run.is_rusd for run in history.of(Run)):
         return {}
     operations = {one.id: one for one in history.operations}
-    standstills = [one for one in history.of(Fault) if one.name in ("pause", "slow-disk")]
     found = {
         Violation(one.rule, one.text, one.at): one.etcd_bug for one in history.of(Trouble) if one.etcd_bug
     }
@@ -44,10 +43,7 @@ def recognise(history: History, log: Log, violations: Sequence[Violation]) -> di
             case "lock", [Operation(request=Lock()) as one] if _has_lost_place(one, log):
                 found[violation] = LOST_PLACE
             case "lease", [Operation(request=Grant(lease=lease) | KeepAlive(lease=lease))]:
-                at = _end_of(lease, log)
-                has_woken = any(0 <= at - each.ended < WAKING_SECONDS for each in standstills)
-                has_woken = has_woken or limits.has_woken(history, at, WAKING_SECONDS)
-                if has_woken and violation.headline == TOO_EARLY:
+                if violation.headline == TOO_EARLY and _has_woken(history, _end_of(lease, log)):
                     found[violation] = OLD_TIMERS
     return found
 
@@ -72,6 +68,22 @@ def _has_lost_place(one: Operation, log: Log) -> bool:
         if event.kv.key == one.answer.key and log.seen[revision] >= one.invoked
     ]
     return kinds[:3] == [PUT, DELETE, PUT] or (one.request.is_campaign and kinds == [PUT, DELETE])
+
+
+def _has_woken(history: History, at: float) -> bool:
+    """Return whether a member may have stood still until shortly before ``at``."""
+    if not history.is_external:
+        ends = (one.ended for one in history.of(Fault) if one.name in ("pause", "slow-disk"))
+        return any(0 <= at - ended < WAKING_SECONDS for ended in ends)
+    # Only the clients show what the user's faults do.  A paused member leaves reads unanswered, but unlike a
+    # killed one, it refuses no connection.
+    unanswered = [
+        one
+        for one in history.operations
+        if isinstance(one.request, Range) and one.outcome != OK and 0 <= at - one.invoked < WAKING_SECONDS
+    ]
+    at_once = [one for one in unanswered if one.returned and one.returned - one.invoked < _AT_ONCE_SECONDS]
+    return len(unanswered) > len(at_once) and not any(one.error.startswith("not sent") for one in at_once)
 
 
 def _end_of(lease: int, log: Log) -> float:

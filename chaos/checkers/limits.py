@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from ..history import FAILED, History, Note, Run
-from ..model import Range
+from ..history import History, Note, Run
 from .log import Log
 
-_AT_ONCE_SECONDS = 0.5
 _LEFT_OUT = (
     "left out: the checks access, certificate, election, exit, hash, past and state, and late ends of leases,"
     " because they need a cluster that rusd has started"
@@ -30,21 +28,3 @@ def why_untested(history: History) -> str:
     if history.is_external and history.of(Run)[0].faults and not history.faults:
         return "no script had a visible effect: no member stopped answering, and the leader did not change"
     return ""
-
-
-def has_woken(history: History, at: float, seconds: float) -> bool:
-    """Return whether a fault of the user that may have been a pause ended within ``seconds`` of ``at``.
-
-    A pause silences a member, but unlike after a kill, no read is refused at once.
-    """
-    closed = [
-        one.invoked
-        for one in history.operations
-        if isinstance(one.request, Range)
-        and one.outcome == FAILED
-        and (one.returned or 0.0) - one.invoked < _AT_ONCE_SECONDS
-    ]
-    return history.is_external and any(
-        abs(at - fault.ended) < seconds and not any(fault.begun < one < fault.ended for one in closed)
-        for fault in history.faults
-    )

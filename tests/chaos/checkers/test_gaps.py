@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from chaos.checkers.judge import judge
-from chaos.checkers.limits import has_woken
-from chaos.history import FAILED, OK, Delivery, End, Fault, History, Operation, Run, Watch, WatchEnd
+from chaos.history import OK, Delivery, End, History, Operation, Run, Watch, WatchEnd
 from chaos.model import PUT, WHOLE, Answer, Event, KeyValue, Put, Range
 from tests.chaos.histories import rules
 
@@ -55,11 +54,3 @@ def test_gaps_are_no_violation_and_hide_no_stale_read(delivered: bool, compacted
 
 def test_only_a_compaction_excuses_a_missing_event() -> None:
     assert "completeness" in rules(judge(history_with(VERSIONS[1], delivered=False, compacted=0)).violations)
-
-
-def test_a_script_that_closes_connections_is_no_pause() -> None:
-    history = history_with(VERSIONS[1], delivered=True, compacted=0)
-    history.records.append(Fault("script", 10, 20))
-    assert [has_woken(history, at, 5) for at in (12, 19, 30)] == [False, True, False]
-    history.records.append(Operation(9, 9, 1, "probe", Range("a"), 18, 18, FAILED))
-    assert not has_woken(history, 19, 5)

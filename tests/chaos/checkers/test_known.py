@@ -7,7 +7,7 @@ import pytest
 
 from chaos.checkers.judge import judge
 from chaos.checkers.known import BUGS
-from chaos.history import ACCEPTED, VIOLATED, Fault, History, Trouble
+from chaos.history import ACCEPTED, FAILED, UNKNOWN, VIOLATED, Fault, History, Operation, Trouble
 from chaos.model import Compare, Delete, Grant, Lock, Put, Range, Txn
 from tests.chaos.histories import Play, changed, with_answer
 
@@ -67,6 +67,21 @@ def test_a_known_bug_passes_only_on_etcd_and_if_it_is_allowed(bug, history):
 def test_a_similar_failure_is_not_known(history):
     outcome, detail, _ = judged(history, allowed=BUGS).outcome("")
     assert (outcome, detail.splitlines()[-1]) == (VIOLATED, "not a known bug of etcd 3.7.4")
+
+
+SILENT = Operation(90, 90, 1, "probe", Range("p"), 2.0, None, UNKNOWN)
+REFUSED = Operation(91, 91, 1, "probe", Range("p"), 2.3, 2.4, FAILED, error="not sent: no connection")
+LOGGED_OUT = attrs.evolve(REFUSED, error="invalid auth token")
+
+
+@pytest.mark.parametrize("scripts", [[], [Fault("pause", 2.2, 2.8)], [Fault("script", 1, 60)]])
+@pytest.mark.parametrize(
+    ("reads", "word"),
+    [([SILENT], "PASS"), ([SILENT, LOGGED_OUT], "PASS"), ([SILENT, REFUSED], "FAIL"), ([LOGGED_OUT], "FAIL")],
+)
+def test_in_a_cluster_of_the_user_only_the_clients_show_a_pause(scripts, reads, word):
+    history = History([*early_end("").records[:-1], *scripts, *reads])
+    assert judged(history, allowed=("OLD_TIMERS",), endpoints=("http://a:1",)).word == word
 
 
 @pytest.mark.parametrize("allowed", [(), BUGS])
