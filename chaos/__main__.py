@@ -38,7 +38,7 @@ from .reports.junit import write_junit
 from .reports.results import REPORT, as_played, indented, tell_findings, tell_played, tell_result, write_pages
 from .runs.aiming import Aiming
 from .runs.progress import Progress
-from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, run
+from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, interrupted_history, run
 from .runs.shrink import Failure, Search, Trial, find_failure
 from .scenarios import SCENARIOS, Scenario
 from .scenarios.base import ScenarioError
@@ -289,7 +289,7 @@ class _Test:
             try:
                 happened, verdict = _play(settings, progress)
             except KeyboardInterrupt:
-                happened, shrink_runs = _interrupted_history(settings.folder), None
+                happened, shrink_runs = interrupted_history(settings.folder), None
                 verdict = judge(happened)
                 if not verdict.violations:
                     raise
@@ -346,14 +346,6 @@ def _play(settings: Settings, progress: Progress) -> tuple[history.History, Verd
     verdict = judge(happened)
     _tidy(verdict, settings.folder)
     return happened, verdict
-
-
-def _interrupted_history(folder: Path) -> history.History:
-    """Mark the history in ``folder`` as interrupted, and return it."""
-    with (folder / HISTORY).open("a+") as file:
-        file.write(history.to_line(history.Unfinished(history.INTERRUPTED)))
-        file.seek(0)
-        return history.read(file)
 
 
 def _tidy(verdict: Verdict, folder: Path) -> None:

@@ -248,14 +248,15 @@ def judge(history: History) -> Verdict:
         for one in scenarios
         if one.outcome == VIOLATED
     ]
+    noticed = [trouble.text for trouble in troubles if not trouble.fatal]
+    noticed += [f"the known bug {bugs[one]}: {one.text}" for one in accepted]
+    if unfinished and violations and all(one.text != unfinished for one in violations):
+        noticed.append(unfinished)
     return Verdict(
         run=runs[0] if runs else None,
         violations=tuple(violations),
         outcomes=Counter(operation.outcome for operation in history.operations),
-        troubles=_once_each(
-            [trouble.text for trouble in troubles if not trouble.fatal]
-            + [f"the known bug {bugs[one]}: {one.text}" for one in accepted]
-        ),
+        troubles=_once_each(noticed),
         faults=tuple(sorted({fault.name for fault in history.faults})),
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,

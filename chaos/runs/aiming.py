@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -19,7 +20,7 @@ from ..members.server import is_rusd
 from ..scenarios.base import PATIENT_FLAGS, LeftOut, Scenario, ScenarioError, require_flags
 from ..words import counted
 from .progress import Progress, Silent
-from .run import EXITED, NotStartedError, Settings, run
+from .run import EXITED, NotStartedError, Settings, interrupted_history, run
 
 SCENARIOS = "scenarios"
 """The subfolder with the folders of the scenarios."""
@@ -156,12 +157,26 @@ class Aiming:
             if is_usual and scenario.members in self._started_sizes and str(error).startswith(EXITED):
                 return Played(name, title, VIOLATED, str(error), EXIT)  # the same start has worked before
             return Played(name, title, NOT_REACHED, str(error))
+        except BaseException:
+            if trio.current_effective_deadline() == -math.inf:  # cancelled, as by Ctrl-C
+                self._tell_if_violated(scenario, settings)
+            raise
         self._started_sizes.add(scenario.members)
-        verdict = judge(happened)
+        return self._result(scenario, settings, happened, judge(happened))
+
+    def _tell_if_violated(self, scenario: Scenario, settings: Settings) -> None:
+        """Judge what an interrupted scenario has recorded."""
+        happened = interrupted_history(settings.folder)
+        if (verdict := judge(happened)).violations:
+            self._tell(self._result(scenario, settings, happened, verdict))
+
+    def _result(self, scenario: Scenario, settings: Settings, happened: History, verdict: Verdict) -> Played:
         report = (settings.folder / self._keep(happened, verdict, settings)).relative_to(
             self._settings.folder
         )
         outcome, detail, rule = verdict.outcome(verdict.reached)
         if outcome == NOT_REACHED:
             detail = "".join(aim.missed for aim in happened.of(Aim)) or detail
-        return Played(name, title, outcome, detail, rule, report=str(report))
+        return Played(
+            scenario.name, scenario.title, outcome, detail, rule, report=str(report), command=settings.command
+        )

@@ -35,7 +35,24 @@ from ..clients.watching import Watcher
 from ..faults import FAULTS, Fault, Plan, Stage, equipment_for
 from ..faults.disk import gates_needed
 from ..faults.schedule import Selection, make_schedule, select
-from ..history import COMMAND, EXIT, MISSED, Aim, Cut, End, History, Life, Load, Recorder, Run, Trouble
+from ..history import (
+    COMMAND,
+    EXIT,
+    INTERRUPTED,
+    MISSED,
+    Aim,
+    Cut,
+    End,
+    History,
+    Life,
+    Load,
+    Recorder,
+    Run,
+    Trouble,
+    Unfinished,
+    read,
+    to_line,
+)
 from ..history import Fault as FaultRecord
 from ..members.cluster import START_SECONDS, Cluster, Member, running
 from ..members.security import Certificates, Right, Security, User
@@ -199,6 +216,14 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
     if problem is not None:
         raise problem
     return recorder.history
+
+
+def interrupted_history(folder: Path) -> History:
+    """Mark the history in ``folder`` as interrupted, and return it."""
+    with (folder / HISTORY).open("a+") as file:
+        file.write(to_line(Unfinished(INTERRUPTED)))
+        file.seek(0)
+        return read(file)
 
 
 async def _listen(port: int) -> trio.SocketListener:

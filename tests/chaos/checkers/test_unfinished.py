@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 
 import pytest
+import trio
 
 from chaos.__main__ import BROKEN, NOTHING, main
 from chaos.checkers.judge import judge
-from chaos.history import STALL, VIOLATED, Delivery, End, Fault, History, Played, Trouble, to_line
+from chaos.history import STALL, VIOLATED, Delivery, End, Fault, History, Played, Trouble, Unfinished, to_line
 from chaos.model import Put, Range
 from tests.chaos.histories import Play, with_answer
 
@@ -54,3 +56,22 @@ def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monke
     said = capsys.readouterr()
     assert said.out.splitlines()[-1].startswith("FAIL")
     assert not said.err
+
+
+@pytest.mark.parametrize(("is_wrong", "status"), [(True, BROKEN), (False, NOTHING)])
+def test_an_interrupted_scenario_is_judged(is_wrong, status, tmp_path: Path, monkeypatch) -> None:
+    async def run(settings, _progress) -> None:
+        settings.folder.mkdir(parents=True)
+        lines = map(to_line, cut_off(is_wrong=is_wrong).records)
+        (settings.folder / "history.jsonl").write_text("".join(lines))
+        signal.raise_signal(signal.SIGTERM)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("chaos.runs.aiming.run", run)
+    assert main(["--scenarios=lost-place", f"--report={tmp_path}"]) == status
+    assert (tmp_path / "scenarios/lost-place/report.html").exists() == is_wrong
+
+
+def test_a_violation_does_not_hide_why_the_run_ended() -> None:
+    history = History([*cut_off(is_wrong=True).records, Unfinished("--heal has failed")])
+    assert judge(history).troubles == ("--heal has failed",)
