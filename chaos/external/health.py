@@ -115,7 +115,8 @@ class Health:
                 is_up = await self._read(client) or await self._read(client)  # one error is no outage
                 self._note(f"n{place + 1}", begun, is_up=is_up)
                 if is_up != was_up:
-                    self._remote.recorder.add(Life(place, begun, RUNNING if is_up else STOPPED))
+                    life = Life(place, self._now(), RUNNING) if is_up else Life(place, begun, STOPPED)
+                    self._remote.recorder.add(life)
                 if was_up := is_up:
                     with suppress(CallError):  # some versions of etcd tell only root
                         await self._ask_for_leader(client)

@@ -101,8 +101,10 @@ class Remote:
             if _NO_ACCESS_CONTROL in reason and self.credentials.user:  # etcdctl goes on too
                 self.credentials = Credentials(self.credentials.dialer)
             elif trio.current_time() > deadline:
-                is_plain = self.credentials.dialer is None and not reason.startswith("no connection")
-                hint = "; it may have no leader, or need TLS (--cacert)" * is_plain
+                need = "a client certificate (--cert, --key)" if self.credentials.dialer else "TLS (--cacert)"
+                hint = (
+                    "" if reason.startswith("no connection") else f"; it may have no leader, or need {need}"
+                )
                 raise NotStartedError(f"{self.describe(place)} does not answer: {reason}{hint}")
             await trio.sleep(RETRY_SECONDS)
 

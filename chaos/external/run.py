@@ -208,6 +208,9 @@ class _Running:
         self._is_blind = False
         """Whether one address always leads to the same member, so that the others can't be seen."""
         self._write_error = "no answer"
+        self._mark_process = next(remote.processes)
+        self._marks = (Put("mark", f"{self._mark_process}.{number}") for number in itertools.count(1))
+        self._recoveries = 0
         self._problems: list[str] = []
         """Why the run must end without a verdict."""
         self._has_played = False
@@ -292,9 +295,19 @@ class _Running:
 
     async def _play_client(self, workload: Workload, process: int, interval: float) -> None:
         rng = random.Random(f"client {self._settings.seed} {workload.name} {process}")
+        pause, recoveries = pacing(rng, interval), 0
+
+        def between_requests() -> float:
+            # Clients leave a broken member.  Unless they return, no workload tests it after its fault.
+            nonlocal recoveries
+            if recoveries < self._recoveries and client.member != process % self._remote.size:
+                client.move(process)
+            recoveries = self._recoveries
+            return pause()
+
         async with self._remote.client(process) as client:
             await workload.play(
-                Session(process, workload.name, client, self._recorder, pacing(rng, interval)), rng
+                Session(process, workload.name, client, self._recorder, between_requests), rng
             )
 
     async def _pulse(self, place: int) -> None:
@@ -312,8 +325,8 @@ class _Running:
         """Write through any address.  Return the revision, or 0 if no write succeeds in time."""
         with trio.move_on_after(seconds):
             async with self._remote.client(0) as client:
-                session = Session(next(self._remote.processes), "mark", client, self._recorder, lambda: 0.0)
-                while (answer := await session.do(Put("mark", session.unique()))) is None:
+                session = Session(self._mark_process, "mark", client, self._recorder, lambda: 0.0)
+                while (answer := await session.do(next(self._marks))) is None:
                     own = [one for one in self._recorder.history.operations if one.process == session.process]
                     self._write_error = own[-1].error
                 return answer.revision
@@ -425,6 +438,7 @@ class _Running:
         elif not is_writable:
             text = f"no write succeeded within {seconds:g} s: {self._write_error}"
         else:
+            self._recoveries += 1
             return True
         history = self._recorder.history
         if history.was_starved(begun, self._now()):

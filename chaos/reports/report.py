@@ -125,6 +125,8 @@ _LEGEND = {
     "paused": "paused",
     "stopped": "not running",
 }
+_EXTERNAL_LEGEND = {**_LEGEND, "running": "member answers", "paused": "", "stopped": "does not answer"}
+"""In a cluster of the user, the tool sees no processes."""
 _MEANINGS = {
     "linearizability": "An answer was outdated or wrong",
     "durability": "An acknowledged write was lost",
@@ -312,8 +314,8 @@ class _Page:
     def _legend(self) -> str:
         entries = "".join(
             f'<li><svg width="12" height="12"><rect class="{name}" width="12" height="12"/></svg>{text}</li>'
-            for name, text in _LEGEND.items()
-            if name != "marked" or self._marked
+            for name, text in (_EXTERNAL_LEGEND if self._history.is_external else _LEGEND).items()
+            if text and (name != "marked" or self._marked)
         )
         return f'<ul class="legend">{entries}</ul>'
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import itertools
 from contextlib import suppress
+from unittest.mock import AsyncMock
 
 import attrs
 import pytest
 import trio
 
 from chaos.checkers.judge import judge
-from chaos.clients.client import Address, CallError, Credentials, SharedLogin, opened
+from chaos.clients.client import Address, CallError, Client, Credentials, SharedLogin, Unclear, opened
 from chaos.external.run import Settings, run
 from chaos.history import Fault
 from chaos.members.security import PASSWORD, Right, Security, User
@@ -102,7 +103,14 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
     assert verdict.passed, verdict.violations
     assert [one["MEMBER"] for one in fault.turns] == ["1", "2", "3", fault.turns[-1]["LEADER"]]
     assert "a leader was elected; no write succeeded for " in history.of(Fault)[-1].detail
+    later = [one for one in history.operations if one.answer and one.invoked > history.faults[0].ended]
+    before_third = [one for one in later if one.invoked < history.faults[2].begun]
+    assert any(
+        one.member == 1 for one in before_third if one.workload in WORKLOADS.keys() - {"watch", "lock"}
+    )
+    assert len({one.process for one in later if one.workload == "mark"}) == 1  # each is a row in the report
     write_pages(history, verdict, tmp_path)
+    assert "not running" not in (tmp_path / "report.html").read_text()
     assert not any("secret" in path.read_text() for path in tmp_path.iterdir())
 
 
@@ -143,6 +151,15 @@ async def test_an_interrupted_run_cleans_up_and_says_who_is_down(tmp_path, autoj
             await played(settings, tmp_path)
     assert verdict.untested == "the run was interrupted"
     assert verdict.notes[-1].startswith("still down: n1")
+
+
+async def test_a_member_that_closes_a_tls_connection_may_need_a_certificate(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    monkeypatch.setattr(Client, "send", AsyncMock(side_effect=Unclear("the connection is closed")))
+    settings = Settings([Url("https", HOST, 1)], Credentials(AsyncMock()), simulated(), [], [], 1)
+    with pytest.raises(NotStartedError, match="need a client certificate"):
+        await played(settings, tmp_path)
 
 
 async def test_a_user_needs_rights_to_one_prefix_only(tmp_path, autojump_clock) -> None:
