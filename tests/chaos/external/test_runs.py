@@ -104,10 +104,8 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
     assert [one["MEMBER"] for one in fault.turns] == ["1", "2", "3", fault.turns[-1]["LEADER"]]
     assert "a leader was elected; no write succeeded for " in history.of(Fault)[-1].detail
     later = [one for one in history.operations if one.answer and one.invoked > history.faults[0].ended]
-    before_third = [one for one in later if one.invoked < history.faults[2].begun]
-    assert any(
-        one.member == 1 for one in before_third if one.workload in WORKLOADS.keys() - {"watch", "lock"}
-    )
+    at_first = {one.process for one in later if one.member == 1 and one.invoked < history.faults[2].begun}
+    assert at_first & {3, 6, 9}  # these clients began there, and left during its fault
     assert len({one.process for one in later if one.workload == "mark"}) == 1  # each is a row in the report
     write_pages(history, verdict, tmp_path)
     assert "not running" not in (tmp_path / "report.html").read_text()
