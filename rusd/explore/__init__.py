@@ -10,6 +10,7 @@ A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repe
 * :mod:`.runs`: one run, which records its :mod:`.history`
 * :mod:`.rules`: what is wrong with a history
 * :mod:`.findings`: from the first run to the result, and how it is told
+* :mod:`.envtest`: a search of its own for the tests of a Kubernetes operator
 * :mod:`.frontends`: the command, the pytest plugin and :func:`run_test`
 """
 

@@ -11,12 +11,10 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
-from rusd.explore.fault_kinds import FORMS
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding
 from rusd.explore.findings.summary import baseline_lines, last_line, undecided_lines
 from rusd.explore.schedules.coverage import count
-from rusd.explore.schedules.schedule import Plan
 
 _NAME = "rusd explore"
 _NO_FAULT = "no fault"
@@ -54,8 +52,8 @@ def write_junit(
 def _fill(case: Element, kind: str, result: Result) -> None:
     """Give a test its verdict.  It fails if a bug needs its fault, and passes only if that was tried."""
     rows = list(result.rows([kind])) if kind != _NO_FAULT and result.coverage.runs else []
-    bugs = [each for each in result.failures if kind in _kinds(each)]
-    others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each)]
+    bugs = [each for each in result.failures if kind in _kinds(each, result)]
+    others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each, result)]
     if bugs:
         _add(case, "failure", "\n\n".join(map(str, bugs)), message=bugs[0].title, type=bugs[0].kind)
     elif marks := [row.text for row in rows if row.sign == "✗"]:  # another test has the story
@@ -76,9 +74,8 @@ def _fill(case: Element, kind: str, result: Result) -> None:
         _add(case, "system-out", "\n\n".join(blocks))
 
 
-def _kinds(finding: Finding) -> set[str]:
-    departures = Plan.from_token(finding.replay).departures
-    return {FORMS[each.fault].name for each in departures if each.fault} or {_NO_FAULT}
+def _kinds(finding: Finding, result: Result) -> set[str]:
+    return result.faults_of(finding) or {_NO_FAULT}
 
 
 def _add(case: Element, tag: str, text: str, **attributes: str) -> None:

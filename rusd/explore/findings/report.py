@@ -143,10 +143,11 @@ def _finding(finding: Finding, *, is_accepted: bool = False) -> str:
     badge = '<b class="warn">WARNING</b>' if finding.is_warning else "<b>FOUND</b>"
     badge = '<b class="warn">ACCEPTED</b>' if is_accepted else badge
     story, whole = shortened(without_logs(finding.lines)), shortened(finding.lines, verbose=True)
+    origin = f"{finding.origin[:1].upper()}{finding.origin[1:]}."
     return "\n".join(
         (
             f"<h1>{badge} {escape(finding.title.removeprefix('Warning, ').removeprefix('Warning: '))}</h1>",
-            f'<p class="about">{escape(" ".join((f"{finding.origin.capitalize()}.", *finding.notes)))}</p>',
+            f'<p class="about">{escape(" ".join((origin, *finding.notes)))}</p>',
             _gist(finding),
             _lanes(story, finding),
             ""

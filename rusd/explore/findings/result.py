@@ -231,6 +231,10 @@ class Result:
                     mark = finding.is_warning or is_accepted, printable(later) + " (accepted)" * is_accepted
                     self._tallies[kind].marks.setdefault(failure.signature, mark)
 
+    def faults_of(self, finding: Finding) -> set[str]:
+        """Return the kinds of faults that a finding needs."""
+        return set(_kinds(Plan.from_token(finding.replay)))
+
     def failed_runs(self, kind: str) -> int:
         """Return how many runs with this kind of fault have failed, whether the fault was needed or not."""
         return self._tallies[kind].failed

@@ -144,8 +144,9 @@ def story_rows(lines: Sequence[Line], *, verbose: bool) -> Iterator[str]:
     lines = shortened(lines, verbose=verbose)
     requests = [len(line.text) for line in lines if line.outcome]
     width = max((length for length in requests if length <= _REQUEST_WIDTH), default=_REQUEST_WIDTH // 2)
+    names = max((len(line.actor) for line in lines), default=0)
     for line in lines:
-        yield from _rows(line, width)
+        yield from _rows(attrs.evolve(line, actor=line.actor.ljust(names or 1)), width)
 
 
 def _size(lines: Sequence[Line]) -> int:
@@ -154,8 +155,8 @@ def _size(lines: Sequence[Line]) -> int:
 
 def _rows(line: Line, width: int) -> Iterator[str]:
     """Yield a line as text, with its outcome after ``width`` columns.  What doesn't fit goes under that."""
-    row = f"  {line.actor or ' '}  {'| ' * line.is_output}{line.text}"
-    indent = " " * (width + 5)
+    row = f"  {line.actor}  {'| ' * line.is_output}{line.text}"
+    indent = " " * (width + len(line.actor) + 4)
     if line.outcome and len(line.text) > width:
         yield row
         row = ""

@@ -8,16 +8,16 @@ import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.findings.exploration import Replayed
-from rusd.explore.findings.result import Result
+from rusd.explore.findings.result import Result, Row
 from rusd.explore.findings.story import Finding, story_rows
 from rusd.explore.schedules.coverage import Coverage, count
 
 
-def describe_result(result: Result) -> str:
+def describe_result(result: Result, *, has_table: bool = True) -> str:
     """Return the table for services, the stories, what else there is to know, and the coverage."""
     stories = [*result.findings, *(each for each in result.accepted if is_told(result, each))]
     blocks = [
-        *_table(result),
+        *(_table(result) if has_table else ()),
         *map(str, stories),
         "" if stories else "\n".join(story_rows(result.replayed, verbose=True)),
         *failed_test_blocks(result),
@@ -109,12 +109,17 @@ def last_line(result: Result, *, has_reasons: bool = True) -> str:
     return f"{noun} was found{' so far' * is_cut}: {coverage}"
 
 
+def row_line(row: Row, width: int) -> str:
+    """Return a row of a table whose longest title has this ``width``."""
+    return f"  {row.sign} {row.title:{width}}   {row.text}"
+
+
 def _table(result: Result) -> Iterator[str]:
     if result.routines:
         rows = list(result.rows())
         width = max((len(row.title) for row in rows), default=0)
         yield "\n".join(routine_lines(result))
-        yield "\n".join(f"  {row.sign} {row.title:{width}}   {row.text}" for row in rows)
+        yield "\n".join(row_line(row, width) for row in rows)
         if result.findings:
             stories = "The stories follow" if result.findings[1:] else "The story follows"
             yield f"{score(result)}, in {result.seconds:.0f} s. {stories}."

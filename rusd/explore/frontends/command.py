@@ -11,7 +11,7 @@ import signal
 import sys
 import tempfile
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -43,28 +43,15 @@ _LEAST_COMMAND_SECONDS = 60.0
 def main(arguments: Sequence[str]) -> int:
     """Run the command, and return the exit status."""
     flags = parse_flags(arguments)
-    subject = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
-    progress = Progress(sys.stderr, writes_lines=True, jobs=1 if flags.jobs is None else flags.jobs)
-    exploration = Exploration(
-        Memory(None if flags.no_remember else Path(FOLDER), subject),
-        partial(_replay_command, arguments),
-        progress,
-        replay=flags.replay,
-        has_etcd=bool(flags.etcd_binary),
-        seconds=flags.time,
-        baseline=flags.baseline,
-    )
-    result, problem = exploration.result, ""
+    jobs = 1 if flags.jobs is None else flags.jobs
+    progress = Progress(sys.stderr, writes_lines=True, jobs=jobs, interval=60 if flags.envtest else 10)
+    prepare = _prepare_suite if flags.envtest else _prepare_programs
+    result, search = prepare(flags, progress, partial(_replay_command, arguments))
+    problem = ""
     try:
         interrupt_once()
         with progress:
-            progress.show("run 1")
-            conduct(
-                exploration,
-                player(exploration, partial(_test, flags, progress), {"tls": flags.tls}, flags.etcd_binary),
-                None,
-                flags.jobs,
-            )
+            search()
         status = 1 if result.failures else 2 if result.has_judged_no_fault else 0
     except (ExploreError, OSError) as error:
         status, problem = 1 if result.failures else 2, str(error)
@@ -99,10 +86,43 @@ def main(arguments: Sequence[str]) -> int:
     return status
 
 
+def _prepare_programs(
+    flags: argparse.Namespace, progress: Progress, repeat_command: Callable[[str], str]
+) -> tuple[Result, Callable[[], None]]:
+    subject = repr((flags.setup, flags.actor, flags.service, flags.check, flags.prefix))
+    exploration = Exploration(
+        Memory(None if flags.no_remember else Path(FOLDER), subject),
+        repeat_command,
+        progress,
+        replay=flags.replay,
+        has_etcd=bool(flags.etcd_binary),
+        seconds=flags.time,
+        baseline=flags.baseline,
+    )
+
+    def search() -> None:
+        progress.show("run 1")
+        play = player(exploration, partial(_test, flags, progress), {"tls": flags.tls}, flags.etcd_binary)
+        conduct(exploration, play, None, flags.jobs)
+
+    return exploration.result, search
+
+
+def _prepare_suite(
+    flags: argparse.Namespace, progress: Progress, repeat_command: Callable[[str], str]
+) -> tuple[Result, Callable[[], None]]:
+    from rusd.explore.envtest.result import SuiteResult
+    from rusd.explore.frontends.envtest import search_suite
+
+    result = SuiteResult(flags.baseline)
+    return result, partial(search_suite, flags, result, progress, repeat_command)
+
+
 def _write(flags: argparse.Namespace, result: Result, problem: str, *, is_shown: bool) -> None:
     if is_shown:
         with contextlib.suppress(BrokenPipeError):
-            sys.stdout.write(describe_result(result))
+            is_table_shown = bool(flags.envtest)
+            sys.stdout.write("\n" * is_table_shown + describe_result(result, has_table=not is_table_shown))
             sys.stdout.flush()
         if flags.report:
             write_report(flags.report, result)

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import attrs
 
 from rusd.base.arguments import Parser, offer, seconds
+from rusd.explore.envtest import plan as envtest
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.findings.baseline import Baseline, read_baseline
 from rusd.explore.findings.memory import FOLDER
@@ -24,7 +25,9 @@ other faults and another order of their calls. It prints the shortest story that
 
 Examples:
   rusd explore --service './gateway --etcd $RUSD_ENDPOINT'
-  rusd explore --setup 'etcdctl put n 0' --actor './worker a' --actor './worker b' --check ./check.sh"""
+  rusd explore --setup 'etcdctl put n 0' --actor './worker a' --actor './worker b' --check ./check.sh
+  rusd explore --envtest 'go test ./...'\
+"""
 
 EPILOG = """\
 Commands run through sh -c, with these variables:
@@ -38,22 +41,46 @@ Commands run through sh -c, with these variables:
 
 The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could be explored."""
 
+_ONLY_FOR_PROGRAMS = (
+    "service actor setup check port endpoints auth tls runs depth prefix patience no_skip etcd_binary"
+)
+
 
 def parse_flags(arguments: Sequence[str]) -> argparse.Namespace:
     """Return the flags, with a :class:`Plan` and a :class:`Baseline`.  A wrong flag exits with status 2."""
     parser = make_parser()
     flags = parser.parse_args(arguments)
     try:
+        if flags.envtest is None:
+            _complete_for_programs(flags)
+        else:
+            _complete_for_envtest(flags, parser)
         _complete(flags)
     except ValueError as error:
         parser.error(str(error))
     return flags
 
 
-def _complete(flags: argparse.Namespace) -> None:
+def _complete_for_envtest(flags: argparse.Namespace, parser: Parser) -> None:
+    if not flags.envtest.strip():
+        raise ValueError("--envtest needs the command that runs the tests, such as 'go test ./...'")
+    for name in _ONLY_FOR_PROGRAMS.split():
+        if getattr(flags, name) != parser.get_default(name):
+            raise ValueError(f"--{name.replace('_', '-')} can't be used with --envtest")
+    flags.faults = envtest.choose_faults(flags.faults)
+    flags.replay = None if flags.replay is None else envtest.Replay.from_token(flags.replay)
+
+
+def _complete_for_programs(flags: argparse.Namespace) -> None:
     if not flags.actor and not flags.service:
-        raise ValueError("give at least one --actor or --service")
+        raise ValueError("give at least one --actor or --service, or --envtest")
     Cast(flags.actor, flags.service)
+    # A bystander shifts revisions, on which a check may rely.
+    flags.faults = choose_faults(flags.faults or ("default" if flags.check else "default,bystander"))
+    flags.replay = None if flags.replay is None else Plan.from_token(flags.replay)
+
+
+def _complete(flags: argparse.Namespace) -> None:
     try:
         Options(
             **{
@@ -63,11 +90,8 @@ def _complete(flags: argparse.Namespace) -> None:
         )
     except ValueError as error:
         raise ValueError(f"--{error}".replace("--time ", "--duration ")) from None
-    # A bystander shifts revisions, on which a check may rely.
-    flags.faults = choose_faults(flags.faults or ("default" if flags.check else "default,bystander"))
     for name in ("allow", "strict"):
         setattr(flags, name, [rule for names in getattr(flags, name) for rule in choose_rules(name, names)])
-    flags.replay = None if flags.replay is None else Plan.from_token(flags.replay)
     if flags.jobs not in ("auto", None) and not (flags.jobs.isdecimal() and int(flags.jobs) >= 1):
         raise ValueError(f"--jobs must be a number of at least 1, or auto, not {flags.jobs}")
     if flags.jobs is not None or flags.port:
@@ -130,6 +154,11 @@ def make_parser() -> Parser:
         default=[],
         help="a program that does its work and then ends, or a test suite; can be repeated",
     )
+    add(
+        "--envtest",
+        metavar="COMMAND",
+        help="in place of services and actors: the tests of a Kubernetes operator, which use envtest",
+    )
     add("--setup", metavar="COMMAND", help="prepares the data at the start of each run, without faults")
     add(
         "--check",
@@ -171,9 +200,9 @@ def make_parser() -> Parser:
         metavar="NAMES",
         help="names with commas between them, or all, default or none. The default is "
         f"{', '.join(FAULTS)}, and also bystander if there is no --check. all adds "
-        "bystander, delete and restore",
+        f"bystander, delete and restore. --envtest has {', '.join(envtest.TITLES)}",
     )
-    offer(faults, lambda: ["all", "default", "none", *KINDS])
+    offer(faults, lambda: ["all", "default", "none", *KINDS, *envtest.TITLES])
     add("--runs", metavar="N", type=int, default=RUNS, help="make at most N runs (default: %(default)s)")
     add(
         "--depth",
@@ -235,7 +264,8 @@ def make_parser() -> Parser:
         "--verbose",
         "-v",
         action="store_true",
-        help="show all steps and all output in the stories, and in a replay that passes",
+        help="show all steps and all output in the stories, and in a replay that passes; with --envtest, "
+        "also the values of fields",
     )
     add("--replay", metavar="TOKEN", help="repeat one run; the token is in the last line of a finding")
     add(

@@ -47,6 +47,10 @@ class Progress:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.erase()
+
+    def erase(self) -> None:
+        """Erase the note, before other output."""
         self._replace_note("")
 
     def show(self, text: str) -> None:

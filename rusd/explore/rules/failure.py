@@ -27,6 +27,10 @@ RULES = {
     "no-timeout": "Give each call a timeout, and try again after it.",
     "events-twice": "Resume the watch at the revision of the last event plus one.",
     "leak": "Cancel the old watch, or stop renewing the old lease, before setting up a new one.",
+    "endless-writes": "Write only what has changed: keep timestamps, sort lists, give each field one owner.",
+    "surplus": "Give children fixed names, or count them at the API server before creating one.",
+    "wrong-delete": "Before deleting, ask the API server whether the reason still holds.",
+    "unfinished": "Derive all work from the current objects in every pass, and return each error.",
 }
 """The name of each rule, with one sentence of advice."""
 

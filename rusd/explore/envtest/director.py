@@ -1,0 +1,334 @@
+"""Decides on each write that the API server sends to etcd, causes the faults, and records the steps.
+
+A test and its controller share one process and one login, so nothing in a request tells them apart.  The
+director applies a write of the test at once, but keeps its answer back until the controller has come to rest.
+All writes in this *window* are the controller's, because the test stands still.  So only these may fail, and
+the test's timeouts don't run meanwhile.
+"""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import NoReturn
+
+import attrs
+import trio
+
+from rusd.control import Control, find_error
+from rusd.control.holds import EventHold, HeldCall
+from rusd.control.kubernetes import ROOT, decode, is_background, resource_of
+from rusd.control.methods import WATCH
+from rusd.control.selection import select
+from rusd.explore.envtest.history import LOOP_WRITES, Step, Verb, Writer, leaves, owner_of, place_of, verb_of
+from rusd.explore.envtest.plan import Fault, Plan
+
+IGNORED = frozenset(
+    """
+    events leases masterleases peerserverleases health ranges ipaddresses servicecidrs flowschemas
+    prioritylevelconfigurations apiregistration.k8s.io/apiservices
+    apiextensions.k8s.io/customresourcedefinitions
+    """.split()  # noqa: SIM905
+)
+"""The API server's own resources, and those that a controller writes by the way."""
+
+QUIET_SECONDS = 0.2  # a controller is at rest after this time; a new informer keeps it waiting for 0.1 s
+_READING_SECONDS = 1.0  # for so long after a write, reads also show that it is at work
+_WINDOW_SECONDS = 15.0
+_PROMPT_SECONDS = 0.06  # after its window, a test that waits for nothing makes its next write within this
+_LONG_LAG_SECONDS = (1.1, 1.6)  # above 1 s, as timestamps have whole seconds; two, so that no timer fits
+_SHORT_LAG_SECONDS = 0.3  # for a sort of write that has had its long lags
+_LONG_LAGS = 2
+_LOOP_ROUNDS = 6
+_RELIST_SECONDS = 15.0  # an informer waits about 1 s before it lists again, and twice as long each next time
+_FIRST_RETRY_SECONDS = 0.005  # of a controller, which doubles it after each error
+_MOST_FAILURES = 8  # in one phase
+_TICK_SECONDS = 0.02
+_MOST_RECORDED = 4 * LOOP_WRITES  # writes of the same fields in one phase
+
+
+@attrs.define
+class _Phase:
+    """What has happened since the test's write of this ``number``."""
+
+    number: int = 0
+    states: set[int] = attrs.Factory(set)
+    repeats: Counter[tuple[str, ...]] = attrs.Factory(Counter)
+    idle_writes: Counter[tuple[str, str]] = attrs.Factory(Counter)
+    lags: Counter[str] = attrs.Factory(Counter)
+    failed: list[tuple[str, str]] = attrs.Factory(list)
+
+
+class Director:
+    """Carries out ``plan``.  ``running_test`` names the test, under which ``record`` gets each step."""
+
+    def __init__(
+        self,
+        control: Control,
+        plan: Plan,
+        running_test: Callable[[], str],
+        record: Callable[[str, Step], None],
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._control, self._faults, self._plan = control, control.faults, plan
+        self._running_test, self._record, self._now = running_test, record, clock
+        self._test = ""
+        self._phase = _Phase()
+        self._stored: dict[str, tuple[int, bytes]] = {}  # the revision and the value of each key
+        self._one_write = trio.Lock()
+        self._is_window_open = False
+        self._changed_at = self._busy_until = self._closed_at = 0.0
+        self._late: dict[str, list[Step]] = {}  # the writes that the caches of a resource lack
+        self._lags = itertools.cycle(_LONG_LAG_SECONDS)
+        self._tried: Counter[tuple[str, ...]] = Counter()  # how often each sort of write has met the fault
+        self._shown_loops: set[tuple[str, ...]] = set()
+        self._last_lagged_test = ""
+        self._looping: set[tuple[str, str]] = set()  # keys and places
+        self._touched: set[str] = set()  # the keys that have got further in this test
+        self._status_fields: set[tuple[str, str]] = set()  # that a controller has written
+
+    async def run(self) -> NoReturn:
+        """Direct the server until cancelled."""
+        hold, timeline = self._faults.hold("write", times=None, prefix=ROOT), self._faults.timeline
+        seen: set[HeldCall] = set()
+        try:
+            async with trio.open_nursery() as self._nursery:
+                while True:
+                    await timeline.wait_until(lambda: not seen.issuperset(hold.calls), 3 * _TICK_SECONDS)
+                    self._note_reads()
+                    self._follow_tests()
+                    seen.intersection_update(hold.calls)
+                    for held in hold.calls:
+                        if held not in seen:
+                            seen.add(held)
+                            self._nursery.start_soon(self._serve, held)
+        finally:
+            self._note(Verb.END)
+        raise AssertionError
+
+    def _note(self, verb: Verb, resource: str = "", fault: Fault = Fault.NONE) -> None:
+        self._record(self._test, Step(self._now(), verb, resource, fault=fault))
+
+    def _follow_tests(self) -> bool:
+        """Go on to the running test once the last one has had all its effects.  Return whether it has."""
+        if (running := self._running_test()) != self._test and not self._is_window_open:
+            if self._test in self._plan.tests and self._is_busy(with_late_events=True):
+                return False
+            self._note(Verb.END)
+            self._test, self._phase, self._touched = running, _Phase(), set()
+        return True
+
+    # -- whether the controller is at work
+
+    def _is_busy(self, *, with_late_events: bool) -> bool:
+        return self._now() < self._busy_until or (with_late_events and bool(self._late))
+
+    def _expect_reaction(self, seconds: float = 0.0) -> None:
+        self._changed_at = self._now()
+        self._busy_until = max(self._busy_until, self._changed_at + QUIET_SECONDS + seconds)
+
+    def _note_reads(self) -> None:
+        keys = [
+            keys.key for call in self._faults.calls if not call.access.writes for keys in call.access.reads
+        ]
+        self._faults.forget_calls()
+        resources = {resource_of(key.decode(errors="replace")) for key in keys}
+        if self._is_window_open and resources - IGNORED and self._now() < self._changed_at + _READING_SECONDS:
+            self._busy_until = max(self._busy_until, self._now() + QUIET_SECONDS - 3 * _TICK_SECONDS)
+
+    async def _keep_window(self, answer: trio.Event) -> None:
+        plan, number = self._plan, self._phase.number
+        pause = plan.pause_seconds if self._test in plan.tests and number == plan.pause_after else 0
+        until = self._now() + max(pause, plan.timers.get((self._test, number), 0))
+        waits = number >= plan.tests.get(self._test, 0)
+        with trio.move_on_after(max(pause, _WINDOW_SECONDS)):
+            while self._now() < until or self._is_busy(with_late_events=waits):
+                if self._running_test() != self._test:  # so this write was not the test's
+                    break
+                await trio.sleep(_TICK_SECONDS)
+        self._is_window_open, self._closed_at = False, self._now()
+        answer.set()
+
+    def _writer_of(self, write: Step) -> Writer:
+        if self._is_window_open:
+            return Writer.CONTROLLER
+        fields = {(write.resource, each) for each in write.fields}
+        inputs, is_calm = self._plan.inputs.get(self._test, ()), not self._is_busy(with_late_events=False)
+        is_late = self._phase.number and self._now() > self._closed_at + _PROMPT_SECONDS
+        if not self._test or (write.key, write.place) in self._looping:
+            is_test = False
+        elif write.place in self._plan.reactions:
+            is_test = is_calm and write.place in inputs[self._phase.number : self._phase.number + 1]
+        elif (fields and fields <= self._status_fields) or (
+            is_late and (write.place.endswith(" status") or owner_of(write.content))
+        ):
+            is_test = write.place in inputs  # or most likely a controller's timer has caused it
+        else:
+            is_test = is_calm or write.place in inputs
+        return Writer.TEST if is_test else Writer.UNKNOWN
+
+    # -- writes
+
+    async def _serve(self, held: HeldCall) -> None:
+        write = self._as_step(held)
+        if write and write.place in self._plan.inputs.get(self._running_test(), ())[:1]:
+            with trio.move_on_after(_WINDOW_SECONDS):
+                while not self._follow_tests():  # noqa: ASYNC110 - it depends on time
+                    await trio.sleep(_TICK_SECONDS)
+        async with self._one_write:
+            if (write := self._as_step(held)) is None:
+                held.release()
+            elif is_background(write.key, write.content):
+                await self._apply(held, write)
+            else:
+                await self._direct(held, write)
+
+    def _as_step(self, held: HeldCall) -> Step | None:
+        """Return what a call will do, or None if it changes no object that matters."""
+        request = held.call.request
+        if held.call != "KV/Txn" or not (request.compare and request.success):
+            return None
+        key = request.compare[0].key.decode(errors="replace")
+        revision, value = self._stored.get(key, (0, b""))
+        if resource_of(key) in IGNORED or request.compare[0].mod_revision != revision:
+            return None
+        old, new = decode(value), decode(request.success[0].request_put.value)
+        write = Step(
+            self._now(), verb_of(old, new), resource_of(key), key, old, new, is_stale=bool(self._late)
+        )
+        return attrs.evolve(write, place=place_of(write)) if old or new else None
+
+    async def _direct(self, held: HeldCall, write: Step) -> None:
+        write, answer = attrs.evolve(write, writer=self._writer_of(write)), None
+        if write.writer is Writer.TEST:
+            self._is_window_open, answer = True, trio.Event()
+            self._phase = _Phase(self._phase.number + 1)
+        meets_fault = self._test in self._plan.tests and self._running_test() == self._test
+        if meets_fault and self._is_to_fail(write):
+            write = attrs.evolve(write, fault=self._plan.fault)
+        if write.fault in (Fault.LOST, Fault.CONFLICT):
+            await self._refuse(held, write)
+        else:
+            write = self._count(write)
+            if meets_fault and write.resource in self._plan.targets:
+                self._hold_event(write)
+            await self._apply(held, write, answer)
+        if write.fault:
+            self._expect_reaction(_FIRST_RETRY_SECONDS * 2 ** len(self._phase.failed))
+        elif self._test and write.key in self._touched and (write.key, write.place) not in self._looping:
+            self._expect_reaction()
+        if answer is not None:
+            self._nursery.start_soon(self._keep_window, answer)
+
+    def _count(self, write: Step) -> Step:
+        """Record a write, and return it with the knowledge of whether it is idle."""
+        phase, sort = self._phase, _sort_of(write)
+        before, after = (hash((write.key, *sorted(leaves(each)))) for each in (write.old, write.new))
+        if write.writer is not Writer.TEST:
+            phase.states.add(before)
+        write = attrs.evolve(write, is_idle=after in phase.states)
+        if not write.is_idle:
+            self._touched.add(write.key)
+        phase.repeats[sort] += 1
+        phase.idle_writes[write.key, write.place] += write.is_idle
+        if write.writer is Writer.CONTROLLER:
+            self._status_fields |= {
+                (write.resource, each) for each in write.fields if each.startswith("status")
+            }
+        if max(phase.repeats[sort], phase.idle_writes[write.key, write.place]) >= LOOP_WRITES:
+            self._looping.add((write.key, write.place))
+        if phase.repeats[sort] <= _MOST_RECORDED:
+            self._record(self._test, write)
+        return write
+
+    async def _apply(self, held: HeldCall, write: Step, answer: trio.Event | None = None) -> None:
+        error = find_error("request timed out") if write.fault else None
+        held.release(error=error, applied=bool(error), answer_after=answer)
+        await held.wait_settled()
+        if not write.new:
+            del self._stored[write.key]
+        elif held.entry.applied:
+            self._stored[write.key] = held.entry.revision, held.call.request.success[0].request_put.value
+
+    # -- faults
+
+    def _is_to_fail(self, write: Step) -> bool:
+        """Fail each sort of write once in a phase.  New sorts come first, because retries get ever slower."""
+        failed, metadata = self._phase.failed, write.content["metadata"]
+        attempt = write.place, metadata.get("generateName") or write.key
+        most = _MOST_FAILURES // 2 if self._tried[write.place,] else _MOST_FAILURES
+        if write.writer is not Writer.CONTROLLER or write.place not in self._plan.targets:
+            return False
+        if attempt in failed or len(failed) >= most:
+            return False
+        failed.append(attempt)
+        self._tried[write.place,] += 1
+        return True
+
+    async def _refuse(self, held: HeldCall, write: Step) -> None:
+        self._record(self._test, attrs.evolve(write, verb=Verb.REFUSE))
+        if write.fault is Fault.CONFLICT:  # a bystander writes the object again, as it is
+            _, value = self._stored[write.key]
+            self._stored[write.key] = await self._control.data.put(write.key, value), value
+        held.release(error=find_error("request timed out") if write.fault is Fault.LOST else None)
+
+    def _hold_event(self, write: Step) -> None:
+        if write.resource in self._late:
+            self._late[write.resource].append(write)
+        elif seconds := self._lag_for(write):
+            self._late[write.resource] = [write]
+            self._note(Verb.HOLD, write.resource, self._plan.fault)
+            events = self._faults.hold_events(prefix=f"{ROOT}{write.resource}/")
+            self._nursery.start_soon(self._deliver, events, write.resource, seconds)
+
+    def _lag_for(self, write: Step) -> float:
+        """Long lags cost time, so they go to new sorts of write, to loops, and to each test's first write."""
+        fault, phase = self._plan.fault, self._phase
+        if fault is Fault.RELIST:
+            return _SHORT_LAG_SECONDS if not self._tried[write.resource, write.verb] else 0
+        reasons = [value for path, value in leaves(write.new) if path[-1] in ("reason", "phase")]
+        sort = (write.place, *write.fields, *reasons)
+        if sort in self._shown_loops or (fault is Fault.ECHO and write.writer is not Writer.CONTROLLER):
+            return 0
+        phase.lags[write.key] += 1
+        self._tried[sort] += 1
+        is_repeat = write.is_idle or phase.repeats[_sort_of(write)] > 1
+        if is_repeat and phase.lags[write.key] > _LOOP_ROUNDS:
+            self._shown_loops.add(sort)
+        is_first, self._last_lagged_test = self._last_lagged_test != self._test, self._test
+        if self._tried[sort] <= _LONG_LAGS or (is_repeat if fault is Fault.ECHO else is_first):
+            return next(self._lags)
+        return _SHORT_LAG_SECONDS if fault is Fault.LAG else 0
+
+    async def _deliver(self, events: EventHold, resource: str, seconds: float) -> None:
+        await trio.sleep(seconds)
+        if self._plan.fault is Fault.RELIST:
+            await self._relist(events, resource)
+        events.release()
+        del self._late[resource]
+        self._note(Verb.DELIVER, resource, self._plan.fault)
+        self._expect_reaction()
+
+    async def _relist(self, events: EventHold, resource: str) -> None:
+        """Drop the held events with their watches, and wait until the informers watch again."""
+        first = self._late[resource][0]
+        deletions = (Verb.DELETE, Verb.REMOVE)
+        self._tried.update(
+            (resource, verb) for verb in (deletions if first.verb in deletions else [first.verb])
+        )
+        selection = select(WATCH, prefix=f"{ROOT}{resource}/")
+        revision = max((revision for revision, _ in self._stored.values()), default=1)
+        cancelled = self._faults.cancel_watches(revision, selection)
+        events.release()
+        await self._faults.timeline.wait_until(
+            lambda: sum(selection.covers("", keys) for keys in self._faults.watches()) >= cancelled,
+            _RELIST_SECONDS,
+        )
+
+
+def _sort_of(write: Step) -> tuple[str, ...]:
+    """Return what is equal for the writes of a loop."""
+    prefix = write.verb is Verb.CREATE and write.content["metadata"].get("generateName")
+    return prefix or write.key, write.verb, *write.fields

@@ -1,0 +1,115 @@
+"""The program that envtest starts as its etcd: ``python -m rusd.explore.envtest.etcd FOLDER [flags]``.
+
+If the folder has a plan, the program carries it out.  Otherwise it only notes which test program has started
+it.  :mod:`.suite` reads the files that it leaves.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import pickle
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import IO
+
+import attrs
+import psutil
+import trio
+
+from rusd.config import Config, parse
+from rusd.control import Control, ControlHooks, Faults, LeaseClock
+from rusd.control.kubernetes import ROOT
+from rusd.environment import real_environment
+from rusd.explore.envtest.director import Director
+from rusd.explore.envtest.history import Step
+from rusd.explore.envtest.output import Output
+from rusd.server.server import serve
+
+
+def main(folder: Path, flags: Sequence[str]) -> None:
+    """Serve until a signal comes."""
+    config = parse(flags, {}, lambda path: Path(path).read_bytes(), exists=os.path.exists).config
+    with (
+        (folder / f"{os.getpid()}.steps").open("w", buffering=1) as steps,
+        (folder / "output").open("rb") as out,
+    ):
+        trio.run(_serve, folder, attrs.evolve(config, log_level="error"), steps, out)
+
+
+async def _serve(folder: Path, config: Config, steps: IO[str], printed: IO[bytes]) -> None:
+    environment = real_environment(fsync=False)
+    faults, output = Faults(environment.clock), Output()
+
+    def running_test() -> str:
+        output.feed(printed.read())  # a test prints its name before it writes, so this is never behind
+        return output.current
+
+    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async with (
+            serve(config, attrs.evolve(environment, hooks=ControlHooks(faults))) as server,
+            trio.open_nursery() as nursery,
+        ):
+            await nursery.start(_follow_api_server, faults, folder, server.client_urls[0])
+            with suppress(FileNotFoundError):
+                plan = pickle.loads((folder / "plan").read_bytes())  # noqa: S301 - the search has written it
+                control = Control(server, faults, LeaseClock(environment.clock))
+                nursery.start_soon(Director(control, plan, running_test, partial(_record, steps)).run)
+            await anext(signals)
+            nursery.cancel_scope.cancel()
+
+
+def _record(file: IO[str], test: str, step: Step) -> None:
+    file.write(json.dumps([test, attrs.asdict(step, recurse=False)]) + "\n")
+
+
+async def _follow_api_server(
+    faults: Faults, folder: Path, url: str, task_status: trio.TaskStatus[None]
+) -> None:
+    """Note when the API server is up, and end it as soon as it begins to stop.
+
+    Its own lease shows both.  It would wait for open watches, which fails suites that leave a manager on.
+    """
+    hold, api_server = faults.hold("write", times=None, prefix=f"{ROOT}masterleases/"), None
+    task_status.started()
+    while True:
+        while not hold.calls:
+            await faults.timeline.changed()
+        held = hold.calls[0]
+        is_put = any(each.HasField("request_put") for each in getattr(held.call.request, "success", ()))
+        with suppress(psutil.Error):
+            if api_server is None and is_put:
+                api_server = _note_programs(folder, url)
+            elif api_server is not None and not is_put:
+                api_server.kill()
+                api_server = None
+        held.release()
+
+
+def _note_programs(folder: Path, url: str) -> psutil.Process | None:
+    """Write down how the test program was started, and return its API server."""
+    tests, port = psutil.Process(os.getppid()), url.rpartition(":")[2]
+    for child in tests.children():
+        with suppress(psutil.Error):
+            if any(
+                each.startswith("--etcd-servers=") and each.endswith(f":{port}") for each in child.cmdline()
+            ):
+                copy = folder / str(tests.pid) / os.path.basename(tests.exe())
+                if not (folder / "plan").exists() and not copy.exists():  # go test deletes its programs
+                    copy.parent.mkdir(exist_ok=True)
+                    shutil.copy(tests.exe(), copy)
+                note = tests.as_dict(["cmdline", "cwd", "environ"]) | {"copy": str(copy), "api": child.exe()}
+                draft = folder / f"{os.getpid()}.draft"
+                draft.write_text(json.dumps(note))
+                draft.rename(draft.with_suffix(".up"))
+                return child
+    return None
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2:])

@@ -1,0 +1,173 @@
+"""What has happened to Kubernetes' objects during one test.  Sans-IO.
+
+Each write of the test begins a *phase*, which lasts while the controller reacts to it.  Runs are compared
+phase by phase, as long as the test has made the same writes.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import attrs
+
+from rusd.control.kubernetes import BOOKKEEPING, Object, changes, name_of
+from rusd.explore.envtest.output import Report
+from rusd.explore.envtest.plan import Fault
+
+Path = tuple[str, ...]
+
+LOOP_WRITES = 50
+"""So many writes of the same fields in one phase are a loop, even if each has a new value."""
+
+_TIME = re.compile(r"\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d(\.\d+)?| m=\+[\d.]+|\b(1[7-9]|2\d)\d{8}(\d{3}){0,3}\b")
+
+
+class Verb(enum.StrEnum):
+    CREATE = "create"
+    UPDATE = "update"
+    DELETE = "delete"  # with a finalizer, the object stays until REMOVE
+    REMOVE = "remove"
+    REFUSE = "refuse"  # a write that had no effect
+    HOLD = "hold"  # the caches of a resource get no events until DELIVER
+    DELIVER = "deliver"
+    WATCH = "watch"
+    UNWATCH = "unwatch"
+    END = "end"
+
+
+class Writer(enum.StrEnum):
+    TEST = "test"
+    CONTROLLER = "controller"
+    UNKNOWN = "unknown"
+
+
+@attrs.frozen(eq=False)
+class Step:
+    """One thing that has happened.  For a write, ``old`` and ``new`` are the object, or None without one."""
+
+    time: float
+    verb: Verb = attrs.field(converter=Verb)
+    resource: str = ""
+    key: str = ""
+    old: Object | None = None
+    new: Object | None = None
+    writer: Writer = attrs.field(default=Writer.UNKNOWN, converter=Writer)
+    place: str = ""
+    fault: Fault = attrs.field(default=Fault.NONE, converter=Fault)
+    is_idle: bool = False
+    """Whether the object was like this before in this phase, apart from times and the order of lists."""
+    is_stale: bool = False
+    """Whether a cache was behind at that moment."""
+    error: str = ""
+
+    @property
+    def is_write(self) -> bool:
+        return self.verb in (Verb.CREATE, Verb.UPDATE, Verb.DELETE, Verb.REMOVE)
+
+    @property
+    def content(self) -> Object:
+        return self.new or self.old or {}
+
+    @property
+    def kind(self) -> str:
+        return str(self.content["kind"])
+
+    @property
+    def name(self) -> str:
+        return name_of(self.content)
+
+    @property
+    def fields(self) -> tuple[str, ...]:
+        """The paths that an update changes."""
+        return tuple(path for path, _ in changes(self.old, self.new)) if self.old and self.new else ()
+
+
+class History:
+    """The ``steps`` of the test ``name``.  Its first phase is the time before its first write."""
+
+    def __init__(self, name: str, report: Report, steps: Sequence[Step]) -> None:
+        self.name, self.report, self.steps = name, report, steps
+        self.phases: list[list[Step]] = [[]]
+        for step in steps:
+            if step.writer is Writer.TEST:
+                self.phases.append([])
+            self.phases[-1].append(step)
+        self.inputs = [phase[0].place for phase in self.phases[1:]]
+
+    def writes(self, last_phase: int | None = None) -> Iterator[Step]:
+        """Yield the writes that have had an effect, up to the end of a phase."""
+        phases = self.phases if last_phase is None else self.phases[: last_phase + 1]
+        return (step for phase in phases for step in phase if step.is_write)
+
+    def follows(self, other: History, phase: int) -> bool:
+        """Return whether the test has made the same writes in both runs, up to this ``phase``."""
+        return self.inputs[:phase] == other.inputs[:phase]
+
+    def has_overtaken(self, phase: int) -> bool:
+        """Return whether the test has replaced a write of its own before the caches had it."""
+        unseen: dict[str, set[str]] = {}
+        for step in (step for steps in self.phases[: phase + 1] for step in steps):
+            if step.verb is Verb.DELIVER:
+                unseen.pop(step.resource, None)
+            elif step.writer is Writer.TEST:
+                if step.is_stale and step.key in unseen.get(step.resource, ()):
+                    return True
+                unseen.setdefault(step.resource, set()).add(step.key)
+        return False
+
+    def calm_seconds(self, phase: int) -> float:
+        """Return for how long, at the end of a phase, the caches were up to date and nothing progressed."""
+        since = self.phases[phase][0].time
+        until = (self.phases[phase + 1][0] if self.phases[phase + 1 :] else self.steps[-1]).time
+        behind, closed = set[str](), dict[str, float]()
+        for step in (step for steps in self.phases[1 : phase + 1] for step in steps):
+            match step.verb:
+                case Verb.HOLD:
+                    behind.add(step.resource)
+                case Verb.DELIVER:
+                    behind.discard(step.resource)
+                case Verb.UNWATCH:  # the test may have stopped its controller
+                    closed[step.resource] = step.time
+                case Verb.WATCH:
+                    closed.pop(step.resource, None)
+            if step.fault or (step.is_write and not step.is_idle):
+                since = max(since, step.time)
+        return 0.0 if behind else min([until, *closed.values()]) - since
+
+
+def verb_of(old: Object | None, new: Object | None) -> Verb:
+    """Return what a write does."""
+    if old is None:
+        return Verb.CREATE
+    if "deletionTimestamp" in old["metadata"]:
+        return Verb.UPDATE if new else Verb.REMOVE
+    return Verb.UPDATE if new and "deletionTimestamp" not in new["metadata"] else Verb.DELETE
+
+
+def place_of(write: Step) -> str:
+    """Return what is equal for the same write in another run, as ``update pods metadata.labels spec``."""
+    parts = (re.match(r"(metadata\.)?\w*", path) for path in write.fields if write.verb is Verb.UPDATE)
+    owned = ["owned"] * (write.verb is Verb.CREATE and bool(owner_of(write.content)))
+    return " ".join([write.verb, write.resource, *owned, *sorted({part[0] for part in parts if part})])
+
+
+def owner_of(content: Object) -> Object:
+    """Return the first reference to an owner, or nothing."""
+    return next(iter(content["metadata"].get("ownerReferences") or ()), {})
+
+
+def leaves(value: Any, path: Path = ()) -> Iterator[tuple[Path, str]]:
+    """Yield the fields of an object, without what says nothing about progress: times, ids, and positions."""
+    if isinstance(value, dict):
+        for name, each in value.items():
+            if name != "uid" and ".".join((*path, name)) not in BOOKKEEPING:
+                yield from leaves(each, (*path, name))
+    elif isinstance(value, list):
+        for each in value:
+            label = each.get("type", "") if path[-1] == "conditions" and isinstance(each, dict) else ""
+            yield from leaves(each, (*path, f"[{label}]"))
+    elif value is not None:
+        yield path, " ".join(sorted(re.split(r"[\s,;]+", _TIME.sub("TIME", str(value)))))

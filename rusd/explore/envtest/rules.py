@@ -1,0 +1,205 @@
+"""The rules for one test of an operator.  Each compares its history with ``plain`` runs.  Sans-IO."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+import attrs
+
+from rusd.control.kubernetes import name_of
+from rusd.explore.envtest.history import LOOP_WRITES, History, Step, Verb, Writer, owner_of
+from rusd.explore.envtest.plan import PAUSE_SECONDS, Fault
+from rusd.explore.envtest.states import UsualStates
+from rusd.explore.rules.failure import Failure
+
+_ECHOES = 4
+_ECHO_SHARE = 1 / 8
+"""A write is an echo if an event came in this last part of the pause before it.  A timer rarely does that."""
+
+_AT_REST_SECONDS = 0.1
+
+
+@attrs.frozen
+class Suspicion:
+    """A rule sees a ``failure`` in a ``phase`` of the test, at this ``step`` if one is to blame."""
+
+    failure: Failure
+    phase: int
+    step: Step | None = None
+    needs_pause: bool = False
+    """Whether the controller may still mend it, because it has not had its time."""
+
+
+def judge(history: History, plain: Sequence[History], fault: Fault) -> Suspicion | None:
+    """Return what is wrong with a test's ``history``.  Later rules often see the results of earlier ones."""
+    if fault is Fault.ECHO:
+        return next(endless_writes(history), None)
+    if not any(step.fault for step in history.steps):
+        return None
+    rules = (panics, surplus, wrong_deletes, unfinished_work)
+    return next((found for rule in rules for found in rule(history, plain)), None)
+
+
+def endless_writes(history: History) -> Iterator[Suspicion]:
+    """Each late event causes a write that gets nowhere, and so causes the next event."""
+    for number, phase in enumerate(history.phases):
+        writes = [step for step in phase if step.is_write]
+        idle = Counter((step.key, step.place) for step in writes if step.is_idle)
+        total = Counter((step.key, step.place) for step in writes)
+        delivered: dict[str, float] = {}
+        tried: dict[str, float] = {}
+        rounds: defaultdict[str, list[tuple[bool, Step]]] = defaultdict(list)
+        for step in phase:
+            sort = step.key, step.place
+            if step.verb is Verb.DELIVER:
+                delivered[step.resource] = step.time
+            elif step.is_write and not (step.is_idle or idle[sort] > 1 or total[sort] >= LOOP_WRITES):
+                rounds.clear()  # this is progress
+            elif step.is_write and tried.get(step.key, step.time) < delivered.get(step.resource, 0):
+                is_echo = step.time - delivered[step.resource] < (step.time - tried[step.key]) * _ECHO_SHARE
+                rounds[step.key].append((is_echo and step.writer is Writer.CONTROLLER, step))
+            if step.is_write or not 0 <= step.time - delivered.get(step.resource, 0) < _AT_REST_SECONDS:
+                tried[step.key] = step.time  # but not for the loser of a race after an event
+        for each in rounds.values():
+            echoes = [step for is_echo, step in each if is_echo]
+            if len(echoes) >= max(_ECHOES, len(each) * 2 / 3):
+                last = echoes[-1]
+                field = min((path for step in echoes[1:] for path in step.fields), default="")
+                what = f"causes a write of {field}" if field else "makes the controller delete or create it"
+                place = f"{last.kind} {field.partition('[')[0]}"
+                failure = Failure("endless-writes", f"each event of {last.name} {what}", place=place)
+                yield Suspicion(failure, number, last)
+
+
+def panics(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
+    """The controller has panicked, and does not without a fault."""
+    if (why := history.report.panic) and not any(each.report.panic for each in plain):
+        failure = Failure("bad-error-path", f"the controller panics: {why}", place=why, actor="controller")
+        yield Suspicion(failure, len(history.inputs))
+
+
+def surplus(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
+    """The controller has made more objects of a kind, and has more of them at once for one owner."""
+    names = {step.name for each in plain for step in each.writes()}
+    sizes = dict(_family_sizes(history.writes()))
+    for number, phase in enumerate(history.phases):
+        extra = [step for step in phase if step.verb is Verb.CREATE and step.writer is not Writer.TEST]
+        for step in sorted((each for each in extra if each.name not in names), key=lambda each: -sizes[each]):
+            sort, owner = _family(step)[:2], owner_of(step.content)
+            usual = [list(each.writes(number if history.follows(each, number) else None)) for each in plain]
+            most = max(
+                (n for run in usual for each, n in _family_sizes(run) if _family(each)[:2] == sort), default=0
+            )
+            creations = _count(history.writes(number), Verb.CREATE, step)
+            if not 0 < most < sizes[step] or any(
+                creations <= _count(run, Verb.CREATE, step) for run in usual
+            ):
+                continue
+            # After an error, even a ReplicaSet makes a Pod too many.  It only must not keep it.
+            at_end = next(
+                sizes[each] for each in reversed(phase) if each in sizes and _family(each) == _family(step)
+            )
+            if step.is_stale or (at_end > most and number and any(each.fault for each in phase)):
+                metadata = step.content["metadata"] | {"name": owner.get("name")}
+                who = (
+                    f"{name_of({'kind': owner['kind'], 'metadata': metadata})} owns" if owner else "there are"
+                )
+                text = f"{who} {sizes[step]} {plural(step.kind)}, and never more than {most} without a fault"
+                needs_pause = not step.is_stale and not _had_time(history, number)
+                yield Suspicion(
+                    Failure("surplus", text, place=" ".join(sort).strip()), number, step, needs_pause
+                )
+
+
+def wrong_deletes(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
+    """The controller deletes more objects of a kind, and leaves fewer of them."""
+    so_far: list[Step] = []
+    for number, phase in enumerate(history.phases):
+        usual = [list(each.writes(number)) for each in plain if history.follows(each, number)]
+        for index, step in enumerate(phase):
+            so_far.append(step)
+            if step.verb is not Verb.DELETE or not usual or not _is_by_controller(step, history, plain):
+                continue
+            # After an error, a controller may take back what it has just made, or one of its replicas.
+            is_new = any(each.verb is Verb.CREATE and each.key == step.key for each in phase[1:index])
+            may_go = is_new or "generateName" in step.content["metadata"]
+            if not step.is_stale and (may_go or not any(each.fault for each in phase[:index])):
+                continue
+            made, deleted = _count(so_far, Verb.CREATE, step), _count(so_far, Verb.DELETE, step)
+            counts = [(_count(run, Verb.CREATE, step), _count(run, Verb.DELETE, step)) for run in usual]
+            if all(
+                deleted > deletions and made - deleted < creations - deletions
+                for creations, deletions in counts
+            ):
+                text = f"the controller deletes {step.name}, but fewer {plural(step.kind)} without a fault"
+                yield Suspicion(Failure("wrong-delete", text, place=step.kind), number, step)
+
+
+def unfinished_work(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
+    """The test fails, and the controller has come to rest with objects that differ from the usual ones."""
+    if not history.report.has_failed or history.report.has_upset_mock:
+        return
+    differences = UsualStates(plain).differences(history)
+    # The test has most likely failed where it has waited longest, or else before it has cleaned up.
+    last = last_phase(history, plain[0])
+    for phase, place, text in sorted(
+        differences, key=lambda each: (-int(history.calm_seconds(each[0])), abs(each[0] - last))
+    ):
+        if history.calm_seconds(phase) >= _AT_REST_SECONDS:
+            failure = Failure(
+                "unfinished", f"{text}, even after {history.calm_seconds(phase):.0f} s", place=place
+            )
+            yield Suspicion(failure, phase, needs_pause=not _had_time(history, phase))
+
+
+def last_phase(history: History, plain: History) -> int:
+    """Return the last phase of a failed test that can't belong to its clean-up."""
+    phases = enumerate(history.phases[1:], 1)
+    usual = [
+        n for n, steps in phases if steps[0].verb in (Verb.CREATE, Verb.UPDATE) and history.follows(plain, n)
+    ]
+    return max(usual, default=0)
+
+
+def plural(kind: str) -> str:
+    """Return for example "Pods", "Ingresses" or "NetworkPolicies"."""
+    if re.search("(ss|us|is|x|ch|sh)$", kind):
+        return f"{kind}es"
+    return re.sub("(?<![aeiou])y$", "ie", kind).removesuffix("s") + "s"
+
+
+def _had_time(history: History, phase: int) -> bool:
+    return history.calm_seconds(phase) >= PAUSE_SECONDS * 2 / 3
+
+
+def _is_by_controller(deletion: Step, history: History, plain: Sequence[History]) -> bool:
+    """Outside a window, it may be the test's deletion.  A failed test may also clean up more than usual."""
+    if deletion.writer is not Writer.UNKNOWN:
+        return deletion.writer is Writer.CONTROLLER
+    usual = [step for each in plain for step in each.writes() if step.place == deletion.place]
+    return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
+
+
+def _count(steps: Iterable[Step], verb: Verb, like: Step) -> int:
+    return sum(step.verb is verb and step.resource == like.resource for step in steps)
+
+
+def _family(step: Step) -> tuple[str, str, str]:
+    owner = owner_of(step.content)
+    return step.kind, owner.get("kind", ""), owner.get("uid", "")
+
+
+def _family_sizes(writes: Iterable[Step]) -> Iterator[tuple[Step, int]]:
+    """Yield each creation and deletion, with how many new objects of its kind and owner exist after it."""
+    families: dict[str, tuple[str, str, str]] = {}
+    sizes: Counter[tuple[str, str, str]] = Counter()
+    for step in writes:
+        if step.verb is Verb.CREATE:
+            family = families[step.key] = _family(step)
+            sizes[family] += 1
+            yield step, sizes[family]
+        elif step.verb is Verb.DELETE and step.key in families:
+            sizes[family := families.pop(step.key)] -= 1
+            yield step, sizes[family]

@@ -1,0 +1,93 @@
+"""Compares the objects at the end of a phase with those of runs without a fault.  Sans-IO.
+
+Many names are random, so a state only counts how many objects of each kind have each value in each field.
+A field in which two runs without a fault differ is random too, and is not compared.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+
+from rusd.control.kubernetes import Object, name_of
+from rusd.explore.envtest.history import History, Path, leaves, owner_of
+
+State = Counter[tuple[Path, str]]
+"""Each path begins with the kind.  The counts are relative to the start of the test."""
+
+
+class UsualStates:
+    """The states of one test in the ``plain`` runs."""
+
+    def __init__(self, plain: Sequence[History]) -> None:
+        self._plain = plain
+        self._random_values: Collection[Path] = ()
+        self._random_keys: Collection[Path] = ()
+        runs: list[defaultdict[Path, set[str]]] = [defaultdict(set) for _ in plain]
+        for history, values in zip(plain, runs, strict=True):
+            for path, value in {fact for state, _ in self._states(history) for fact in state}:
+                values[path].add(value)
+        paths = {path for values in runs for path in values}
+        self._random_keys = {path[:-1] for path in paths if any(path not in values for values in runs)}
+        self._random_values = {path for path in paths if any(each[path] != runs[0][path] for each in runs)}
+        self._usual = [[state for state, _ in self._states(history)] for history in plain]
+
+    def differences(self, history: History) -> Iterator[tuple[int, str, str]]:
+        """Yield each phase that ends in an unusual state, with the field that differs, and words for that."""
+        for phase, (state, objects) in enumerate(self._states(history)):
+            fitting = [
+                states[phase]
+                for other, states in zip(self._plain, self._usual, strict=True)
+                if history.follows(other, phase)
+            ]
+            # A later state is usual too, because a controller with a timer gets further while the test waits.
+            if phase and fitting and not any(state in states[phase:] for states in self._usual):
+                extra, missing = state - fitting[0], fitting[0] - state
+                is_status = all(path[1] == "status" for path, _ in extra)
+                # A controller may note its errors, and owes nothing to a version that it has never seen.
+                if not (is_status and (not missing or history.has_overtaken(phase))):
+                    yield phase, *_describe(extra, missing, objects)
+
+    def _states(self, history: History) -> Iterator[tuple[State, list[Object]]]:
+        first: dict[str, Object | None] = {}
+        now: dict[str, Object | None] = {}
+        gone: set[str] = set()
+        earliest: dict[tuple[str, Path], str] = {}
+        for phase in history.phases:
+            for write in (step for step in phase if step.is_write):
+                first.setdefault(write.key, write.old)
+                now[write.key] = write.new
+                for path, value in leaves(write.content, ()):
+                    earliest.setdefault((write.key, path), value)
+                if write.new is None:
+                    gone.add(write.content["metadata"].get("uid", ""))
+            state: State = Counter()
+            for objects, sign in ((now, 1), (first, -1)):
+                for key, content in objects.items():
+                    if not content or owner_of(content).get("uid") in gone:
+                        continue  # envtest has no garbage collector
+                    for path, value in leaves(content):
+                        whole = (content["kind"], *path)
+                        if whole[:-1] not in self._random_keys:
+                            is_first = "[]" in path or earliest.get((key, path), value) == value
+                            fact = f"random {is_first}" if whole in self._random_values else value
+                            state[whole, fact] += sign
+            yield state, [content for content in now.values() if content]
+
+
+def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[str, str]:
+    """Name the plainest difference: a whole object, then a field outside the status, then any."""
+    path, value = min(
+        [*extra, *missing], key=lambda fact: (fact[0][1] != "kind", fact[0][1] == "status", fact[0])
+    )
+    kind, field = path[0], ".".join(path[1:]).replace(".[", "[")
+    of_kind = [each for each in objects if each["kind"] == kind]
+    fitting = [each for each in of_kind if ((path[1:], value) in leaves(each)) == ((path, value) in extra)]
+    name = name_of(found[0]) if len(found := fitting or of_kind) == 1 else f"one {kind}"
+    if field == "kind":
+        return kind, f"{name} is left over" if (path, value) in extra else f"one {kind} is missing"
+    if all(other != path for other, _ in extra):
+        field = re.sub(r"(\[\w+\]).*", r"\1", field)  # a whole condition
+        return f"{kind} {field}", f"{name} lacks {field}"
+    return f"{kind} {field}", f"{field} of {name} differs from a run without a fault"

@@ -1,0 +1,329 @@
+"""Runs the user's command once, to find its test programs, and then runs these directly.
+
+So ``make`` and the compiler run only once, and the explorer can choose the tests and see their names.
+"""
+
+from __future__ import annotations
+
+import bisect
+import itertools
+import json
+import os
+import pickle
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import attrs
+import psutil
+import trio
+
+from rusd.control.kubernetes import ROOT, resources_for
+from rusd.explore.envtest.history import History, Step, Verb
+from rusd.explore.envtest.output import Output, focus_on, plain_text
+from rusd.explore.envtest.plan import Plan
+from rusd.explore.options import ExploreError, ProgramError, output_lines
+from rusd.isolation import FOR_PROJECT, caller_environment, own_environment
+from rusd.testing.commands import Family
+
+_GET_API_SERVER = (
+    "envtest needs kube-apiserver in the folder $KUBEBUILDER_ASSETS. To get it, run "
+    "`export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)`, or install kubernetes-server from conda-forge."
+)
+_AUDIT_POLICY = """\
+apiVersion: audit.k8s.io/v1
+kind: Policy
+omitStages: [RequestReceived]
+rules:
+- {level: None, users: ["system:apiserver"]}
+- {level: Metadata, verbs: [watch, create, update, patch, delete]}
+"""
+"""The API server's audit log shows what etcd can't: which kinds a client watches, and refused writes."""
+
+_FLAG_OF_RUNNER = re.compile(r"--?(test|ginkgo)\.")
+_CHOOSES_TESTS = re.compile(r"--?(test\.(run|skip|short)|ginkgo\.(focus|skip|label-filter))\b")
+_CACHED = re.compile(rb"^ok\s+\S+\s+\(cached\)", re.MULTILINE)
+_FIRST_RANDOM_PORT = 32768
+_LOOK_SECONDS = 0.25
+
+
+@attrs.frozen(eq=False)
+class Package:
+    """A test program that uses envtest, as the user's command has started it."""
+
+    name: str
+    arguments: Sequence[str]
+    folder: str
+    variables: Mapping[str, str]
+    api_server: str
+
+
+@attrs.frozen
+class Run:
+    """The ``tests`` that a program has begun, the resources that it has ``watched``, and its last lines.
+
+    With ``fixed_ports``, it has served or called these, so two copies of it could disturb each other.
+    """
+
+    tests: Mapping[str, History]
+    watched: Collection[str] = ()
+    fixed_ports: Collection[int] = ()
+    last_lines: Sequence[str] = ()
+
+
+class Suite:
+    """The tests of the shell ``command``.  Their files go into ``folder``."""
+
+    def __init__(self, command: str, folder: Path) -> None:
+        self._command, self._folder = command, folder
+        self._starting = trio.CapacityLimiter(os.cpu_count() or 1)  # a starting API server takes a core
+
+    async def find_packages(self, only: str | None = None) -> list[Package]:
+        """Run the command, or ``only`` until it starts that package.  Raises :class:`ExploreError`."""
+        folder, variables = Path(tempfile.mkdtemp(dir=self._folder)), caller_environment()
+        variables.setdefault("KUBEBUILDER_CONTROLPLANE_START_TIMEOUT", "2m")
+        variables["GOFLAGS"] = f"{await _go_flags(variables)} -count=1"  # or Go answers from its cache
+        status = await _execute(
+            ["sh", "-c", self._command], ".", variables, folder, lambda _: only in _notes(folder)
+        )
+        notes, output = _notes(folder), output_lines("tests", _last_lines(folder))
+        has_etcd = _has(folder, "*.steps")
+        if only in notes:
+            return [_package(only, notes[only])]
+        if has_etcd and not notes:
+            raise ProgramError("envtest could not start the API server", output, _GET_API_SERVER)
+        if status:
+            advice = "Repair the tests that fail, or leave them out of the command."
+            raise ProgramError(f"the command fails without a fault, with status {status}", output, advice)
+        if _CACHED.search((folder / "output").read_bytes()):
+            raise ExploreError(
+                "Go has answered from its cache of test results; give go test the flag -count=1"
+            )
+        if not notes:
+            advice = "The tests must use envtest, and must not set TEST_ASSET_ETCD or the path of etcd."
+            advice += f" If they were skipped: {_GET_API_SERVER}"
+            raise ProgramError("the command has not started rusd's etcd", output, advice)
+        if only is not None:
+            raise ExploreError(f"--replay names the package {only}, but the command runs {', '.join(notes)}")
+        return list(itertools.starmap(_package, notes.items()))
+
+    async def run(self, package: Package, plan: Plan, only: str, seconds: float) -> Run:
+        """Run all tests, or ``only`` the one of this name, for at most ``seconds``."""
+        folder, ports = Path(tempfile.mkdtemp(dir=self._folder)), set[int]()
+        (folder / "plan").write_bytes(pickle.dumps(plan))
+        (folder / "policy").write_text(_AUDIT_POLICY)
+        # Without the API server's own cache, only informers lag, and a direct read stays fast and right.
+        flags = "--watch-cache=false --storage-media-type=application/json"
+        here = shlex.quote(str(folder))
+        flags += f" --audit-policy-file={here}/policy --audit-log-path={here}/$$.audit"
+        start = f'exec {shlex.quote(package.api_server)} "$@" {flags}'
+        variables = {
+            **package.variables,
+            "TEST_ASSET_KUBE_APISERVER": _script(folder / "kube-apiserver", start),
+            "GOMAXPROCS": "1",  # so that one test runs at a time; Ginkgo refuses -test.parallel
+        }
+        arguments = package.arguments
+        if only:
+            arguments = [*(each for each in arguments if "-ginkgo.focus=" not in each), focus_on(only)]
+
+        def end_start() -> None:
+            if trio.lowlevel.current_task() in self._starting.statistics().borrowers:
+                self._starting.release()
+
+        def look(pid: int) -> bool:
+            if _has(folder, "*.up"):
+                end_start()
+            if not plan.tests:
+                ports.update(_fixed_ports(pid))
+            return trio.current_time() > deadline
+
+        await self._starting.acquire()
+        try:
+            deadline = trio.current_time() + seconds
+            await _execute(arguments, package.folder, variables, folder, look)
+            if _has(folder, "*.up") and not _has(folder, "*.audit"):
+                raise ExploreError(
+                    f"the tests in {package.name} set the path of kube-apiserver themselves, so its flags "
+                    "can't be changed. Let envtest find it by KUBEBUILDER_ASSETS or BinaryAssetsDirectory."
+                )
+            return attrs.evolve(read_run(folder), fixed_ports=ports)
+        finally:
+            end_start()
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+async def _execute(
+    arguments: Sequence[str],
+    cwd: str,
+    variables: Mapping[str, str],
+    folder: Path,
+    is_done: Callable[[int], bool],
+) -> int | None:
+    """Run a program with our etcd, and return its status.  It is killed if ``is_done`` says so for its id."""
+    own = {name: value for name, value in own_environment().items() if name in (*FOR_PROJECT, "PYTHONHOME")}
+    start = shlex.join([sys.executable, "-P", "-m", f"{__package__}.etcd", str(folder)])
+    etcd = _script(
+        folder / "etcd",
+        '[ "${1-}" = --help ] && exit',
+        f"unset {' '.join(FOR_PROJECT)}",
+        *(f"export {name}={shlex.quote(value)}" for name, value in own.items()),
+        f'exec {start} "$@" 2>>{shlex.quote(str(folder / "errors"))}',
+    )
+    family, process = Family(), None
+    try:
+        family.guard()
+        with (folder / "output").open("ab") as output:
+            process = await trio.lowlevel.open_process(
+                arguments,
+                cwd=cwd,
+                env={**variables, **family.variables, "TEST_ASSET_ETCD": etcd, "TMPDIR": str(folder)},
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+        family.adopt(process.pid)
+        while process.poll() is None and not is_done(process.pid):
+            with trio.move_on_after(_LOOK_SECONDS):
+                await process.wait()
+        if any("Traceback" in line for line in _last_lines(folder, "errors")):
+            raise ProgramError("rusd's etcd has failed", output_lines("etcd", _last_lines(folder, "errors")))
+        return process.returncode
+    finally:
+        family.kill()
+        family.close()
+        if process is not None:
+            process.poll()
+
+
+def _script(path: Path, *lines: str) -> str:
+    path.write_bytes(os.fsencode("\n".join(["#!/bin/sh", *lines, ""])))
+    path.chmod(0o700)
+    if not os.access(path, os.X_OK):
+        raise ExploreError(f"programs in {tempfile.gettempdir()} can't be run; set TMPDIR to another folder")
+    return str(path)
+
+
+async def _go_flags(variables: Mapping[str, str]) -> str:
+    """Return the user's GOFLAGS, which may also come from ``go env -w``."""
+    with suppress(OSError, subprocess.CalledProcessError):
+        done = await trio.run_process(
+            ["go", "env", "GOFLAGS"], env=variables, capture_stdout=True, capture_stderr=True
+        )
+        return os.fsdecode(done.stdout).strip()
+    return variables.get("GOFLAGS", "")
+
+
+def _fixed_ports(pid: int) -> Iterator[int]:
+    with suppress(psutil.Error):
+        for each in psutil.Process(pid).net_connections("tcp"):
+            ends = [address for address in (each.laddr, each.raddr) if address]
+            if ends and ends[0].ip == ends[-1].ip and 0 < ends[-1].port < _FIRST_RANDOM_PORT:
+                yield ends[-1].port
+
+
+# -- the files of a run
+
+
+def _has(folder: Path, pattern: str) -> bool:
+    return any(folder.glob(pattern))
+
+
+def _notes(folder: Path) -> dict[str, dict[str, Any]]:
+    """Return what :mod:`.etcd` has noted about each test program, by the name of its package."""
+    notes: dict[str, dict[str, Any]] = {}
+    for path in sorted(folder.glob("*.up"), key=os.path.getmtime):
+        note = json.loads(path.read_text())
+        note["cmdline"] = [os.path.basename(note["copy"]), *kept_flags(note["cmdline"][1:])]
+        siblings = [each for each in notes.values() if each["cwd"] == note["cwd"]]
+        if not any(each | {"copy": ""} == note | {"copy": ""} for each in siblings):
+            name = os.path.relpath(note["cwd"]).replace(":", "_")
+            notes[f"{name}#{len(siblings) + 1}" if siblings else name] = note
+    return notes
+
+
+def kept_flags(arguments: Sequence[str]) -> list[str]:
+    """Return a test program's arguments without those for reports, profiles, limits and parallel runs."""
+    joined: list[str] = []
+    for each in arguments:
+        if joined and _FLAG_OF_RUNNER.match(joined[-1]) and "=" not in joined[-1] and each[:1] != "-":
+            joined[-1] += f"={each}"
+        else:
+            joined.append(each)
+    return [each for each in joined if _CHOOSES_TESTS.match(each) or not _FLAG_OF_RUNNER.match(each)]
+
+
+def _package(name: str, note: Mapping[str, Any]) -> Package:
+    code = Path(note["copy"]).read_bytes()
+    if b"testing.(*M).Run" not in code:
+        raise ExploreError(f"{note['cmdline'][0]} has started etcd, but --envtest needs tests in Go")
+    flags = ["-test.v"]
+    if re.search(rb"onsi/ginkgo(/v2)?\.RunSpecs", code):
+        flags += ["-ginkgo.v", "-ginkgo.seed=1"]
+    arguments = [note["copy"], *flags, *note["cmdline"][1:]]
+    # A test may have changed its folder by now.  Shells and go test put the first one into PWD.
+    first = note["environ"].get("PWD", "")
+    has_moved = any(Path(first).glob("*_test.go")) and not any(Path(note["cwd"]).glob("*_test.go"))
+    return Package(
+        name, arguments, first if first and has_moved else note["cwd"], note["environ"], note["api"]
+    )
+
+
+def read_run(folder: Path) -> Run:
+    """Return the run whose output, steps and audit logs are in ``folder``."""
+    output = Output()
+    with (folder / "output").open("rb") as file:
+        for line in file:
+            output.feed(line)
+    output.end()
+    own = sorted(
+        ((test, Step(**step)) for test, step in _lines(folder, "*.steps")), key=lambda each: each[1].time
+    )
+    audited = list(_audited(folder, {step.resource for _, step in own}))
+    steps: defaultdict[str, list[Step]] = defaultdict(list)
+    for test, step in own:
+        steps[test].append(step)
+    for step in audited:  # each test has a last step, so the next step tells whose turn it was
+        if (index := bisect.bisect(own, step.time, key=lambda each: each[1].time)) < len(own):
+            bisect.insort(steps[own[index][0]], step, key=lambda each: each.time)
+    tests = {name: History(name, report, steps[name]) for name, report in output.tests.items()}
+    watched = {step.resource for step in audited if step.verb is Verb.WATCH}
+    return Run(tests, watched, last_lines=_last_lines(folder))
+
+
+def _audited(folder: Path, resources: Collection[str]) -> Iterator[Step]:
+    for event in _lines(folder, "*.audit"):
+        target, status = event.get("objectRef", {}), event.get("responseStatus", {})
+        time = datetime.fromisoformat(event["stageTimestamp"]).timestamp()
+        for resource in resources_for(target.get("apiGroup", ""), target.get("resource", "?")):
+            if resource in resources and event["verb"] == "watch":
+                yield Step(
+                    time, Verb.WATCH if event["stage"] == "ResponseStarted" else Verb.UNWATCH, resource
+                )
+            elif resource in resources and status.get("code") in (404, 409, 422):
+                key = ROOT + "/".join(filter(None, [resource, target.get("namespace"), target.get("name")]))
+                yield Step(
+                    time, Verb.REFUSE, resource, key, place=event["verb"], error=status.get("reason", "")
+                )
+
+
+def _lines(folder: Path, pattern: str) -> Iterator[Any]:
+    for path in folder.glob(pattern):
+        with path.open("rb") as file:
+            yield from (json.loads(line) for line in file if line.endswith(b"\n"))  # or its writer was killed
+
+
+def _last_lines(folder: Path, name: str = "output", most_bytes: int = 16384) -> list[str]:
+    with suppress(FileNotFoundError), (folder / name).open("rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - most_bytes))
+        return [line for line in plain_text(file.read()).splitlines() if line.strip()]
+    return []

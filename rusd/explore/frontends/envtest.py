@@ -1,0 +1,74 @@
+"""Runs the search of ``rusd explore --envtest``, and shows its rows as they come."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import os
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+import psutil
+import trio
+
+from rusd.explore.envtest.result import SuiteResult
+from rusd.explore.envtest.search import Search, Settings
+from rusd.explore.envtest.suite import Suite
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.schedules.coverage import count
+
+_RUNS_PER_CORE = 5  # a run mostly waits
+_BYTES_PER_RUN = 700 << 20
+
+
+def search_suite(
+    flags: argparse.Namespace, result: SuiteResult, progress: Progress, repeat_command: Callable[[str], str]
+) -> None:
+    """Fill ``result``.  Raises :class:`ExploreError`, or :class:`KeyboardInterrupt` with a signal."""
+    fitting = min(_RUNS_PER_CORE * (os.cpu_count() or 1), psutil.virtual_memory().available // _BYTES_PER_RUN)
+    settings = Settings(
+        faults=flags.faults,
+        jobs=flags.jobs or max(1, min(fitting, 12)),
+        seconds=flags.time or math.inf,
+        first=flags.first,
+        allow=flags.allow,
+        verbose=flags.verbose,
+        replay=flags.replay,
+        repeat_command=repeat_command,
+    )
+
+    def say(text: str) -> None:
+        progress.erase()
+        with contextlib.suppress(BrokenPipeError):
+            sys.stdout.write(f"{text}\n")
+            sys.stdout.flush()
+
+    with tempfile.TemporaryDirectory(prefix="rusd-", ignore_cleanup_errors=True) as folder:
+        search = Search(Suite(flags.envtest, Path(folder).absolute()), settings, result, say)
+        try:
+            trio.run(_supervise, search, result, progress)
+        except BaseExceptionGroup as group:
+            error: BaseException = group
+            while isinstance(error, BaseExceptionGroup):
+                error = error.exceptions[0]
+            raise error from None
+
+
+async def _supervise(search: Search, result: SuiteResult, progress: Progress) -> None:
+    async def finish() -> None:
+        await search.run()
+        nursery.cancel_scope.cancel()
+
+    numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    with trio.open_signal_receiver(*(n for n in numbers if signal.getsignal(n) != signal.SIG_IGN)) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(finish)
+            while True:
+                left = count(sum(bool(tally.open_plans) for tally in result.tallies.values()), "fault")
+                progress.show(f"{left} to go" if result.tallies else "the tests run without a fault")
+                with trio.move_on_after(1):
+                    raise KeyboardInterrupt(await anext(signals))
