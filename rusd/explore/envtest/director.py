@@ -35,6 +35,8 @@ IGNORED = frozenset(
 """The API server's own resources, and those that a controller writes by the way."""
 
 QUIET_SECONDS = 0.2  # a controller is at rest after this time; a new informer keeps it waiting for 0.1 s
+_BRIEF_SECONDS = 0.03  # in place of that after a set-up write, of which a test may have dozens
+_SET_UP_WRITES = 6  # a place is set-up if no controller has reacted to so many of its writes
 _READING_SECONDS = 1.0  # for so long after a write, reads also show that it is at work
 _WINDOW_SECONDS = 15.0
 _PROMPT_SECONDS = 0.06  # after its window, a test that waits for nothing makes its next write within this
@@ -51,9 +53,10 @@ _MOST_RECORDED = 4 * LOOP_WRITES  # writes of the same fields in one phase
 
 @attrs.define
 class _Phase:
-    """What has happened since the test's write of this ``number``."""
+    """What has happened since the test's write of this ``number``, at this ``place``."""
 
     number: int = 0
+    place: str = ""
     states: set[int] = attrs.Factory(set)
     repeats: Counter[tuple[str, ...]] = attrs.Factory(Counter)
     idle_writes: Counter[tuple[str, str]] = attrs.Factory(Counter)
@@ -83,6 +86,8 @@ class Director:
         self._late: dict[str, list[Step]] = {}  # the writes that the caches of a resource lack
         self._lags = itertools.cycle(_LONG_LAG_SECONDS)
         self._tried: Counter[tuple[str, ...]] = Counter()  # how often each sort of write has met the fault
+        self._inputs: Counter[str] = Counter()  # the places that tests have written
+        self._answered = set(plan.answered)
         self._shown_loops: set[tuple[str, ...]] = set()
         self._last_lagged_test = ""
         self._looping: set[tuple[str, str]] = set()  # keys and places
@@ -125,9 +130,12 @@ class Director:
     def _is_busy(self, *, with_late_events: bool) -> bool:
         return self._now() < self._busy_until or (with_late_events and bool(self._late))
 
-    def _expect_reaction(self, seconds: float = 0.0) -> None:
+    def _expect_reaction(self, seconds: float = QUIET_SECONDS) -> None:
         self._changed_at = self._now()
-        self._busy_until = max(self._busy_until, self._changed_at + QUIET_SECONDS + seconds)
+        self._busy_until = max(self._busy_until, self._changed_at + seconds)
+
+    def _is_set_up(self, place: str) -> bool:
+        return self._inputs[place] > _SET_UP_WRITES and place not in self._answered
 
     def _note_reads(self) -> None:
         keys = [
@@ -135,7 +143,8 @@ class Director:
         ]
         self._faults.forget_calls()
         resources = {resource_of(key.decode(errors="replace")) for key in keys}
-        if self._is_window_open and resources - IGNORED and self._now() < self._changed_at + _READING_SECONDS:
+        is_recent = self._changed_at + _BRIEF_SECONDS < self._now() < self._changed_at + _READING_SECONDS
+        if self._is_window_open and resources - IGNORED and is_recent:
             self._busy_until = max(self._busy_until, self._now() + QUIET_SECONDS - 3 * _TICK_SECONDS)
 
     async def _keep_window(self, answer: trio.Event) -> None:
@@ -204,7 +213,10 @@ class Director:
         write, answer = attrs.evolve(write, writer=self._writer_of(write)), None
         if write.writer is Writer.TEST:
             self._is_window_open, answer = True, trio.Event()
-            self._phase = _Phase(self._phase.number + 1)
+            self._phase = _Phase(self._phase.number + 1, write.place)
+            self._inputs[write.place] += 1
+        elif not write.is_stale:
+            self._answered.add(self._phase.place)
         meets_fault = self._test in self._plan.tests and self._running_test() == self._test
         if meets_fault and self._is_to_fail(write):
             write = attrs.evolve(write, fault=self._plan.fault)
@@ -216,7 +228,9 @@ class Director:
                 self._hold_event(write)
             await self._apply(held, write, answer)
         if write.fault:
-            self._expect_reaction(_FIRST_RETRY_SECONDS * 2 ** len(self._phase.failed))
+            self._expect_reaction(QUIET_SECONDS + _FIRST_RETRY_SECONDS * 2 ** len(self._phase.failed))
+        elif write.writer is Writer.TEST and self._is_set_up(write.place):
+            self._expect_reaction(_BRIEF_SECONDS)
         elif self._test and write.key in self._touched and (write.key, write.place) not in self._looping:
             self._expect_reaction()
         if answer is not None:

@@ -60,6 +60,8 @@ class Plan:
     """The places that each test has written without a fault, in order."""
     timers: Mapping[tuple[str, int], float] = attrs.Factory(dict)
     """For a test and its write of this number: for how many seconds a timer has caused more writes."""
+    answered: frozenset[str] = frozenset()
+    """Those inputs to which a controller has reacted."""
     reactions: frozenset[str] = frozenset()
     """The places that a controller has written without a fault."""
 

@@ -63,6 +63,12 @@ class Subject:
         self.cached = [resource for resource in self.kinds if resource in plain.watched]
         self.without_fault = Plan(
             inputs={name: test.inputs for name, test in plain.tests.items()},
+            answered=frozenset(
+                phase[0].place
+                for test in self.tests.values()
+                for phase in test.phases[1:]
+                if any(step.is_write for step in phase[1:])
+            ),
             timers={
                 (name, number): step.time - phase[0].time + QUIET_SECONDS
                 for name, test in self.tests.items()
@@ -240,11 +246,17 @@ class Search:
                 return
             settled = await self._judge(subject, plan, tests)
             self._count_hits(plan, [test for test in tests.values() if not test.report.has_failed])
-            hit = untried & {step.place for test in tests.values() for step in test.steps if step.fault}
+            steps = [(name, step) for name, test in tests.items() for step in test.steps]
+            hit = untried & {step.place for _, step in steps if step.fault}
             untried -= hit
             plan = attrs.evolve(plan, tests=self._still_open(subject, plan, tests, settled))
-            if not plan.tests and hit and untried:
-                plan = attrs.evolve(plan, targets=frozenset(untried), tests=dict.fromkeys(subject.tests, 0))
+            if hit and not plan.tests:  # a phase has only room for so many failures
+                left = {
+                    name: 0
+                    for name, step in steps
+                    if step.place in untried and step.writer is Writer.CONTROLLER
+                }
+                plan = attrs.evolve(plan, targets=frozenset(untried), tests=left)
         for tally in tallies:
             tally.open_plans -= 1
         self._show([tally for tally in tallies if not tally.open_plans])
@@ -325,10 +337,10 @@ class Search:
         if (found := judge(test, plain, plan.fault)) is None:
             return False
         plan = attrs.evolve(plan, tests={name: plan.tests[name]})
-        if found.needs_pause or found.failure.kind == "unfinished":
+        if pauses := found.needs_pause or found.failure.kind == "unfinished":
             tests = {name: min(plan.tests[name], found.phase)}
             plan = attrs.evolve(plan, tests=tests, pause_after=found.phase, pause_seconds=PAUSE_SECONDS)
-        for _ in range(1 if found.needs_pause else _ATTEMPTS):
+        for _ in range(1 if pauses else _ATTEMPTS):
             if (second := (await self._play(subject, plan, focus)).get(name)) is None:
                 continue
             again = judge(second, plain, plan.fault)
@@ -336,11 +348,11 @@ class Search:
                 self._report(subject, plan, second, again, tally)
                 self._told.setdefault(first.failure.signature, self._told[again.failure.signature])
                 return True
-            if found.needs_pause and not again and not second.report.has_failed:
+            if pauses and not again and not second.report.has_failed:
                 tally.impatient.add(name)
                 self._count_hits(plan, [second])
                 return True
-        if found.step or not found.needs_pause:
+        if found.step or not pauses:
             tally.doubts.append(f"seen only once, in {_quoted(name)}: {found.failure.headline}")
         return False
 

@@ -1,0 +1,56 @@
+"""``rusd explore --envtest`` as a command."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from rusd.explore.frontends.flags import parse_flags
+from tests.support.tools import missing
+
+EXAMPLE = Path(__file__).parents[3] / "examples" / "kubernetes"
+
+
+def explore(command, folder, *flags):
+    words = [sys.executable, "-m", "rusd", "explore", "--envtest", command, *flags]
+    return subprocess.run(words, cwd=folder, capture_output=True, text=True, timeout=1800, check=False)
+
+
+@pytest.mark.parametrize(
+    ("flags", "words"),
+    [
+        (["--service", "x"], "--service can't be used with --envtest"),
+        (["--faults", "lags"], "choose from lag, relist, timeout, conflict"),
+        (["--replay", "a.1=lost"], "needs the token of a finding of --envtest"),
+    ],
+)
+def test_flags_for_other_programs_are_refused(flags, words, capsys):
+    with pytest.raises(SystemExit):
+        parse_flags(["--envtest", "go test", *flags])
+    assert words in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("exit 3", "the command fails without a fault, with status 3"),
+        ("true", "has not started rusd's etcd"),
+        ("echo 'ok  example.com/app (cached)'", "give go test the flag -count=1"),
+    ],
+)
+def test_it_says_why_it_can_judge_nothing(command, words, tmp_path):
+    done = explore(command, tmp_path)
+    assert done.returncode == 2
+    assert words in done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("bug", "row"), [(1, "✗ the cache of Pods lags"), (0, "✓ the cache of Pods lags")])
+def test_the_example_has_a_bug_that_can_be_switched_on(bug, row):
+    if not Path(os.environ.get("KUBEBUILDER_ASSETS", ""), "kube-apiserver").exists():
+        missing("kube-apiserver is not in KUBEBUILDER_ASSETS")
+    done = explore(f"BUG={bug} go test ./pods", EXAMPLE)
+    assert done.returncode == bug, done.stdout + done.stderr
+    assert row in done.stdout

@@ -1,0 +1,44 @@
+"""The rules, on runs that were recorded with controller-runtime 0.22 and Kubernetes 1.34.
+
+Each folder in ``recorded`` has runs of one controller.  A run is ``plain``, or is named after its fault.
+Fields that the explorer doesn't read are left out.
+"""
+
+from pathlib import Path
+
+import pytest
+
+from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.rules import judge
+from rusd.explore.envtest.suite import read_run
+
+RECORDED = Path(__file__).parent / "recorded"
+
+
+def verdict(run):
+    folder = RECORDED / run
+    runs = map(read_run, [folder, *sorted(folder.parent.glob("plain*"))])
+    test, *plain = (test for each in runs for test in each.tests.values())
+    assert any(step.fault for step in test.steps)
+    return judge(test, plain, Fault(folder.name))
+
+
+@pytest.mark.parametrize(
+    ("run", "rule", "words"),
+    [
+        ("timestamp/lag.echo", "endless-writes", "a write of status.conditions[0].lastTransitionTime"),
+        ("fight/lag.echo", "endless-writes", "a write of metadata.annotations.backup"),
+        ("surplus/lag", "surplus", "Pods, and never more than"),
+        ("orphan/lag", "wrong-delete", "deletes Secret"),
+        ("half-done/timeout.lost", "unfinished", "annotations.checksum of Deployment"),
+    ],
+)
+def test_a_bug_breaks_its_rule(run, rule, words):
+    found = verdict(run)
+    assert (found.failure.kind, found.needs_pause) == (rule, False)
+    assert words in found.failure.headline
+
+
+@pytest.mark.parametrize("run", ["heartbeat/lag.echo", "expectations/lag", "expectations/timeout.applied"])
+def test_a_correct_controller_that_looks_like_a_bug_breaks_none(run):
+    assert verdict(run) is None

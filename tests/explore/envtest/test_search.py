@@ -1,0 +1,164 @@
+"""Whole searches of small controllers, on a simulated clock."""
+
+import itertools
+from contextlib import suppress
+from functools import partial
+
+import pytest
+import trio
+
+from rusd.explore import ExploreError
+from rusd.explore.envtest.plan import Replay
+from rusd.explore.envtest.result import SuiteResult
+from rusd.explore.envtest.search import Search, Settings
+from rusd.rpc.grpc import StatusError
+from tests.explore.envtest.simulated import Suite
+
+APP = "apps/shop"
+NUMBERS = itertools.count()
+
+
+async def creates(cluster):
+    await cluster.create(APP)
+
+
+async def checks(cluster, seconds=5):
+    with trio.fail_after(seconds):
+        while "status" not in await cluster.get(APP):
+            await trio.sleep(0.25)
+
+
+async def gets_ready(cluster, seconds=5):
+    await creates(cluster)
+    await cluster.create("secrets/key", data="old-secret")
+    await checks(cluster, seconds)
+
+
+async def ready(cluster, app):
+    if app and "status" not in app:
+        await cluster.update(APP, app, status="ready")
+
+
+async def timestamp(cluster, app, is_buggy):
+    now = f"10:00:{int(trio.current_time()) % 60:02}"
+    if app and ("status" not in app or (is_buggy and app["status"] != now)):
+        await cluster.update(APP, app, status=now)
+
+
+async def replica(cluster, app, is_buggy):
+    pods = cluster.cache if is_buggy else await cluster.list("pods/")
+    if app and not any(path.startswith("pods/") for path in pods):
+        await cluster.create(f"pods/{next(NUMBERS)}")
+    await ready(cluster, app)
+
+
+async def collector(cluster, app, is_buggy):
+    if (secret := cluster.cache.get("secrets/key")) and not (app if is_buggy else await cluster.get(APP)):
+        await cluster.delete("secrets/key", secret)
+    await ready(cluster, app)
+
+
+async def careless(cluster, app, is_buggy=True):
+    if "secrets/key" in cluster.cache:
+        with suppress(*[StatusError] * is_buggy):
+            await ready(cluster, app)
+
+
+async def search(reconcile, tests=None, **settings):
+    result = SuiteResult(None)
+    suite = Suite(reconcile, tests or {"TestReady": gets_ready})
+    await Search(suite, Settings(**settings), result, print).run()
+    return result
+
+
+def signs(result):
+    return {row.sign for row in result.rows()}
+
+
+BUGS = {"endless-writes": timestamp, "surplus": replica, "wrong-delete": collector, "unfinished": careless}
+
+
+@pytest.mark.parametrize("rule", BUGS)
+async def test_a_bug_is_found_and_its_token_repeats_it(rule, autojump_clock):
+    controller = partial(BUGS[rule], is_buggy=True)
+    [finding] = (await search(controller)).failures
+    [again] = (await search(controller, replay=Replay.from_token(finding.replay))).failures
+    assert finding.kind == again.kind == rule
+    assert "in TestReady" in str(finding)
+    assert "/registry" not in str(finding)
+
+
+@pytest.mark.parametrize("rule", BUGS)
+async def test_its_repair_passes_all_faults(rule, autojump_clock):
+    assert signs(await search(partial(BUGS[rule], is_buggy=False))) == {"✓"}
+
+
+async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):
+    assert signs(await search(ready, {"TestHasty": partial(gets_ready, seconds=0.1)})) == {"✓"}
+    assert "1 test passed only with more time" in capsys.readouterr().out
+
+
+async def test_a_controller_may_try_again_after_30_seconds(autojump_clock):
+    async def slow(cluster, app):
+        await careless(cluster, app)
+        return 30
+
+    assert signs(await search(slow, {"TestLong": partial(gets_ready, seconds=25)}, faults=["timeout"])) == {
+        "✓"
+    }
+
+
+async def test_a_late_write_of_the_controller_meets_faults_too(autojump_clock):
+    async def thoughtful(cluster, app):
+        if "secrets/key" in cluster.cache:
+            await trio.sleep(2)
+            await careless(cluster, app)
+
+    assert signs(await search(thoughtful, faults=["timeout"])) == {"✗"}
+
+
+async def test_a_test_that_only_checks_judges_the_one_before(autojump_clock):
+    async def prepares(cluster):
+        await creates(cluster)
+        await cluster.create("secrets/key")
+
+    assert signs(await search(careless, {"TestA": prepares, "TestB": checks}, faults=["timeout"])) == {"✗"}
+
+
+async def test_a_failure_that_no_rule_explains_is_a_question(capsys, autojump_clock):
+    async def counts_revisions(cluster):
+        await gets_ready(cluster)
+        assert (await cluster.get(APP))["revision"] == 3
+
+    result = await search(ready, {"TestCount": counts_revisions}, faults=["conflict"])
+    assert "? an update has a conflict   TestCount fails, but no rule sees a bug" in capsys.readouterr().out
+    assert result.has_judged_no_fault
+
+
+@pytest.mark.parametrize("verbose", [False, True])
+async def test_values_are_shown_on_request_but_never_those_of_a_secret(verbose, autojump_clock):
+    async def rotates(cluster, app):
+        if (secret := await cluster.get("secrets/key")) and secret["data"] == "old-secret":
+            await cluster.update("secrets/key", secret, data="new-secret")
+            await careless(cluster, app)
+
+    [finding] = (await search(rotates, faults=["timeout"], verbose=verbose, first=True)).failures
+    assert "update Secret key: data" in str(finding)
+    assert "-secret" not in str(finding)
+    assert ('status = "ready"' in str(finding)) == verbose
+
+
+async def test_an_allowed_rule_only_warns(autojump_clock):
+    result = await search(careless, faults=["timeout"], allow=["unfinished"])
+    assert (signs(result), result.failures) == ({"!"}, [])
+
+
+async def test_faults_for_which_there_was_no_time_get_no_tick(autojump_clock):
+    result = await search(ready, seconds=0.8)
+    assert (signs(result), result.has_judged_no_fault) == ({"-"}, True)
+
+
+async def test_a_suite_without_a_cache_is_refused(autojump_clock):
+    suite = Suite(ready, {"TestCreate": creates}, watched=())
+    with pytest.raises(ExploreError, match="no controller with a cache"):
+        await Search(suite, Settings(), SuiteResult(None), print).run()
