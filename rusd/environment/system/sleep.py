@@ -58,6 +58,14 @@ def look_at_processes(leader: int) -> Hashable | None:
         return None
 
 
+def is_awake(process: int) -> bool:
+    """Return whether a thread of this process is known to be awake.  Its descendants don't count."""
+    try:
+        return _look([f"/proc/{process}/task/{each}" for each in os.listdir(f"/proc/{process}/task")]) is None
+    except OSError:
+        return False
+
+
 def look_at_children(thread: int) -> Hashable | None:
     """Like :func:`look_at_processes`, for all processes that a thread of this process has started."""
     try:

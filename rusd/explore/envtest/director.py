@@ -38,6 +38,7 @@ QUIET_SECONDS = 0.2  # a controller is at rest after this time; a new informer k
 _BRIEF_SECONDS = 0.03  # in place of that after a set-up write, of which a test may have dozens
 _SET_UP_WRITES = 6  # a place is set-up if no controller has reacted to so many of its writes
 _READING_SECONDS = 1.0  # for so long after a write, reads also show that it is at work
+_COMPUTING_SECONDS = 2.0  # and for so long, threads that are awake do
 _WINDOW_SECONDS = 15.0
 _PROMPT_SECONDS = 0.06  # after its window, a test that waits for nothing makes its next write within this
 _LONG_LAG_SECONDS = (1.1, 1.6)  # above 1 s, as timestamps have whole seconds; two, so that no timer fits
@@ -65,7 +66,10 @@ class _Phase:
 
 
 class Director:
-    """Carries out ``plan``.  ``running_test`` names the test, under which ``record`` gets each step."""
+    """Carries out ``plan``.  ``running_test`` names the test, under which ``record`` gets each step.
+
+    ``is_awake`` tells whether the test program or its API server is running, or waiting for a processor.
+    """
 
     def __init__(
         self,
@@ -74,9 +78,11 @@ class Director:
         running_test: Callable[[], str],
         record: Callable[[str, Step], None],
         clock: Callable[[], float] = time.time,
+        is_awake: Callable[[], bool] = lambda: False,
     ) -> None:
         self._control, self._faults, self._plan = control, control.faults, plan
         self._running_test, self._record, self._now = running_test, record, clock
+        self._is_awake = is_awake
         self._test = ""
         self._phase = _Phase()
         self._stored: dict[str, tuple[int, bytes]] = {}  # the revision and the value of each key
@@ -157,6 +163,9 @@ class Director:
                 if self._running_test() != self._test:  # so this write was not the test's
                     break
                 await trio.sleep(_TICK_SECONDS)
+                soon = self._now() + 2 * _TICK_SECONDS
+                if self._busy_until < soon < self._changed_at + _COMPUTING_SECONDS and self._is_awake():
+                    self._busy_until = soon
         self._is_window_open, self._closed_at = False, self._now()
         answer.set()
 

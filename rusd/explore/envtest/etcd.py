@@ -26,6 +26,7 @@ from rusd.config import Config, parse
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.control.kubernetes import ROOT
 from rusd.environment import real_environment
+from rusd.environment.system import sleep
 from rusd.explore.envtest.director import Director
 from rusd.explore.envtest.history import Step
 from rusd.explore.envtest.output import Output
@@ -46,6 +47,11 @@ async def _serve(folder: Path, config: Config, steps: IO[str], printed: IO[bytes
     environment = real_environment(fsync=False)
     faults, output = Faults(environment.clock), Output()
 
+    programs = [os.getppid()]
+
+    def is_awake() -> bool:
+        return any(map(sleep.is_awake, programs))
+
     def running_test() -> str:
         output.feed(printed.read())  # a test prints its name before it writes, so this is never behind
         return output.current
@@ -55,11 +61,12 @@ async def _serve(folder: Path, config: Config, steps: IO[str], printed: IO[bytes
             serve(config, attrs.evolve(environment, hooks=ControlHooks(faults))) as server,
             trio.open_nursery() as nursery,
         ):
-            await nursery.start(_follow_api_server, faults, folder, server.client_urls[0])
+            await nursery.start(_follow_api_server, faults, folder, server.client_urls[0], programs)
             with suppress(FileNotFoundError):
                 plan = pickle.loads((folder / "plan").read_bytes())  # noqa: S301 - the search has written it
                 control = Control(server, faults, LeaseClock(environment.clock))
-                nursery.start_soon(Director(control, plan, running_test, partial(_record, steps)).run)
+                director = Director(control, plan, running_test, partial(_record, steps), is_awake=is_awake)
+                nursery.start_soon(director.run)
             await anext(signals)
             nursery.cancel_scope.cancel()
 
@@ -69,9 +76,9 @@ def _record(file: IO[str], test: str, step: Step) -> None:
 
 
 async def _follow_api_server(
-    faults: Faults, folder: Path, url: str, task_status: trio.TaskStatus[None]
+    faults: Faults, folder: Path, url: str, programs: list[int], task_status: trio.TaskStatus[None]
 ) -> None:
-    """Note when the API server is up, and end it as soon as it begins to stop.
+    """Add the API server to ``programs`` when it is up, and end it as soon as it begins to stop.
 
     Its own lease shows both.  It would wait for open watches, which fails suites that leave a manager on.
     """
@@ -84,7 +91,8 @@ async def _follow_api_server(
         is_put = any(each.HasField("request_put") for each in getattr(held.call.request, "success", ()))
         with suppress(psutil.Error):
             if api_server is None and is_put:
-                api_server = _note_programs(folder, url)
+                if api_server := _note_programs(folder, url):
+                    programs.append(api_server.pid)
             elif api_server is not None and not is_put:
                 api_server.kill()
                 api_server = None

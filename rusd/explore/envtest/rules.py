@@ -88,7 +88,9 @@ def surplus(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
         extra = [step for step in phase if step.verb is Verb.CREATE and step.writer is not Writer.TEST]
         for step in sorted((each for each in extra if each.name not in names), key=lambda each: -sizes[each]):
             sort, owner = _family(step)[:2], owner_of(step.content)
-            usual = [list(each.writes(number if history.follows(each, number) else None)) for each in plain]
+            usual = [
+                list(each.writes(number if _is_in_step(history, each, number) else None)) for each in plain
+            ]
             most = max(
                 (n for run in usual for each, n in _family_sizes(run) if _family(each)[:2] == sort), default=0
             )
@@ -117,7 +119,7 @@ def wrong_deletes(history: History, plain: Sequence[History]) -> Iterator[Suspic
     """The controller deletes more objects of a kind, and leaves fewer of them."""
     so_far: list[Step] = []
     for number, phase in enumerate(history.phases):
-        usual = [list(each.writes(number)) for each in plain if history.follows(each, number)]
+        usual = [list(each.writes(number)) for each in plain if _is_in_step(history, each, number)]
         for index, step in enumerate(phase):
             so_far.append(step)
             if step.verb is not Verb.DELETE or not usual or not _is_by_controller(step, history, plain):
@@ -168,6 +170,15 @@ def plural(kind: str) -> str:
     if re.search("(ss|us|is|x|ch|sh)$", kind):
         return f"{kind}es"
     return re.sub("(?<![aeiou])y$", "ie", kind).removesuffix("s") + "s"
+
+
+def _is_in_step(history: History, plain: History, phase: int) -> bool:
+    """If a controller's write was taken for the test's, the test has gone on, and phases don't compare."""
+    own = {*plain.inputs} - {step.place for step in plain.writes() if step.writer is not Writer.TEST}
+    return history.follows(plain, phase) and not any(
+        step.place in own and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
+        for step in history.writes(phase)
+    )
 
 
 def _had_time(history: History, phase: int) -> bool:

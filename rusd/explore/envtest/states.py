@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 
 from rusd.control.kubernetes import Object, name_of
-from rusd.explore.envtest.history import History, Path, leaves, owner_of
+from rusd.explore.envtest.history import History, Path, Writer, leaves, owner_of
 
 State = Counter[tuple[Path, str]]
 """Each path begins with the kind.  The counts are relative to the start of the test."""
@@ -35,6 +35,13 @@ class UsualStates:
 
     def differences(self, history: History) -> Iterator[tuple[int, str, str]]:
         """Yield each phase that ends in an unusual state, with the field that differs, and words for that."""
+        duties = {
+            (write.kind, *path)
+            for each in (history, *self._plain)
+            for write in each.writes()
+            if write.writer is not Writer.TEST
+            for path, _ in {*leaves(write.old)} ^ {*leaves(write.new)}
+        }
         for phase, (state, objects) in enumerate(self._states(history)):
             fitting = [
                 states[phase]
@@ -43,7 +50,10 @@ class UsualStates:
             ]
             # A later state is usual too, because a controller with a timer gets further while the test waits.
             if phase and fitting and not any(state in states[phase:] for states in self._usual):
-                extra, missing = state - fitting[0], fitting[0] - state
+                extra, missing = (  # other fields come from the test, or from a webhook
+                    Counter(fact for fact in facts if fact[0] in duties)
+                    for facts in (state - fitting[0], fitting[0] - state)
+                )
                 is_status = all(path[1] == "status" for path, _ in extra)
                 # A controller may note its errors, and owes nothing to a version that it has never seen.
                 if not (is_status and (not missing or history.has_overtaken(phase))):

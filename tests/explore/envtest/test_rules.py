@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from rusd.explore.envtest.history import History, Step
+from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import Fault
 from rusd.explore.envtest.rules import judge
 from rusd.explore.envtest.suite import read_run
@@ -42,3 +44,18 @@ def test_a_bug_breaks_its_rule(run, rule, words):
 @pytest.mark.parametrize("run", ["heartbeat/lag.echo", "expectations/lag", "expectations/timeout.applied"])
 def test_a_correct_controller_that_looks_like_a_bug_breaks_none(run):
     assert verdict(run) is None
+
+
+def test_a_pod_for_the_next_write_of_a_test_is_no_surplus_even_if_that_write_was_not_recognized():
+    def write(writer, place, name="shop"):
+        verb, resource = place.split()
+        content = {"kind": resource, "metadata": {"name": name}}
+        return Step(0, verb, resource, name, None, content, writer, place, Fault.LAG, is_stale=True)
+
+    def history(updater):
+        first, second = (write("controller", "create pods", f"{updater}-{number}") for number in (1, 2))
+        return History(
+            "", Report(), [write("test", "create apps"), first, write(updater, "update apps"), second]
+        )
+
+    assert judge(history("controller"), [history("test")], Fault.LAG) is None

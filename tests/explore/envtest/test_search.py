@@ -98,6 +98,15 @@ async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):
     assert "1 test passed only with more time" in capsys.readouterr().out
 
 
+async def test_the_controller_is_not_blamed_for_what_a_test_writes_from_a_stale_cache(autojump_clock):
+    async def copies(cluster):
+        await cluster.create("secrets/key")
+        await cluster.create(APP, spec="secrets/key" in cluster.cache)
+        assert (await cluster.get(APP))["spec"]
+
+    assert signs(await search(ready, {"TestCopy": copies}, faults=["lag"])) == {"✓"}
+
+
 async def test_a_controller_may_try_again_after_30_seconds(autojump_clock):
     async def slow(cluster, app):
         await careless(cluster, app)
