@@ -78,6 +78,7 @@ class Director:
         running_test: Callable[[], str],
         record: Callable[[str, Step], None],
         clock: Callable[[], float] = time.time,
+        *,
         is_awake: Callable[[], bool] = lambda: False,
     ) -> None:
         self._control, self._faults, self._plan = control, control.faults, plan

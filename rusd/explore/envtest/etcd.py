@@ -30,6 +30,7 @@ from rusd.environment.system import sleep
 from rusd.explore.envtest.director import Director
 from rusd.explore.envtest.history import Step
 from rusd.explore.envtest.output import Output
+from rusd.server.listeners import StartError
 from rusd.server.server import serve
 
 
@@ -39,6 +40,7 @@ def main(folder: Path, flags: Sequence[str]) -> None:
     with (
         (folder / f"{os.getpid()}.steps").open("w", buffering=1) as steps,
         (folder / "output").open("rb") as out,
+        suppress(StartError),  # another program has taken the port, and envtest tries again
     ):
         trio.run(_serve, folder, attrs.evolve(config, log_level="error"), steps, out)
 

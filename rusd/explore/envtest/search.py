@@ -28,7 +28,7 @@ from rusd.explore.schedules import schedule
 from rusd.explore.schedules.coverage import count
 
 _MOST_SUSPICIONS = 3  # of one sort in a run, which are followed up
-_ATTEMPTS = 2  # to see one again
+_ATTEMPTS = 2
 _TIMER_SECONDS = 5.0  # the longest that a test is held for the timer of a controller
 _NO_CACHE = (
     "the tests have no controller with a cache: nothing watches the objects that they write. Tests that call "
@@ -223,8 +223,11 @@ class Search:
 
     async def _play(self, subject: Subject, plan: Plan, focus: str = "") -> Mapping[str, History]:
         async with self._fixed_ports if subject.plain.fixed_ports else contextlib.nullcontext(), self._jobs:
-            run = await self._suite.run(subject.package, plan, focus or subject.focus, self._run_seconds)
-        self._result.coverage.runs += 1
+            for _ in range(_ATTEMPTS):  # envtest may fail to start, if a port that it has chosen gets taken
+                run = await self._suite.run(subject.package, plan, focus or subject.focus, self._run_seconds)
+                self._result.coverage.runs += 1
+                if run.tests:
+                    break
         writer = None
         for name, test in run.tests.items():
             usual = subject.plain.tests.get(name)

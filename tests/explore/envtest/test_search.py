@@ -11,6 +11,7 @@ from rusd.explore import ExploreError
 from rusd.explore.envtest.plan import Replay
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import Search, Settings
+from rusd.explore.envtest.suite import Run
 from rusd.rpc.grpc import StatusError
 from tests.explore.envtest.simulated import Suite
 
@@ -165,6 +166,17 @@ async def test_an_allowed_rule_only_warns(autojump_clock):
 async def test_faults_for_which_there_was_no_time_get_no_tick(autojump_clock):
     result = await search(ready, seconds=0.8)
     assert (signs(result), result.has_judged_no_fault) == ({"-"}, True)
+
+
+async def test_a_run_whose_envtest_does_not_start_is_repeated(autojump_clock):
+    starts, result = itertools.cycle([True, False]), SuiteResult(None)
+
+    class Unlucky(Suite):
+        async def run(self, *arguments):
+            return await super().run(*arguments) if next(starts) else Run({})
+
+    await Search(Unlucky(ready, {"TestReady": gets_ready}), Settings(), result, print).run()
+    assert signs(result) == {"✓"}
 
 
 async def test_a_suite_without_a_cache_is_refused(autojump_clock):
