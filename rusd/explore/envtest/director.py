@@ -22,7 +22,7 @@ from rusd.control.holds import EventHold, HeldCall
 from rusd.control.kubernetes import ROOT, decode, is_background, resource_of
 from rusd.control.methods import WATCH
 from rusd.control.selection import select
-from rusd.explore.envtest.history import LOOP_WRITES, Step, Verb, Writer, leaves, owner_of, place_of, verb_of
+from rusd.explore.envtest.history import LOOP_WRITES, Step, Verb, Writer, leaves, place_of, verb_of
 from rusd.explore.envtest.plan import Fault, Plan
 
 IGNORED = frozenset(
@@ -63,6 +63,7 @@ class _Phase:
     idle_writes: Counter[tuple[str, str]] = attrs.Factory(Counter)
     lags: Counter[str] = attrs.Factory(Counter)
     failed: list[tuple[str, str]] = attrs.Factory(list)
+    awaits_retry: bool = False
 
 
 class Director:
@@ -181,7 +182,7 @@ class Director:
         elif write.place in self._plan.reactions:
             is_test = is_calm and write.place in inputs[self._phase.number : self._phase.number + 1]
         elif (fields and fields <= self._status_fields) or (
-            is_late and (write.place.endswith(" status") or owner_of(write.content))
+            is_late and write.place.endswith((" status", " owned"))
         ):
             is_test = write.place in inputs  # or most likely a controller's timer has caused it
         else:
@@ -192,10 +193,9 @@ class Director:
 
     async def _serve(self, held: HeldCall) -> None:
         write = self._as_step(held)
-        if write and write.place in self._plan.inputs.get(self._running_test(), ())[:1]:
-            with trio.move_on_after(_WINDOW_SECONDS):
-                while not self._follow_tests():  # noqa: ASYNC110 - it depends on time
-                    await trio.sleep(_TICK_SECONDS)
+        with trio.move_on_after(_WINDOW_SECONDS):
+            while write and self._is_too_early(write):  # noqa: ASYNC110 - it depends on time
+                await trio.sleep(_TICK_SECONDS)
         async with self._one_write:
             if (write := self._as_step(held)) is None:
                 held.release()
@@ -203,6 +203,14 @@ class Director:
                 await self._apply(held, write)
             else:
                 await self._direct(held, write)
+
+    def _is_too_early(self, write: Step) -> bool:
+        """A test waits for the end of the last one, and for other kinds' lists, which would mend a miss."""
+        inputs = self._plan.inputs.get(self._running_test(), ())
+        if write.place in inputs[:1] and not self._follow_tests():
+            return True
+        is_of_test = write.place in inputs and write.place not in self._plan.reactions
+        return self._plan.fault is Fault.RELIST and is_of_test and bool(self._late.keys() - {write.resource})
 
     def _as_step(self, held: HeldCall) -> Step | None:
         """Return what a call will do, or None if it changes no object that matters."""
@@ -279,14 +287,19 @@ class Director:
     # -- faults
 
     def _is_to_fail(self, write: Step) -> bool:
-        """Fail each sort of write once in a phase.  New sorts come first, because retries get ever slower."""
+        """Fail each sort of write once in a phase.  Retries get ever slower, so only a few fit."""
         failed, metadata = self._phase.failed, write.content["metadata"]
         attempt = write.place, metadata.get("generateName") or write.key
-        most = _MOST_FAILURES // 2 if self._tried[write.place,] else _MOST_FAILURES
+        is_urgent = not self._tried[write.place,] or write.place.endswith(" status")
+        most = _MOST_FAILURES if is_urgent else _MOST_FAILURES // 2
         if write.writer is not Writer.CONTROLLER or write.place not in self._plan.targets:
             return False
-        if attempt in failed or len(failed) >= most:
+        if attempt in failed[-1:]:
+            self._phase.awaits_retry = False
+        # If the controller has ignored the last error, the retry after another one would hide that.
+        if attempt in failed or len(failed) >= most or self._phase.awaits_retry:
             return False
+        self._phase.awaits_retry = self._plan.fault is not Fault.APPLIED
         failed.append(attempt)
         self._tried[write.place,] += 1
         return True

@@ -8,8 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import attrs
 
-from rusd.control.kubernetes import name_of
-from rusd.explore.envtest.history import LOOP_WRITES, History, Step, Verb, Writer, owner_of
+from rusd.base.printable import printable
+from rusd.control.kubernetes import Object, name_of
+from rusd.explore.envtest.history import LOOP_WRITES, History, Step, Verb, Writer, leaves, owner_of
 from rusd.explore.envtest.plan import PAUSE_SECONDS, Fault
 from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Failure
@@ -38,7 +39,7 @@ def judge(history: History, plain: Sequence[History], fault: Fault) -> Suspicion
         return next(endless_writes(history), None)
     if not any(step.fault for step in history.steps):
         return None
-    rules = (panics, surplus, wrong_deletes, unfinished_work)
+    rules = (panics, surplus, wrong_deletes, stale_writes, unfinished_work)
     return next((found for rule in rules for found in rule(history, plain)), None)
 
 
@@ -139,6 +140,33 @@ def wrong_deletes(history: History, plain: Sequence[History]) -> Iterator[Suspic
                 yield Suspicion(Failure("wrong-delete", text, place=step.kind), number, step)
 
 
+def stale_writes(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
+    """An update erases what a write that the cache lacks has added.  Without a fault, that stays."""
+    unseen: dict[str, Step] = {}
+    for number, phase in enumerate(history.phases):
+        for step in phase:
+            if step.verb is Verb.DELIVER:
+                unseen.clear()
+            if step.verb is not Verb.UPDATE:
+                continue
+            before, unseen[step.key] = unseen.get(step.key), step
+            if not (before and step.is_stale and step.writer is Writer.CONTROLLER):
+                continue
+            lost = (
+                _words(before.new)
+                - _words(before.old)
+                - _words(step.new)
+                - _last_words(history, number, step)
+            )
+            for each in plain:
+                lost &= _last_words(each, number, step) if _is_in_step(history, each, number) else set()
+            if lost:
+                field = printable(min(lost)[0])
+                text = f"the controller erases a change to {field} of {step.name}, which its cache lacks"
+                failure = Failure("stale-write", text, place=f"{step.kind} {field}")
+                yield Suspicion(failure, number, step, not _had_time(history, number))
+
+
 def unfinished_work(history: History, plain: Sequence[History]) -> Iterator[Suspicion]:
     """The test fails, and the controller has come to rest with objects that differ from the usual ones."""
     if not history.report.has_failed or history.report.has_upset_mock:
@@ -191,6 +219,20 @@ def _is_by_controller(deletion: Step, history: History, plain: Sequence[History]
         return deletion.writer is Writer.CONTROLLER
     usual = [step for each in plain for step in each.writes() if step.place == deletion.place]
     return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
+
+
+def _words(content: Object | None) -> set[tuple[str, str]]:
+    """Return the words in each field.  The status is left out, because each pass writes it anew."""
+    fields = (
+        (".".join(path).replace(".[", "["), text) for path, text in leaves(content) if path[0] != "status"
+    )
+    return {(field, word) for field, text in fields for word in text.split()}
+
+
+def _last_words(history: History, phase: int, like: Step) -> set[tuple[str, str]]:
+    """Return the words of an object at the end of a phase.  Its namespace may have a random name."""
+    last = {(step.kind, step.content["metadata"]["name"]): step.new for step in history.writes(phase)}
+    return _words(last.get((like.kind, like.content["metadata"]["name"])))
 
 
 def _count(steps: Iterable[Step], verb: Verb, like: Step) -> int:

@@ -84,17 +84,13 @@ class Subject:
         """Yield a plan for each run of the search."""
         reactions = self.without_fault.reactions
         updates = {place for place in reactions if place.startswith(Verb.UPDATE)}
-        # The retry after a failed write of the status would hide an error that the controller has ignored.
-        of_status = {place for place in reactions if place.endswith(" status")}
         choices: list[tuple[Fault, Collection[str]]] = [
             (Fault.ECHO, self.cached),
             (Fault.RELIST, self.cached),
             *((Fault.LAG, [resource]) for resource in self.cached),
-            (Fault.LOST, of_status),
-            (Fault.LOST, reactions - of_status),
+            (Fault.LOST, reactions),
             (Fault.APPLIED, reactions),
-            (Fault.CONFLICT, of_status),
-            (Fault.CONFLICT, updates - of_status),
+            (Fault.CONFLICT, updates),
         ]
         for fault, targets in choices:
             tests = dict.fromkeys(self.tests, NEVER if fault in (Fault.LAG, Fault.RELIST) else 0)

@@ -43,16 +43,13 @@ class UsualStates:
             for path, _ in {*leaves(write.old)} ^ {*leaves(write.new)}
         }
         for phase, (state, objects) in enumerate(self._states(history)):
-            fitting = [
-                states[phase]
-                for other, states in zip(self._plain, self._usual, strict=True)
-                if history.follows(other, phase)
-            ]
             # A later state is usual too, because a controller with a timer gets further while the test waits.
-            if phase and fitting and not any(state in states[phase:] for states in self._usual):
+            later = [each for states in self._usual for each in states[phase:]]
+            if phase and state not in later and any(history.follows(each, phase) for each in self._plain):
+                usual = min(later[:2], key=lambda each: len(state - each) + len(each - state))
                 extra, missing = (  # other fields come from the test, or from a webhook
                     Counter(fact for fact in facts if fact[0] in duties)
-                    for facts in (state - fitting[0], fitting[0] - state)
+                    for facts in (state - usual, usual - state)
                 )
                 is_status = all(path[1] == "status" for path, _ in extra)
                 # A controller may note its errors, and owes nothing to a version that it has never seen.
@@ -98,6 +95,8 @@ def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[
     if field == "kind":
         return kind, f"{name} is left over" if (path, value) in extra else f"one {kind} is missing"
     if all(other != path for other, _ in extra):
+        if field.startswith("metadata.deletion"):
+            return kind, f"{name} is left over"
         field = re.sub(r"(\[\w+\]).*", r"\1", field)  # a whole condition
         return f"{kind} {field}", f"{name} lacks {field}"
     return f"{kind} {field}", f"{field} of {name} differs from a run without a fault"

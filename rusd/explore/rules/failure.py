@@ -30,6 +30,7 @@ RULES = {
     "endless-writes": "Write only what has changed: keep timestamps, sort lists, give each field one owner.",
     "surplus": "Give children fixed names, or count them at the API server before creating one.",
     "wrong-delete": "Before deleting, ask the API server whether the reason still holds.",
+    "stale-write": "Send the resourceVersion with a patch that replaces a whole list or text.",
     "unfinished": "Derive all work from the current objects in every pass, and return each error.",
 }
 """The name of each rule, with one sentence of advice."""

@@ -94,6 +94,40 @@ async def test_its_repair_passes_all_faults(rule, autojump_clock):
     assert signs(await search(partial(BUGS[rule], is_buggy=False))) == {"✓"}
 
 
+@pytest.mark.parametrize("is_locked", [False, True])
+async def test_a_patch_from_a_stale_cache_must_not_erase_an_entry(is_locked, autojump_clock):
+    async def registers(cluster, app):
+        newest = max(cluster.cache, default=APP)
+        if app and newest != APP and newest not in app["pods"]:
+            await cluster.update(
+                APP, app if is_locked else await cluster.get(APP), pods=[*app["pods"], newest]
+            )
+
+    async def adds_pods(cluster):
+        await cluster.create(APP, pods=[])
+        await trio.sleep(2)
+        await cluster.create("pods/a")
+        await cluster.create("pods/b")
+
+    result = await search(registers, {"TestAdd": adds_pods}, faults=["lag"])
+    assert [each.kind for each in result.failures] == ([] if is_locked else ["stale-write"])
+
+
+async def test_the_next_fault_does_not_hide_an_ignored_error(autojump_clock):
+    async def cleans_up(cluster, _):
+        if (secret := await cluster.get("secrets/key")) and "status" not in (app := await cluster.get(APP)):
+            with suppress(StatusError):
+                await cluster.delete("secrets/key", secret)
+            await ready(cluster, app)
+
+    async def is_clean(cluster):
+        await gets_ready(cluster)
+        assert not await cluster.get("secrets/key")
+
+    result = await search(cleans_up, {"TestClean": is_clean}, faults=["timeout"])
+    assert any("Secret key is left over" in each.headline for each in result.failures)
+
+
 async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):
     assert signs(await search(ready, {"TestHasty": partial(gets_ready, seconds=0.1)})) == {"✓"}
     assert "1 test passed only with more time" in capsys.readouterr().out
