@@ -186,7 +186,8 @@ class Director:
         ):
             is_test = write.place in inputs  # or most likely a controller's timer has caused it
         else:
-            is_test = is_calm or write.place in inputs
+            begins_test = not self._phase.number and write.place in self._inputs
+            is_test = is_calm or begins_test or write.place in inputs
         return Writer.TEST if is_test else Writer.UNKNOWN
 
     # -- writes

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from rusd.explore import ExploreError
-from rusd.explore.envtest.plan import Replay
+from rusd.explore.envtest.plan import Plan, Replay
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import Search, Settings
 from rusd.explore.envtest.suite import Run
@@ -211,6 +211,17 @@ async def test_a_run_whose_envtest_does_not_start_is_repeated(autojump_clock):
 
     await Search(Unlucky(ready, {"TestReady": gets_ready}), Settings(), result, print).run()
     assert signs(result) == {"✓"}
+
+
+async def test_a_test_is_recognized_while_the_controller_still_works_for_the_last_one(autojump_clock):
+    async def counts(cluster, app):
+        if app:
+            await trio.sleep(0.15)
+            await cluster.update(APP, app, status={str(next(NUMBERS)): 1})
+
+    tests = {"TestA": creates, "TestB": lambda cluster: cluster.create("apps/other")}
+    run = await Suite(counts, tests).run(None, Plan(), "", 0)
+    assert run.tests["TestB"].inputs == ["create apps"]
 
 
 async def test_a_suite_without_a_cache_is_refused(autojump_clock):
