@@ -15,10 +15,12 @@ from rusd.explore.envtest.plan import PAUSE_SECONDS, Fault
 from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Failure
 
-_ECHOES = 4
+_ECHOES, _ROUNDS = 4, 6  # a loop has so many echoes in so many of its last rounds
 _ECHO_SHARE = 1 / 8
 """A write is an echo if an event came in this last part of the pause before it.  A timer rarely does that."""
 
+_SLOW_ECHO_SHARE = 1 / 3  # if the loop gets faster without the lag, which no timer does
+_FAST_ROUND_SECONDS = 0.5
 _AT_REST_SECONDS = 0.1
 
 
@@ -51,7 +53,7 @@ def endless_writes(history: History) -> Iterator[Suspicion]:
         total = Counter((step.key, step.place) for step in writes)
         delivered: dict[str, float] = {}
         tried: dict[str, float] = {}
-        rounds: defaultdict[str, list[tuple[bool, Step]]] = defaultdict(list)
+        rounds: defaultdict[str, list[tuple[float, Step]]] = defaultdict(list)
         for step in phase:
             sort = step.key, step.place
             if step.verb is Verb.DELIVER:
@@ -59,13 +61,14 @@ def endless_writes(history: History) -> Iterator[Suspicion]:
             elif step.is_write and not (step.is_idle or idle[sort] > 1 or total[sort] >= LOOP_WRITES):
                 rounds.clear()  # this is progress
             elif step.is_write and tried.get(step.key, step.time) < delivered.get(step.resource, 0):
-                is_echo = step.time - delivered[step.resource] < (step.time - tried[step.key]) * _ECHO_SHARE
-                rounds[step.key].append((is_echo and step.writer is Writer.CONTROLLER, step))
+                share = (step.time - delivered[step.resource]) / (step.time - tried[step.key])
+                rounds[step.key].append((share if step.writer is Writer.CONTROLLER else 1, step))
             if step.is_write or not 0 <= step.time - delivered.get(step.resource, 0) < _AT_REST_SECONDS:
                 tried[step.key] = step.time  # but not for the loser of a race after an event
-        for each in rounds.values():
-            echoes = [step for is_echo, step in each if is_echo]
-            if len(echoes) >= max(_ECHOES, len(each) * 2 / 3):
+        for each in (all_rounds[-_ROUNDS:] for all_rounds in rounds.values()):
+            most = _SLOW_ECHO_SHARE if _speeds_up(writes, each[0][1], each[-1][1], len(each)) else _ECHO_SHARE
+            echoes = [step for share, step in each if share < most]
+            if len(echoes) >= _ECHOES:
                 last = echoes[-1]
                 field = min((path for step in echoes[1:] for path in step.fields), default="")
                 what = f"causes a write of {field}" if field else "makes the controller delete or create it"
@@ -198,6 +201,13 @@ def plural(kind: str) -> str:
     if re.search("(ss|us|is|x|ch|sh)$", kind):
         return f"{kind}es"
     return re.sub("(?<![aeiou])y$", "ie", kind).removesuffix("s") + "s"
+
+
+def _speeds_up(writes: Sequence[Step], first: Step, last: Step, rounds: int) -> bool:
+    """Return whether a loop has had one write in each of its ``rounds`` with a lag, and then many."""
+    times = [step.time for step in writes if step.key == first.key and step.time >= first.time]
+    later = [time for time in times if 0 < time - last.time < _ECHOES * _FAST_ROUND_SECONDS]
+    return times[rounds - 1] == last.time and len(later) >= _ECHOES
 
 
 def _is_in_step(history: History, plain: History, phase: int) -> bool:

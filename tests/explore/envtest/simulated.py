@@ -81,6 +81,7 @@ class Cluster:
                 seconds = await reconcile(self, self.cache.get("apps/shop")) or 3600
             with trio.move_on_after(seconds):
                 await self._changed.wait()
+            await trio.sleep(0.001)  # so that events which come together are seen together
 
 
 @attrs.define

@@ -128,6 +128,23 @@ async def test_the_next_fault_does_not_hide_an_ignored_error(autojump_clock):
     assert any("Secret key is left over" in each.headline for each in result.failures)
 
 
+@pytest.mark.parametrize("period", [None, 0.5, 1.2, 1.7])
+async def test_a_slow_loop_is_told_from_a_timer(period, autojump_clock):
+    async def flips(cluster, app):
+        while app:
+            await trio.sleep(period or 0.19)
+            current = await cluster.get(APP)
+            await cluster.update(APP, current, status=not current.get("status"))
+            if not period:
+                return
+
+    async def stays(cluster):
+        await creates(cluster)
+        await trio.sleep(15)
+
+    assert signs(await search(flips, {"TestStay": stays}, faults=["lag"])) == {"✓" if period else "✗"}
+
+
 async def test_an_impatient_test_is_no_bug(capsys, autojump_clock):
     assert signs(await search(ready, {"TestHasty": partial(gets_ready, seconds=0.1)})) == {"✓"}
     assert "1 test passed only with more time" in capsys.readouterr().out
