@@ -56,6 +56,8 @@ def endless_writes(history: History) -> Iterator[Suspicion]:
         rounds: defaultdict[str, list[tuple[float, Step]]] = defaultdict(list)
         for step in phase:
             sort = step.key, step.place
+            if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
+                break  # the test cleans up, which a busy loop makes hard to recognize
             if step.verb is Verb.DELIVER:
                 delivered[step.resource] = step.time
             elif step.is_write and not (step.is_idle or idle[sort] > 1 or total[sort] >= LOOP_WRITES):
