@@ -10,7 +10,7 @@ from rusd.teaching.course import grader, mistakes
 from rusd.teaching.course.interface import AppendEntries
 from rusd.teaching.course.loading import Code, Program
 from rusd.teaching.course.stages import Stage
-from rusd.teaching.course.world import Letter, Witness
+from rusd.teaching.course.world import Letter, WorldObserver
 from rusd.teaching.learn.terminal import Painter, wrap
 
 SITUATION = "steady-load"
@@ -22,7 +22,7 @@ _CAUSES = {
 }
 
 
-class _Meter(Witness):
+class _Meter(WorldObserver):
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
 

@@ -29,7 +29,7 @@ from rusd.teaching.course.progress import Topic
 from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, SAVE_FIRST, Broken
 from rusd.teaching.course.roster import FOUNDERS
 from rusd.teaching.course.wording import name, names
-from rusd.teaching.course.world import CALMS, Kind, Letter, Machine, Step, Witness, World
+from rusd.teaching.course.world import CALMS, Kind, Letter, Machine, Step, World, WorldObserver
 from rusd.teaching.events.wording import listed
 from rusd.teaching.learn.network import Event, grouped
 from rusd.teaching.learn.picture import DOWN, WIDTH, Row, draw_rows
@@ -221,7 +221,7 @@ def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
         return Playback(program.path, case.record), True
     program.shows = True
     try:
-        again = replay(program, case, Witness(), lambda _: None)
+        again = replay(program, case, WorldObserver(), lambda _: None)
     finally:
         program.shows = False
     assert again.record is not None
@@ -229,7 +229,7 @@ def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
     return Playback(program.path, told), again.record.is_like(case.record)
 
 
-class _Scout(Witness):
+class _Scout(WorldObserver):
     """Counts the calls of the learner's code, to find those that a story must show alone."""
 
     def __init__(self) -> None:
@@ -251,7 +251,7 @@ class _Scout(Witness):
         return {self._calls, *(call for entry, call in self._first_applied.items() if entry == broken.entry)}
 
 
-class _Narrator(Witness):
+class _Narrator(WorldObserver):
     """Collects scenes.  Each of the ``decisive`` calls gets a scene without the arrivals around it."""
 
     def __init__(self, program: Code, decisive: set[int], *, shows_disk: bool) -> None:

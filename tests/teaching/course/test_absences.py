@@ -9,7 +9,7 @@ import pytest
 from rusd.teaching.course import grader, mistakes, promises
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import STAGES
-from rusd.teaching.course.world import Kind, Step, Witness, World
+from rusd.teaching.course.world import Kind, Step, World, WorldObserver
 
 INDEPENDENT = Path(__file__).with_name("independent")
 ABSENCES = STAGES[6].absence_names
@@ -82,7 +82,7 @@ def test_an_absence_that_does_not_exist_is_refused(course, seed: str) -> None:
 def test_a_message_arrives_again_as_it_was_sent_and_across_a_split() -> None:
     reply = "        self.host.send(request.leaderId, reply)\n"
     edits = {reply: f"{reply}        request.entries.clear()\n"}
-    world = World(Program("raft.py", mistakes.edited(mistakes.source(), edits)), 3, Witness())
+    world = World(Program("raft.py", mistakes.edited(mistakes.source(), edits)), 3, WorldObserver())
     world.start("any")
     deliver = Step(Kind.DELIVER)
     steps = [

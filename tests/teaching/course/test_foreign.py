@@ -23,7 +23,7 @@ from rusd.teaching.course.foreign.process import Limits
 from rusd.teaching.course.interface import AppendEntries, AppendEntriesReply, Entry, RequestVoteReply, copied
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import ALL_STAGES, EXTRA_STAGE, STAGES, read
-from rusd.teaching.course.world import Kind, Step, Witness, World
+from rusd.teaching.course.world import Kind, Step, World, WorldObserver
 from rusd.teaching.learn.terminal import Painter
 from tests.support.tools import program as installed
 from tests.teaching.course.test_command import ROOT, Course
@@ -185,7 +185,7 @@ def test_the_time_in_a_verdict_is_the_one_that_has_passed(monkeypatch: pytest.Mo
 def test_a_program_may_take_many_ticks_in_one_call() -> None:
     script = """while read call; do echo '{"action":"done","ticks":15}'; done"""
     with closing(Foreign("./mine", ["sh", "-c", script], limits=PATIENT)) as program:
-        world = World(program, 3, Witness())
+        world = World(program, 3, WorldObserver())
         world.start("any")
         with pytest.raises(promises.Broken, match='"ticks":15, but it may take 1 to 10'):
             world.do(Step(Kind.TIMEOUT, 1))
@@ -208,7 +208,7 @@ def test_a_message_survives_its_text(message: object) -> None:
 def test_a_call_larger_than_a_pipe_arrives(tmp_path: Path) -> None:
     source = mistakes.source() + "    def on_command(self, command): self.host.save(size=len(command))\n"
     with speaking(source, tmp_path) as program:
-        world = World(program, 3, Witness())
+        world = World(program, 3, WorldObserver())
         world.start("any")
         world.machines[1].raft.on_command("x" * 300_000)
         assert world.machines[1].saved == {"size": 300_000}

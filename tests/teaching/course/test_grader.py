@@ -12,7 +12,7 @@ import pytest
 from rusd.teaching.course import grader, mistakes, promises, story
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import ALL_STAGES, STAGES, Stage, read
-from rusd.teaching.course.world import Kind, Step, Witness, World
+from rusd.teaching.course.world import Kind, Step, World, WorldObserver
 from tests.teaching.course import variants
 
 NUMBERS = [number for number, each in enumerate(mistakes.MISTAKES, 1) if each.stage <= len(STAGES)]
@@ -352,7 +352,7 @@ def test_a_raft_that_sends_each_message_again_forever_fails() -> None:
 def test_a_flood_of_messages_ends() -> None:
     flood = "    def on_message(self, sender, message):\n        for _ in 'ab': self.host.send(sender, 0)\n"
     begin = "    def on_tick(self):\n        self.host.send(self.peers[0], 0)\n"
-    world = World(Program("raft.py", read("raft.py.txt") + flood + begin), 3, Witness())
+    world = World(Program("raft.py", read("raft.py.txt") + flood + begin), 3, WorldObserver())
     world.start("any")
     world.do(Step(Kind.TIMEOUT, 1))
     for _ in range(20):

@@ -10,7 +10,7 @@ import pytest
 from rusd.teaching.course import configuration_of, grader, members_of, mistakes, promises, story
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import EXTRA_STAGE, STAGES
-from rusd.teaching.course.world import Kind, Step, Witness
+from rusd.teaching.course.world import Kind, Step, WorldObserver
 
 INDEPENDENT = Path(__file__).with_name("independent")
 SOLUTION = mistakes.source(with_members=True)
@@ -72,7 +72,7 @@ def test_a_leader_that_removes_all_others_without_a_message_fails() -> None:
     }
     program = Program("raft.py", mistakes.edited(SOLUTION, edits))
     steps = [Step(Kind.SETTLE), Step(Kind.CHANGE, 3), Step(Kind.REMOVE, 1, 2), Step(Kind.REMOVE, 2, 1)]
-    broken = grader.replay(program, grader.Case(EXTRA_STAGE, 1, steps), Witness(), None).broken
+    broken = grader.replay(program, grader.Case(EXTRA_STAGE, 1, steps), WorldObserver(), None).broken
     assert "leave at least 2 members" in str(broken)
 
 
@@ -81,7 +81,7 @@ def test_no_server_is_away_in_a_calm_while_a_change_may_be_under_way() -> None:
     request = [Step(Kind.REMOVE, server, 3) for server in range(1, 6)]
     for steps, away in (([], (4, 5)), (request, ())):
         case = attrs.evolve(before, steps=[*before.steps, *steps, Step(Kind.SETTLE, group=(4, 5))])
-        after = grader.replay(raft("solution"), case, Witness(), None)
+        after = grader.replay(raft("solution"), case, WorldObserver(), None)
         assert (after.broken, after.steps[-1].group) == (None, away)
 
 

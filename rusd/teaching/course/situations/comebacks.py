@@ -1,0 +1,95 @@
+"""Scripts in which S1 is deposed with work left over, and leads again without a restart.
+
+The search starts from these states, because it would hardly reach them by itself.  Waiting work can't be seen
+from outside, so each step on the way looks like one that was tried.  And a large step that brings S1 up to
+date also tells it what is committed, after which its old work does no harm.
+"""
+
+from __future__ import annotations
+
+import random
+from itertools import product
+
+import attrs
+
+from rusd.teaching.course.interface import AppendEntriesReply
+from rusd.teaching.course.progress import Topic
+from rusd.teaching.course.situations.director import Director
+from rusd.teaching.course.world import Kind
+
+
+@attrs.frozen
+class Comeback:
+    """One way from the first reign of S1 to its second."""
+
+    has_committed: bool  # in its first reign
+    has_second_successor: bool  # which does not know what the first one has committed
+    is_ahead: bool  # of its voters, so that they refuse its first entries
+    leaves_entries: bool  # besides its reads
+    gets_new_work: bool
+
+    def __call__(self, play: Director) -> None:
+        members = sorted(play.world.referee.roster.members)
+        play.elect(1)
+        if self.has_committed:
+            play.commit(1)
+        play.cut_off(1, *members[4:])
+        _give_work(play, has_entries=self.leaves_entries)
+        play.flush()
+        play.elect(2)
+        _commit_in_secret(play, 2)
+        _give_work(play, has_entries=False)  # S1 still takes itself for the leader
+        play.do(Kind.DELAY)
+        if self.has_second_successor:
+            play.cut_off(2)
+            play.elect(3)
+        successor = play.leader
+        _hand_over_log(play, successor, has_new_entry=self.is_ahead)
+        play.cut_off(successor)
+        play.elect(1)
+        if self.gets_new_work:
+            _give_work(play, has_entries=True)
+        play.spread(1)
+
+
+def comebacks(number: int, seed: str) -> list[Comeback]:
+    """Return so many of the scripts, or all.  Any eight in a row differ in their first three fields."""
+    choose = random.Random(seed)
+    works = list(product((False, True), repeat=2))
+    paths = {path: choose.sample(works, len(works)) for path in product((True, False), repeat=3)}
+    return [Comeback(*path, *own[turn]) for turn in range(len(works)) for path, own in paths.items()][:number]
+
+
+def _give_work(play: Director, *, has_entries: bool) -> None:
+    if Topic.READS in play.topics:
+        play.read(1)
+    if has_entries:
+        play.write(1)
+        if Topic.MEMBERS in play.topics:
+            play.ask(Kind.ADD, 1, play.servers[-1])
+
+
+def _commit_in_secret(play: Director, leader: int) -> None:
+    """Commit a command, and hold up the messages that would tell the followers so."""
+    play.spread(leader)
+    play.write(leader)
+    commands = play.world.referee.commands
+    play.lead_until(leader, lambda: any(list(commands.values())[-1:]))
+    play.do(Kind.DELAY)
+
+
+def _hand_over_log(play: Director, leader: int, *, has_new_entry: bool) -> None:
+    """Let a leader talk with S1 alone, and only until S1 has its entries."""
+    world = play.world
+    wanted = world.referee.commit_index + has_new_entry
+
+    def has_entries() -> bool:
+        sent = [each.message for each in world.network.in_flight if each.sender == 1]
+        matches = [each.matchIndex for each in sent if isinstance(each, AppendEntriesReply) and each.success]
+        return any(not isinstance(match, int) or match >= wanted for match in matches)
+
+    play.cut_off(1, leader)
+    if has_new_entry:
+        play.write(leader)
+    play.lead_until(leader, has_entries)
+    play.do(Kind.DELAY)
