@@ -36,7 +36,7 @@ from .faults.schedule import format_selection, parse_selection
 from .members.server import NoServerError, find_server
 from .reports.junit import write_junit
 from .reports.results import REPORT, as_played, indented, tell_findings, tell_played, tell_result, write_pages
-from .runs.aiming import Aiming
+from .runs.aiming import ScenarioRunner
 from .runs.progress import Progress
 from .runs.run import HISTORY, MEMBERS, NotStartedError, Settings, head, interrupted_history, run
 from .runs.shrink import Failure, Search, Trial, find_failure
@@ -283,7 +283,7 @@ class _Test:
         scenarios, shrink_runs, progress = self._scenarios, self._shrink_runs, self._progress
         later: list[history.Record] = []
         if scenarios:
-            aiming = Aiming(settings, self._command_of, self._keep, self._tell)
+            aiming = ScenarioRunner(settings, self._command_of, self._keep, self._tell)
             later += trio.run(until_interrupted, aiming.play, scenarios, progress)
         if settings.duration:
             try:

@@ -57,7 +57,7 @@ def settings_for(scenario: Scenario, settings: Settings) -> Settings:
     )
 
 
-class Aiming:
+class ScenarioRunner:
     """Plays scenarios with the server, the seed and the flags of ``settings``.
 
     ``command_of`` returns the command that repeats a scenario.  ``tell`` gets each result at once.
@@ -180,3 +180,6 @@ class Aiming:
         return Played(
             scenario.name, scenario.title, outcome, detail, rule, report=str(report), command=settings.command
         )
+
+
+Aiming = ScenarioRunner  # its name in earlier releases

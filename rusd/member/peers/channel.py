@@ -27,7 +27,7 @@ from rusd.member.peers.identity import (
 )
 from rusd.member.peers.pacing import Backoff, LogThrottle
 from rusd.member.peers.service import Service
-from rusd.member.peers.way import Way
+from rusd.member.peers.way import PeerStream
 from rusd.member.replica.peers import PeerError
 from rusd.rpc.grpc import StatusError
 from rusd.rpc.grpc.client import ClientCall
@@ -43,11 +43,11 @@ def uses_tls(urls: Sequence[str]) -> bool:
     return all(url.startswith(_SECURE) for url in urls)
 
 
-def _ignore(_way: Way, _reason: str) -> None:
+def _ignore(_way: PeerStream, _reason: str) -> None:
     """Replace the callback of a channel that is closed."""
 
 
-class PeerChannel(Way):
+class PeerChannel(PeerStream):
     """The connection to ``peer`` that is ``for_entries``, or the one for heartbeats.
 
     ``changed`` is called when the peer has accepted a stream, and after each stream or failed attempt.  It
@@ -60,7 +60,7 @@ class PeerChannel(Way):
         urls: Sequence[str],
         context: PeerContext,
         service: Service,
-        changed: Callable[[Way, str], None],
+        changed: Callable[[PeerStream, str], None],
         *,
         for_entries: bool,
     ) -> None:

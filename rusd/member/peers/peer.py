@@ -20,7 +20,7 @@ from rusd.base.histogram import Histogram, doubling
 from rusd.member.peers.channel import PeerChannel, uses_tls
 from rusd.member.peers.context import PeerContext
 from rusd.member.peers.service import Service
-from rusd.member.peers.way import Way
+from rusd.member.peers.way import PeerStream
 from rusd.raft import Message
 
 QUEUE_BYTES: Final = 32 * 1024 * 1024
@@ -66,7 +66,7 @@ class Peer:
             local_member_id=f"{context.identity.member_id:x}", remote_peer_id=f"{member:x}"
         )
 
-    def way(self, *, for_entries: bool) -> Way | None:
+    def way(self, *, for_entries: bool) -> PeerStream | None:
         """Return the best stream for entries, or for the other messages.  Returns None if there is none."""
         own, other = (self.entries, self.heartbeats) if for_entries else (self.heartbeats, self.entries)
         if own.is_accepted:
@@ -78,7 +78,7 @@ class Peer:
             return own  # the peer will probably accept it
         return way
 
-    def _accepted_way(self, channel: PeerChannel) -> Way | None:
+    def _accepted_way(self, channel: PeerChannel) -> PeerStream | None:
         """Return ``channel`` if the peer has accepted it, or else the peer's own stream of the same kind.
 
         The peer's stream is used only after a failed attempt, because a change of streams reorders appends.
@@ -93,7 +93,7 @@ class Peer:
         channel.is_bypassed = channel.is_bypassed or way is not None
         return way
 
-    def send(self, way: Way, payload: bytes, *, has_entries: bool) -> bool:
+    def send(self, way: PeerStream, payload: bytes, *, has_entries: bool) -> bool:
         """Send one message on ``way`` now.  Return False if it was dropped."""
         held = way.held_bytes()
         # A message that is larger than the limit is sent if little else waits.  Otherwise it never could be.
@@ -121,7 +121,7 @@ class Peer:
         self._acknowledged_at = now
         return False
 
-    def way_changed(self, way: Way, reason: str) -> None:
+    def way_changed(self, way: PeerStream, reason: str) -> None:
         """Called when a stream to or from the peer was accepted, or has ended because of ``reason``."""
         self._acknowledged_term = 0  # it may be lost
         is_active = self._accepted_way(self.heartbeats) is not None

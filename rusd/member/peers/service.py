@@ -27,7 +27,7 @@ from rusd.member.peers.identity import (
     offered_way_back,
 )
 from rusd.member.peers.pacing import LogThrottle
-from rusd.member.peers.way import Way
+from rusd.member.peers.way import PeerStream
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.rpc.grpc import Call, Code, Registry, Requests, Responses, StatusError
@@ -66,7 +66,7 @@ class Service:
         *,
         heard_of: Callable[[Caller], None],
         lost: Callable[[int], None],
-        way_changed: Callable[[int, Way], None],
+        way_changed: Callable[[int, PeerStream], None],
         is_welcome_at: Callable[[int], bool] = lambda _peer: True,
     ) -> None:
         self.inbox: Inbox | None = None
@@ -109,7 +109,7 @@ class Service:
         """Return whether ``peer`` has a stream of messages to this member, or answers with messages."""
         return peer in self._answering or any(feed.sender == peer for feed in self._feeds)
 
-    def way_back(self, peer: int, *, for_entries: bool) -> Way | None:
+    def way_back(self, peer: int, *, for_entries: bool) -> PeerStream | None:
         """Return the latest stream of ``peer`` whose answers may carry entries, or the other messages."""
         found = None
         for feed in self._feeds:
@@ -243,7 +243,7 @@ class Service:
         await responses.send(b"")
 
 
-class _MessageFeed(Way):
+class _MessageFeed(PeerStream):
     """A stream of messages from the member ``sender``, and the way back to it.
 
     Implements :class:`rusd.rpc.grpc.call.Feed`.

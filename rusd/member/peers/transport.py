@@ -26,7 +26,7 @@ from rusd.member.peers.context import CALL_PREFIX, PROBE_PATH, PeerContext, peer
 from rusd.member.peers.identity import Caller, DataLoss, Identity, is_refusal
 from rusd.member.peers.pacing import Timing
 from rusd.member.peers.service import PeerHandler, Service
-from rusd.member.peers.way import Way
+from rusd.member.peers.way import PeerStream
 from rusd.member.replica.forwarding import Forward
 from rusd.member.replica.peers import Inbox, PeerError
 from rusd.raft import Message, MessageType
@@ -246,7 +246,7 @@ class PeerTransport:
             channel.claimed_urls = tuple(caller.peer_urls)
             channel.hurry()
 
-    def _way_changed(self, member: int, way: Way) -> None:
+    def _way_changed(self, member: int, way: PeerStream) -> None:
         peer = self._peers.get(member)
         if peer is not None and self._service.inbox is not None:
             peer.way_changed(way, "the peer's stream has ended")

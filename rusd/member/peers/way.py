@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Way:
+class PeerStream:
     """One stream to a peer: a call of this member, or the answers to a call of the peer."""
 
     def __init__(self) -> None:
@@ -19,3 +19,6 @@ class Way:
     def send(self, payload: bytes) -> bool:
         """Send one message of the stream now.  Return False if the stream has ended."""
         raise NotImplementedError
+
+
+Way = PeerStream  # its name in earlier releases
