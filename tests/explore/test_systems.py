@@ -8,6 +8,8 @@ import time
 
 import pytest
 
+from rusd.environment import system
+from rusd.environment.system import sleep
 from rusd.explore import ExploreError, run_test
 from rusd.explore.programs import remarks
 from tests.explore.programs import put
@@ -53,6 +55,14 @@ def pause(address):
 def test_without_proc_a_long_sleep_is_no_hang(actor, processes, told):
     assert explore(actor, processes=processes, patience=0.4).runs == 1
     assert [text.partition(",")[0] for text in told] == ["Left out"] * isinstance(actor, str)
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not system.HAS_PROC, reason="it needs /proc")
+def test_a_sandbox_without_schedstat_needs_no_ps(monkeypatch, told):
+    monkeypatch.setattr(sleep, "HAS_EXACT_EVIDENCE", False)
+    monkeypatch.setattr(subprocess, "run", lambda command, **_: pytest.fail(f"there is no {command[0]}"))
+    assert explore(f"{PUT_COMMAND}; sleep 1; {PUT_COMMAND}", patience=0.4).runs == 1
 
 
 @pytest.mark.usefixtures("like_macos")

@@ -129,23 +129,36 @@ def _is_in(pid: int, session: int) -> bool:
 
 
 def list_under(leader: int) -> list[Listed]:
-    """Return what ``ps`` says of ``leader``, its session and its descendants.
+    """Return the rows of ``leader``, its session and its descendants.
 
     psutil doesn't fit, because it calls every process on macOS running, also one that sleeps.
     """
-    columns = [word for name in ("pid", "ppid", "state", "time", "comm") for word in ("-o", f"{name}=")]
-    listing = subprocess.run(  # noqa: S603 - a constant
-        ["/bin/ps", "-A", *columns], capture_output=True, text=True, errors="replace", check=False
-    ).stdout
-    rows = [
-        Listed(int(words[0]), int(words[1]), words[2][0], words[3], os.path.basename("".join(words[4:])))
-        for words in (line.strip().split(maxsplit=4) for line in listing.splitlines())
-        if len(words) >= 4 and words[0].isdigit()
-    ]
+    rows = list(_list_in_proc()) if system.HAS_PROC else _list_with_ps()
     found = [row for row in rows if row.pid == leader or _is_in(row.pid, leader)]
     for parent in found:  # grows meanwhile
         found += [row for row in rows if row.parent == parent.pid and row not in found]
     return found
+
+
+def _list_in_proc() -> Iterator[Listed]:
+    """Read what ``ps`` would, because small container images don't have it."""
+    for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+        with contextlib.suppress(OSError, ValueError):  # it has ended
+            name, _, rest = _read(pid, "stat").decode(errors="replace").partition("(")[2].rpartition(")")
+            state, parent, *fields = rest.split()
+            yield Listed(pid, int(parent), state, "+".join(fields[9:11]), name)
+
+
+def _list_with_ps() -> list[Listed]:
+    columns = [word for name in ("pid", "ppid", "state", "time", "comm") for word in ("-o", f"{name}=")]
+    listing = subprocess.run(  # noqa: S603 - a constant
+        ["/bin/ps", "-A", *columns], capture_output=True, text=True, errors="replace", check=False
+    ).stdout
+    return [
+        Listed(int(words[0]), int(words[1]), words[2][0], words[3], os.path.basename("".join(words[4:])))
+        for words in (line.strip().split(maxsplit=4) for line in listing.splitlines())
+        if len(words) >= 4 and words[0].isdigit()
+    ]
 
 
 def owner_of_port(port: int, pids: Collection[int]) -> int | None:
