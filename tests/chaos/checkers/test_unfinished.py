@@ -51,7 +51,7 @@ def test_an_interruption_does_not_hide_a_violated_scenario(tmp_path: Path, monke
             tell(Played("a", "a", VIOLATED, "it was lost", "durability"))
             raise KeyboardInterrupt
 
-    monkeypatch.setattr("chaos.__main__.Aiming", Interrupted)
+    monkeypatch.setattr("chaos.__main__.ScenarioRunner", Interrupted)
     assert main(["--scenarios=all", f"--report={tmp_path}"]) == BROKEN
     said = capsys.readouterr()
     assert said.out.splitlines()[-1].startswith("FAIL")

@@ -45,7 +45,7 @@ def test_options_for_one_part_leave_out_the_other(
         played.append("faults")
         raise NotStartedError("enough")
 
-    monkeypatch.setattr("chaos.__main__.Aiming.play", scenarios)
+    monkeypatch.setattr("chaos.__main__.ScenarioRunner.play", scenarios)
     monkeypatch.setattr("chaos.__main__.run", faults)
     main([f"--report={tmp_path}", *arguments])
     assert played == parts
