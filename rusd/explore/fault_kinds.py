@@ -22,6 +22,7 @@ class FaultKind:
     ``is_slow``       whether it lasts.  Such a fault strikes a call only in runs without another departure
     ``ends_watches``  whether a service may have to open its watches again
     ``ends_leases``   whether a service may have to write its leased keys again
+    ``times_out``     whether it only fails one call, with a timeout or with the error of a variant
     """
 
     name: str
@@ -35,6 +36,7 @@ class FaultKind:
     is_slow: bool = False
     ends_watches: bool = False
     ends_leases: bool = False
+    times_out: bool = False
 
 
 _TIMES_OUT = "a call times out"
@@ -47,6 +49,7 @@ _ROWS = (
         "it only watches",
         "error",
         variants=("leader-changed", "no-leader", "overloaded", "deadline", "stopped"),
+        times_out=True,
     ),
     FaultKind(
         "applied",
@@ -54,8 +57,9 @@ _ROWS = (
         "it writes nothing",
         "error",
         variants=("leader-failed", "connection-lost", "stopped"),
+        times_out=True,
     ),
-    FaultKind("late", _TIMES_OUT, "it writes nothing", "error"),
+    FaultKind("late", _TIMES_OUT, "it writes nothing", "error", times_out=True),
     FaultKind("expire", "its lease expires", "it has no lease", pauses=True, ends_leases=True),
     FaultKind("break-watch", "its watch breaks", _NO_WATCH, pauses=True, ends_watches=True),
     FaultKind("compact", "its history is compacted", _NO_WATCH, ends_watches=True),
@@ -132,7 +136,7 @@ FORMS = {
 }
 """The kind of each fault that a token can name."""
 
-OTHER_ERRORS = frozenset(form for form, row in FORMS.items() if row.title == _TIMES_OUT and form != row.name)
+OTHER_ERRORS = frozenset(form for form, row in FORMS.items() if row.times_out and form != row.name)
 """The forms that differ from their kind only in the error that the client gets."""
 
 FORMER_NAMES = {"bad-member.partitioned": "bad-member"}

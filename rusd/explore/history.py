@@ -77,7 +77,7 @@ class Event(Record):
 
 
 @attrs.frozen
-class Strike(Record):
+class FaultBegan(Record):
     """The beginning of a fault, which is aimed at ``actor`` and hits ``victims``."""
 
     fault: str
@@ -178,7 +178,7 @@ class History:
     def __init__(self, services: Sequence[str] = (), most_bytes: int = 64 << 20) -> None:
         self.services = tuple(services)
         self.records: list[Record] = []
-        self.strikes: list[Strike] = []
+        self.strikes: list[FaultBegan] = []
         self.episode = 0
         """The index of the first record after the services were last at rest."""
         self._bytes_left = most_bytes
@@ -186,7 +186,7 @@ class History:
     def add(self, record: Record) -> None:
         """Append a record."""
         self.records.append(record)
-        if isinstance(record, Strike):
+        if isinstance(record, FaultBegan):
             self.strikes.append(record)
 
     def of(self, kind: type[R], since: int = 0) -> Iterator[R]:
@@ -204,3 +204,6 @@ class History:
 
 _SMALL_BYTES = 1024
 """Smaller messages are always kept, because the rules read the answers for leases and watches."""
+
+
+Strike = FaultBegan  # its name in earlier releases

@@ -4,7 +4,7 @@ from etcdpb import kv_pb2, rpc_pb2
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.methods import RENEWAL
 from rusd.control.timeline import Entry
-from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Start, Strike
+from rusd.explore.history import Call, Change, End, Event, FaultBegan, History, Holding, Incident, Start
 from rusd.explore.rules.routines import Activity, Routine
 
 
@@ -46,7 +46,7 @@ class Play:
         return self.add(Call, actor, entry, entry.revision, **named)
 
     def strike(self, actor, fault, *, is_at_rest=False):
-        self.add(Strike, actor, fault, (actor,), is_at_rest)
+        self.add(FaultBegan, actor, fault, (actor,), is_at_rest)
 
     def change(self, actor, key, *, is_deletion=False, lease=0):
         self.revision += 1

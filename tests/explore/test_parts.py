@@ -19,7 +19,7 @@ from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.judge import Episode
 from rusd.explore.runs.outcome import Outcome
 from rusd.explore.runs.supervisor import Supervisor
-from rusd.explore.runs.waiting import Habits, Limits, State, Waiting
+from rusd.explore.runs.waiting import LearnedTimings, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import Step, Trace
 from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, shifted
 from rusd.explore.schedules.survey import Survey
@@ -66,11 +66,11 @@ def awake_for(seconds):
     ],
 )
 def test_the_others_wait_for_an_actor_as_long_as_it_may_still_come(party, evidence, has_settled):
-    assert Waiting([party], LIMITS, Habits(), {}).has_settled(evidence, lambda: False) == has_settled
+    assert Waiting([party], LIMITS, LearnedTimings(), {}).has_settled(evidence, lambda: False) == has_settled
 
 
 def test_a_wait_that_was_in_vain_is_not_repeated():
-    habits = Habits()
+    habits = LearnedTimings()
     assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(1), lambda: False)
     assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(0), lambda: False)
 
@@ -89,11 +89,13 @@ def test_a_wait_that_was_in_vain_is_not_repeated():
     ],
 )
 def test_a_run_that_has_settled_has_one_state(parties, evidence, moves, state):
-    assert Waiting(parties, LIMITS, Habits(), {}).decide(evidence, moves, 0, is_missing=False) is state
+    assert (
+        Waiting(parties, LIMITS, LearnedTimings(), {}).decide(evidence, moves, 0, is_missing=False) is state
+    )
 
 
 def test_a_move_of_the_plan_is_expected_for_a_moment():
-    waiting = Waiting([actor()], LIMITS, Habits(), {})
+    waiting = Waiting([actor()], LIMITS, LearnedTimings(), {})
     assert waiting.decide(asleep_for(0.5), [CALL], 0, is_missing=True) is State.EXPECTING
     assert waiting.decide(asleep_for(1), [CALL], 0, is_missing=True) is State.READY
 
@@ -103,7 +105,7 @@ def test_a_move_of_the_plan_is_expected_for_a_moment():
     [(actor(), 2000, State.TOO_LONG), (actor(is_service=True, is_routine=True), 8, State.IDLE)],
 )
 def test_calls_do_not_go_on_for_ever(party, steps, state):
-    waiting = Waiting([party], LIMITS, Habits(), {})
+    waiting = Waiting([party], LIMITS, LearnedTimings(), {})
     for _ in range(steps):
         assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is State.READY
         waiting.note_move(CALL, "", 0)

@@ -18,15 +18,13 @@ from types import FrameType
 
 from rusd.environment.system import sleep
 from rusd.explore.programs.functions import innermost_frame
+from rusd.explore.waits import THREAD_END_SECONDS, THREAD_REACTION_SECONDS, THREAD_SAMPLE_SECONDS
 
 _SHARED = frozenset(("anyio", "asyncio", "concurrent", "grpc", "rusd", "trio"))
 """The threads of these packages may serve later runs too, or end by themselves."""
 
 _LOOKS = 4
-_PAUSE_SECONDS = 0.005
 _SAMPLES = 25
-_END_SECONDS = 0.2
-_REACTION_SECONDS = 1.0
 _MOST_INTERRUPTS = 100
 _MOST_SAMPLES = 400
 """How often to look for a safe moment to interrupt.  A time limit allows too few looks on a busy machine."""
@@ -63,9 +61,9 @@ def interrupt(thread: threading.Thread) -> None:
 
 def _wait_for_reaction(thread: threading.Thread, dropped: threading.Event) -> None:
     """Wait until the thread has ended, has dropped the exception, or sleeps."""
-    deadline, look = time.monotonic() + _REACTION_SECONDS, None
+    deadline, look = time.monotonic() + THREAD_REACTION_SECONDS, None
     while thread.is_alive() and not dropped.is_set() and time.monotonic() < deadline:
-        thread.join(_PAUSE_SECONDS / 5)
+        thread.join(THREAD_SAMPLE_SECONDS / 5)
         before, look = look, sleep.look_at_thread(thread.native_id or 0)
         if look is not None and look == before:
             return
@@ -87,7 +85,7 @@ def _raise_in(thread: threading.Thread) -> None:
         if (package not in ("grpc", "threading") or is_waiting) and frame.f_globals is not globals():
             _set_exception(target)
             return
-        time.sleep(_PAUSE_SECONDS / 10)
+        time.sleep(THREAD_SAMPLE_SECONDS / 10)
 
 
 class _FlagClearedError(Exception):
@@ -122,7 +120,7 @@ def end_spinning_threads(before: Collection[threading.Thread]) -> None:
     try:
         for thread in spinning:
             interrupt(thread)
-            thread.join(_END_SECONDS)
+            thread.join(THREAD_END_SECONDS)
     finally:
         threading.excepthook = report
 
@@ -133,7 +131,7 @@ def _find_spinning(threads: Collection[threading.Thread]) -> Collection[threadin
     for _ in range(_LOOKS):
         if not looks:
             break
-        time.sleep(_PAUSE_SECONDS)
+        time.sleep(THREAD_SAMPLE_SECONDS)
         now = {thread: sleep.look_at_thread(thread.native_id or 0) for thread in looks if thread.is_alive()}
         looks = {thread: look for thread, look in now.items() if look is None or look != looks[thread]}
     return looks
@@ -146,7 +144,7 @@ def _find_moving(threads: Collection[threading.Thread]) -> Collection[threading.
             break
         places: dict[threading.Thread, set[tuple[FrameType, int]]] = {thread: set() for thread in threads}
         for _ in range(_SAMPLES):
-            time.sleep(_PAUSE_SECONDS / 5)
+            time.sleep(THREAD_SAMPLE_SECONDS / 5)
             for thread, seen in places.items():
                 if frame := innermost_frame(thread.ident or 0):
                     seen.add((frame, frame.f_lasti))

@@ -68,6 +68,8 @@ class Failure:
     claims: tuple[Claim, ...] = ()
     age: float = 0.0
     """For how many seconds the run had lasted at the verdict, if that rests on a wait."""
+    keeps_exiting: bool = False
+    """Whether this is a service that ends after each start."""
 
     @property
     def signature(self) -> tuple[str, str]:

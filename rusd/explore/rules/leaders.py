@@ -17,12 +17,10 @@ from rusd.explore.rules.hangs import names
 from rusd.explore.rules.recovery import disturbed_at
 from rusd.explore.rules.routines import Routine, covers, have_own_routines, last_holding, name_of
 from rusd.explore.schedules.keys import without_ids
+from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS
 
 _TURNS = 4
 """When a leader hands over, one of its writes may come after the first write of its successor."""
-
-_WORK_SECONDS, _MOST_WORK_SECONDS = 4.0, 11.0
-"""After the roles have changed, a run waits so long for the services to begin their new work."""
 
 
 def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -> Iterator[Suspicion]:
@@ -37,8 +35,8 @@ def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -
         pauses = [
             each.pause for routine in routines.values() for each in routine.activities if each.name in work
         ]
-        seconds = max(_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
-        yield Suspicion(None, min(changed_at + seconds, since + seconds + _MOST_WORK_SECONDS))
+        seconds = max(NEW_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
+        yield Suspicion(None, min(changed_at + seconds, since + seconds + CHANGING_ROLES_SECONDS))
     for key, turns in _turns(history, keys, since).items():
         writers = {call.actor for call in turns}
         if len(turns) < _TURNS:

@@ -8,19 +8,18 @@ from itertools import pairwise
 
 from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL
-from rusd.explore.history import Call, History, Holding, Record, Start, Strike
+from rusd.explore.history import Call, FaultBegan, History, Holding, Record, Start
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.recovery import disturbed_at
 from rusd.explore.rules.routines import Routine, listed, live_leases, ttls_of
+from rusd.explore.waits import OLD_LEASE_SECONDS
 
 _PILE = 5
-_LONGEST_WAIT_SECONDS = 6.0
-"""How long a run waits to see whether an old lease is still renewed."""
 
 
 def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
     """Yield a suspicion for each service that has more watches or leases than before, and than ever."""
-    strike = next(history.of(Strike, history.episode), None)
+    strike = next(history.of(FaultBegan, history.episode), None)
     if strike is None:
         return
     for name, routine in routines.items():
@@ -32,21 +31,19 @@ def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Ite
         for keys, number in _watches(life).items():
             if number > max(earlier[keys], routine.most_watches.get(keys, number)) > 0:
                 at = next(each.at for each in reversed(life) if isinstance(each, Holding))
-                yield Suspicion(
-                    _leak_of_watches(name, keys, number), min(at, strike.at + _LONGEST_WAIT_SECONDS)
-                )
+                yield Suspicion(_leak_of_watches(name, keys, number), min(at, strike.at + OLD_LEASE_SECONDS))
         calls = [each for each in life if isinstance(each, Call)]
         ttls = ttls_of(calls)
         kept_ttls = {ttls.get(lease) for lease in _renewed(life, 0.0)}  # other leases are meant to run out
         leases, old = ({each for each in _leases(part) if ttls[each] in kept_ttls} for part in (life, before))
         if len(leases) > (usual := max(len(old), routine.most_leases)):
             granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
-            granted_at = min(granted_at, disturbed_at(history) + 2 * _LONGEST_WAIT_SECONDS)
+            granted_at = min(granted_at, disturbed_at(history) + 2 * OLD_LEASE_SECONDS)
             if len(renewed := _renewed(life, granted_at) & leases) > usual:
                 yield Suspicion(_leak_of_leases(name, len(renewed)), granted_at)
             else:
                 ttl = max(ttls[lease] for lease in leases)
-                yield Suspicion(None, granted_at + min(ttl / 2, _LONGEST_WAIT_SECONDS))
+                yield Suspicion(None, granted_at + min(ttl / 2, OLD_LEASE_SECONDS))
 
 
 def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:

@@ -7,11 +7,10 @@ from itertools import pairwise
 
 from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL
-from rusd.explore.history import Call, End, History, Holding, Incident, Start, Strike
+from rusd.explore.history import Call, End, FaultBegan, History, Holding, Incident, Start
 from rusd.explore.rules.failure import Claim, Failure, Suspicion
 from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.routines import (
-    LONGEST_NOTICE_SECONDS,
     Activity,
     Name,
     Routine,
@@ -24,6 +23,7 @@ from rusd.explore.rules.routines import (
     ttls_of,
 )
 from rusd.explore.schedules.keys import label, label_of, pattern
+from rusd.explore.waits import LATE_READ_SECONDS, LONGEST_NOTICE_SECONDS
 
 EXITS = " exits"
 
@@ -32,8 +32,6 @@ _FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member")
 
 _SUSPICIOUS_EXITS = 3
 _POLLS = 3
-_LATE_READ_SECONDS = 5.0
-"""A read so long after a fault is taken for polling, and not for a reaction to the error."""
 
 
 def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
@@ -49,14 +47,16 @@ def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
                 last = ends[-1]
                 brief = f"keeps exiting: {last.summary or 'exit status 0'}"
                 details = (f"It was started again {len(ends)} times.", *last.details)
-                failure = Failure("no-recovery", f"{name} {brief}", details, name + EXITS, name, brief)
+                failure = Failure(
+                    "no-recovery", f"{name} {brief}", details, name + EXITS, name, brief, keeps_exiting=True
+                )
                 yield Suspicion(failure, ends[0].at, last=last.at)
 
 
 def missing_routines(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
     """Yield a suspicion for each part of a routine that a service lacks after a fault."""
     holdings = {name: last_holding(history, name) for name in routines}
-    episode = list(history.of(Strike, history.episode))
+    episode = list(history.of(FaultBegan, history.episode))
     for name in routines:
         if strikes := [strike for strike in episode if name in strike.victims]:
             service = _Service(history, name, strikes, routines, holdings)
@@ -73,7 +73,7 @@ class _Service:
         self,
         history: History,
         name: str,
-        strikes: Sequence[Strike],
+        strikes: Sequence[FaultBegan],
         routines: Mapping[str, Routine],
         holdings: Mapping[str, Holding],
     ) -> None:
@@ -138,7 +138,7 @@ class _Service:
             if covers(call.call.access.reads, keys)
         ]
         is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
-        return is_steady or (bool(reads) and reads[-1] - self._since >= _LATE_READ_SECONDS)
+        return is_steady or (bool(reads) and reads[-1] - self._since >= LATE_READ_SECONDS)
 
     # -- keys with leases
 
@@ -282,7 +282,7 @@ def disturbed_at(history: History) -> float:
     """
     at, has_expired = 0.0, False
     for record in history.records[history.episode :]:
-        if isinstance(record, Strike):
+        if isinstance(record, FaultBegan):
             at, has_expired = record.at, False
         elif isinstance(record, Incident) and record.leases and not (record.fault or record.changes):
             continue  # a lease without keys has run out

@@ -14,8 +14,8 @@ from rusd.api.services import errors
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.explore.history import Call, Event, History, Record, Unanswered
 from rusd.explore.rules.failure import Failure, Suspicion
-from rusd.explore.rules.routines import LONGEST_NOTICE_SECONDS
 from rusd.explore.schedules.keys import describe, label
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
 SUSPICIOUS_REPEATS = 3
 """So many equal failures are worth waiting for, once nothing else happens."""

@@ -14,14 +14,13 @@ from rusd.control.calls import KeyRange
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.history import Call, End, Event, History, Holding, Incident, Record, Start
 from rusd.explore.schedules.keys import first_key, label_of, pattern, without_ids
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
 Verb = Literal["watch", "keep", "read", "write"]
 
 Name = tuple[str, bytes, bool]
 """What is equal for an activity in all runs: its verb, the pattern of its keys, and whether it is a range."""
 
-LONGEST_NOTICE_SECONDS = 60.0
-"""A client learns of a lost lease at its next renewal.  The explorer waits no longer than this for it."""
 
 _NUMBER = re.compile(rb"\d+")
 _MOST_EXAMPLES = 200

@@ -17,8 +17,9 @@ import trio
 
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.functions import Ending
-from rusd.explore.runs.party import Party
-from rusd.explore.runs.waiting import Habits, Limits
+from rusd.explore.runs.party import ActorCalls
+from rusd.explore.runs.waiting import LearnedTimings, Limits
+from rusd.explore.waits import FALLBACK_SECONDS
 
 _ADDRESS = (
     "Each program must connect to its own address: a function gets it as its argument, and a command in "
@@ -28,8 +29,6 @@ _MOST_FALSE_STARTS = 5
 """systemd gives up after so many too."""
 _NAPS = 3
 """A sender wakes up again and again.  A program that is slow to start stays asleep, or stays awake."""
-_FALLBACK_SECONDS = 2.0
-"""After a failed handshake, a client has so long to connect in another way."""
 _REJECTION = re.compile(r"rejected connection on client endpoint\W*(\{.*\})")
 
 
@@ -50,15 +49,15 @@ class Arrivals:
 
     def __init__(
         self,
-        parties: Sequence[Party],
+        parties: Sequence[ActorCalls],
         limits: Limits,
-        habits: Habits,
+        timings: LearnedTimings,
         surroundings: Surroundings,
         read_log: Callable[[], str],
     ) -> None:
         self._parties = parties
         self._limits = limits
-        self._habits = habits
+        self._timings = timings
         self._surroundings = surroundings
         self._read_log = read_log
         self._began = trio.current_time()
@@ -69,7 +68,7 @@ class Arrivals:
         self._false_starts: Counter[str] = Counter()
         self._last_ends: dict[str, tuple[Ending, list[str]]] = {}
 
-    def note_end(self, party: Party, ending: Ending, *, is_restarted: bool) -> None:
+    def note_end(self, party: ActorCalls, ending: Ending, *, is_restarted: bool) -> None:
         """Note that a program has ended."""
         name = party.name
         self._ended_at[name] = trio.current_time()
@@ -77,17 +76,17 @@ class Arrivals:
             return
         self._last_ends[name] = ending, _output(party)
         self._false_starts[name] += ending.error is not None
-        is_new = name not in self._habits.callers and name not in self._habits.senders
+        is_new = name not in self._timings.callers and name not in self._timings.senders
         if is_restarted and is_new and self._false_starts[name] == 1:
             text = f"{name} has ended with {_how(ending)} before its first call, and is started again"
             self._surroundings.on_false_start(ProgramError(text, _output(party)))
 
-    def is_sender(self, party: Party) -> bool:
+    def is_sender(self, party: ActorCalls) -> bool:
         """Return whether a service only sends requests to another one."""
         self._note_connections()
-        habits, name = self._habits, party.name
-        if name in habits.callers or name in habits.senders or not party.is_service:
-            return name in habits.senders
+        timings, name = self._timings, party.name
+        if name in timings.callers or name in timings.senders or not party.is_service:
+            return name in timings.senders
         first_call = min(self._connected_at.values(), default=math.inf)
         since = max(first_call, self._ended_at.get(name, self._began))
         is_alive = party.is_live or (since < math.inf and party.actor.has_daemons())
@@ -97,10 +96,10 @@ class Arrivals:
             and (is_done or (is_alive and self._has_waited(party, since)))
             and not self._rejection(party)
         ):
-            habits.senders[name] = party.is_live
-        return name in habits.senders
+            timings.senders[name] = party.is_live
+        return name in timings.senders
 
-    def may_come(self, party: Party, *, is_pending: bool) -> bool:
+    def may_come(self, party: ActorCalls, *, is_pending: bool) -> bool:
         """Return whether to wait for the first call of a service, which ``is_pending`` between two lives."""
         if trio.current_time() - self._began >= self._limits.connect or self._is_rejected(party):
             return False
@@ -111,7 +110,7 @@ class Arrivals:
         is_done = party.actor.ending is not None and party.actor.ending.error is None
         return is_done and any(each.is_service and each.is_live for each in self._parties)  # a sender, maybe
 
-    def describe_wait(self, party: Party) -> str:
+    def describe_wait(self, party: ActorCalls) -> str:
         """Return a note about the wait for the first call of a service."""
         text = f"waiting for the first call of {party.name}"
         if party.name not in self._last_ends:
@@ -119,11 +118,11 @@ class Arrivals:
         ending, _ = self._last_ends[party.name]
         return ": ".join([f"{text}, which has ended with {_how(ending)}", *ending.last_lines[-1:]])
 
-    def find_rejected(self) -> Party | None:
+    def find_rejected(self) -> ActorCalls | None:
         """Return a program that can't connect, because only it or only the server uses TLS."""
         return next(filter(self._is_rejected, self._parties), None)
 
-    def check(self, prefix: str | bytes, unconnected: Party | None, *, has_failed: bool) -> None:
+    def check(self, prefix: str | bytes, unconnected: ActorCalls | None, *, has_failed: bool) -> None:
         """Raise :class:`ExploreError` if a run without faults had no call to explore, or lacked a program."""
         self._check_handshakes()
         failed = [
@@ -158,7 +157,7 @@ class Arrivals:
                 text = f"the time was up before the first call of the service {party.name}"
                 raise self._explain(party, text)
 
-    def _explain(self, party: Party, text: str) -> ProgramError:
+    def _explain(self, party: ActorCalls, text: str) -> ProgramError:
         """Return the error for a service without a call.  The address matters only if it has not failed."""
         ending, output = self._last_ends.get(party.name, (None, _output(party)))
         if ending is None:
@@ -173,10 +172,10 @@ class Arrivals:
         for party in self._parties:
             if party.has_connected and party.is_service and party.name not in self._connected_at:
                 self._connected_at[party.name] = trio.current_time()
-                self._habits.callers.add(party.name)
-                self._habits.senders.pop(party.name, None)
+                self._timings.callers.add(party.name)
+                self._timings.senders.pop(party.name, None)
 
-    def _has_waited(self, party: Party, since: float) -> bool:
+    def _has_waited(self, party: ActorCalls, since: float) -> bool:
         """Return whether a service has run without a call for too long to be still starting."""
         now, patience, naps = trio.current_time(), self._limits.head_start, self._naps[party.name]
         if now - since >= patience / 2 and len(naps) < _NAPS and (look := party.actor.look()) is not None:
@@ -185,10 +184,10 @@ class Arrivals:
         is_restless = len(naps) >= _NAPS or not party.actor.can_crash  # a thread can't be looked at
         return now - since >= patience and (is_restless or is_last_chance)
 
-    def _is_hopeless(self, party: Party) -> bool:
+    def _is_hopeless(self, party: ActorCalls) -> bool:
         """Return whether a service keeps failing, and nothing is under way that it may be waiting for."""
         now, patience = trio.current_time(), self._limits.head_start
-        if party.name in self._habits.callers or self._surroundings.has_helpers():
+        if party.name in self._timings.callers or self._surroundings.has_helpers():
             return False
         return now - self._began >= patience / 3 and all(
             self._false_starts[each.name] >= _MOST_FALSE_STARTS
@@ -201,14 +200,14 @@ class Arrivals:
 
     # -- TLS
 
-    def _rejection(self, party: Party) -> str:
+    def _rejection(self, party: ActorCalls) -> str:
         return "" if party.has_connected else describe_rejection(self._read_log(), party.name)
 
-    def _is_rejected(self, party: Party) -> bool:
+    def _is_rejected(self, party: ActorCalls) -> bool:
         now = trio.current_time()
-        if party.name in self._habits.callers or not self._rejection(party):
+        if party.name in self._timings.callers or not self._rejection(party):
             return False
-        return now - self._rejected_at.setdefault(party.name, now) >= _FALLBACK_SECONDS
+        return now - self._rejected_at.setdefault(party.name, now) >= FALLBACK_SECONDS
 
     def _check_handshakes(self) -> None:
         for party in self._parties:
@@ -235,7 +234,7 @@ def _how(ending: Ending) -> str:
     return ending.summary or "exit status 0"
 
 
-def _output(party: Party) -> list[str]:
+def _output(party: ActorCalls) -> list[str]:
     """Return what a program has printed in its last life, and the traceback of a function."""
     details = party.actor.ending.details if party.actor.ending else ()
     return output_lines(party.name, [*party.actor.output.last_lines(), *details])

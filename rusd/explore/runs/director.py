@@ -14,7 +14,7 @@ import trio
 
 from rusd.control.leaderless import requires_leader
 from rusd.control.methods import QUEUEING, RENEWAL
-from rusd.explore.history import End, Start, Strike, Wait
+from rusd.explore.history import End, FaultBegan, Start, Wait
 from rusd.explore.programs.functions import Ending
 from rusd.explore.rules.hangs import names
 from rusd.explore.rules.routines import Routine
@@ -22,18 +22,15 @@ from rusd.explore.runs import faults
 from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.leases import LeaseTimers
-from rusd.explore.runs.party import Offer, Party
+from rusd.explore.runs.party import ActorCalls, Offer
 from rusd.explore.runs.quiet import Quiet
-from rusd.explore.runs.steps import Doing, Steps
+from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.runs.supervisor import Supervisor
-from rusd.explore.runs.waiting import LINGER_SECONDS as LINGER_SECONDS  # noqa: PLC0414 - its earlier path
-from rusd.explore.runs.waiting import TIMER_SECONDS, Habits, Limits, State, Waiting
+from rusd.explore.runs.waiting import LearnedTimings, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import EVERYTHING, Step, Trace, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, stem
-
-_LISTENING_SECONDS = 0.1
-"""A process that has slept so long has finished its start."""
+from rusd.explore.waits import LINGER_SECONDS, LISTENING_SECONDS, TIMER_SECONDS
 
 
 @attrs.frozen
@@ -48,7 +45,7 @@ class Script:
     plan: Plan
     faults: Sequence[str]
     limits: Limits
-    habits: Habits
+    timings: LearnedTimings
     turns: Sequence[str] = ()
     tells: bool = False
     routines: Mapping[str, Routine] = attrs.Factory(dict)
@@ -67,7 +64,7 @@ class Observations:
     """Whether a client has timed out while the explorer was holding it or another actor back."""
     overrun: str = ""
     """Why the run was ended early, without a verdict."""
-    unconnected: Party | None = None
+    unconnected: ActorCalls | None = None
     """A service that has never made a call."""
 
 
@@ -86,7 +83,7 @@ class Director:
         parties = list(self._parties.values())
         self._supervisors = {
             each.name: Supervisor(
-                stays=each.name in script.routines or script.habits.senders.get(each.name, False)
+                stays=each.name in script.routines or script.timings.senders.get(each.name, False)
             )
             for each in parties
             if each.is_service
@@ -100,7 +97,7 @@ class Director:
             for label, seconds in routine.periodic_moves().items()
         }
         self._waiting = Waiting(
-            parties, script.limits, script.habits, timers, is_real_etcd=is_real_etcd, periodic=self._periodic
+            parties, script.limits, script.timings, timers, is_real_etcd=is_real_etcd, periodic=self._periodic
         )
         self._lease_timers = LeaseTimers(steps.history)
         self._began = trio.current_time()
@@ -109,8 +106,8 @@ class Director:
         self._expected = script.plan.expected
         self._first: tuple[Move, ...] = ()
         self._made: list[Step] = []
-        self._doing: Doing | None = None
-        self._lasting: list[Doing] = []  # the faults of this episode
+        self._doing: CurrentStep | None = None
+        self._lasting: list[CurrentStep] = []  # the faults of this episode
         self._passed_over: set[str] = set()  # asleep while others have moved
         self._rested: set[str] = set()  # the services whose idle move was made in this episode
 
@@ -152,12 +149,12 @@ class Director:
         for party in services:
             self._start(party)
         # Requests can come only when a service that waits for them has begun to listen.
-        listens = _LISTENING_SECONDS * any(party.actor.can_crash for party in services)
-        while services and has_actors and (not script.habits.connects_late or self._quiet.slept < listens):
+        listens = LISTENING_SECONDS * any(party.actor.can_crash for party in services)
+        while services and has_actors and (not script.timings.connects_late or self._quiet.slept < listens):
             await self._quiet.look()
             if any(party.has_connected for party in services) or not self._waits_for_start() or self._is_over:
                 return
-            script.habits.connects_late |= self._quiet.slept >= script.limits.head_start
+            script.timings.connects_late |= self._quiet.slept >= script.limits.head_start
 
     async def _settle(self) -> None:
         """Wait until each actor has made a call, has ended, or waits."""
@@ -236,7 +233,7 @@ class Director:
         for name, supervisor in self._supervisors.items():
             party = self._parties[name]
             # A service may wait for an actor, which a fault may have stopped.
-            is_excused = script.habits.connects_late and bool(self._steps.history.strikes)
+            is_excused = script.timings.connects_late and bool(self._steps.history.strikes)
             is_excused_now = is_excused and not script.limits.is_patient
             if self._arrivals.is_sender(party) or party.has_connected or is_excused_now:
                 continue
@@ -270,7 +267,7 @@ class Director:
             self._quiet.extend()
             return moves or None
         services = [
-            self._parties[name] for name in self._supervisors if name not in self._script.habits.senders
+            self._parties[name] for name in self._supervisors if name not in self._script.timings.senders
         ]
         idle = [party for party in services if party.is_live and party.name not in self._rested]
         if not idle or judge.has_new_roles or self._script.turns:
@@ -299,7 +296,7 @@ class Director:
         since = max(self._made_at.get(name, self._began), strikes[-1].at if strikes else self._began)
         return trio.current_time() < since + 1.5 * self._periodic[name] + LINGER_SECONDS
 
-    def _running_leases(self, party: Party) -> list[int]:
+    def _running_leases(self, party: ActorCalls) -> list[int]:
         """Return the leases of a party whose time passes now."""
         if not self._script.limits.hurries_leases:
             return self._steps.ledger.leases_of(party.name)
@@ -311,7 +308,7 @@ class Director:
         for party in self._parties.values():
             if due := self._lease_timers.due(self._steps.ledger.leases_of(party.name)):
                 party.orphans = [lease for lease in party.orphans if lease not in due]
-                doing = Doing(party.leases_end(), "", party, None, trio.current_time(), "")
+                doing = CurrentStep(party.leases_end(), "", party, None, trio.current_time(), "")
                 await self._steps.end_leases(doing, due, "lets a lease run out")
                 if self._doing is not None:
                     self._doing.writes.add(EVERYTHING)
@@ -345,7 +342,7 @@ class Director:
         self._judge.note_hang(self._script.limits.patience)
         return ()
 
-    async def _blocking_leases(self, actors: Sequence[Party]) -> list[int]:
+    async def _blocking_leases(self, actors: Sequence[ActorCalls]) -> list[int]:
         polled = [offer.held.call.access for party in actors for offer in party.offers]
         keys = [keys for access in polled for keys in (*access.reads, *access.writes)]
         found = await self._steps.ledger.read([*keys, *(keys for party in actors for keys in party.awaited)])
@@ -387,7 +384,7 @@ class Director:
 
     # -- what the actors do
 
-    def _start(self, party: Party) -> None:
+    def _start(self, party: ActorCalls) -> None:
         token, timeline = trio.lowlevel.current_trio_token(), self._steps.server.faults.timeline
 
         def notify() -> None:
@@ -396,7 +393,7 @@ class Director:
 
         party.is_live, party.was_crashed = True, False
         party.wake("")
-        party.is_blocked = party.name in self._script.habits.senders  # no call of it is to be waited for
+        party.is_blocked = party.name in self._script.timings.senders  # no call of it is to be waited for
         party.stop_observing()
         self._steps.later(Start(party.name, trio.current_time()))
         party.actor.start(party.address, notify)
@@ -437,7 +434,7 @@ class Director:
             )
         return is_busy
 
-    def _absorb_answers(self, party: Party) -> None:
+    def _absorb_answers(self, party: ActorCalls) -> None:
         doing = self._doing
         for entry in self._steps.take_answers(party, doing.entry if doing else None):
             if entry.gave_up and party.is_live and not party.was_crashed:
@@ -451,7 +448,7 @@ class Director:
             self.seen.is_disturbed |= is_timeout and offer.held.call != RENEWAL
             party.wake()
 
-    def _note_timer(self, party: Party) -> None:
+    def _note_timer(self, party: ActorCalls) -> None:
         """Note that an actor which seemed to wait for an event has gone on without one."""
         seconds = trio.current_time() - party.woken_at
         if seconds > TIMER_SECONDS:
@@ -463,7 +460,7 @@ class Director:
         ):
             self.seen.timers[party.name] = round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3)
 
-    def _note_end(self, party: Party, ending: Ending) -> None:
+    def _note_end(self, party: ActorCalls, ending: Ending) -> None:
         now, has_failed = trio.current_time(), ending.error is not None
         if has_failed:  # it may have stopped waiting without withdrawing its call
             self.seen.is_disturbed |= any(now - each.since > TIMER_SECONDS for each in party.offers)
@@ -506,7 +503,7 @@ class Director:
 
     # -- moves
 
-    def _faults_for(self, party: Party, offer: Offer | None, kind: Kind) -> tuple[str, ...]:
+    def _faults_for(self, party: ActorCalls, offer: Offer | None, kind: Kind) -> tuple[str, ...]:
         target = faults.Target(
             kind,
             offer.held.call if offer else None,
@@ -533,7 +530,9 @@ class Director:
                 (self.seen.sleepers if each.is_in_sleep() else self._passed_over).add(each.name)
         has_source = self._script.tells and len(party.offers) == 1 and move.kind is not Kind.LATE
         source = party.actor.line() if has_source else ""
-        doing = self._doing = Doing(move, fault, party, party.begin(move, fault), now, fault, source=source)
+        doing = self._doing = CurrentStep(
+            move, fault, party, party.begin(move, fault), now, fault, source=source
+        )
         doing.reads |= set(map(span, party.awaited))
         doing.longest_silence = self._script.limits.silence
         if stem(move.name) in self._periodic:
@@ -547,7 +546,7 @@ class Director:
             self._begin_episode()
         self._lasting.append(doing)
         victims = tuple(self._parties) if faults.CLASSES[fault].is_global else (party.name,)
-        self._steps.history.add(Strike(party.name, now, fault, victims, move.kind is Kind.IDLE))
+        self._steps.history.add(FaultBegan(party.name, now, fault, victims, move.kind is Kind.IDLE))
         patience = self._script.limits.fault
         if fault == "outage.silent":  # it takes half of this, and each periodic call is to wait for that long
             patience += 2 * max((each for each in self._periodic.values() if each <= patience), default=0.0)

@@ -22,15 +22,12 @@ from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import Call, Rewind, Unanswered
 from rusd.explore.rules.retries import FAST_REPEATS
-from rusd.explore.runs.party import OBSERVE, Party, needs_log
-from rusd.explore.runs.steps import Doing, Steps
+from rusd.explore.runs.party import OBSERVE, ActorCalls, needs_log
+from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
+from rusd.explore.waits import LOOK_SECONDS, OUTAGE, SILENCE, TIMER_SECONDS
 from rusd.rpc.grpc import StatusError
-
-_LOOK_SECONDS = 0.02
-_WATCHER_SECONDS = 0.25
-"""An actor that has only waited for events during so much of an outage has not noticed it."""
 
 
 @attrs.frozen
@@ -90,11 +87,11 @@ class Fault:
         """Return whether the fault can strike a move."""
         raise NotImplementedError
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         """Make the move with the fault, and note in ``doing`` which keys that touches."""
         raise NotImplementedError
 
-    def end(self, party: Party) -> None:
+    def end(self, party: ActorCalls) -> None:
         """End a fault that lasts until the services are at rest again."""
 
 
@@ -112,7 +109,7 @@ class Failing(Fault):
     def applies(self, target: Target) -> bool:
         return self.is_for is None or (target.is_first_of_kind and self.is_for(target))
 
-    def _told(self, doing: Doing) -> StatusError:
+    def _told(self, doing: CurrentStep) -> StatusError:
         assert doing.offer is not None
         return leaderless.as_told(doing.offer.held.call, self.error())
 
@@ -123,7 +120,7 @@ class Lost(Failing):
     def applies(self, target: Target) -> bool:
         return target.is_request and super().applies(target)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.party.release(steps.take_call(doing).held, self._told(doing))
 
 
@@ -133,7 +130,7 @@ class Applied(Failing):
     def applies(self, target: Target) -> bool:
         return (target.is_write or target.call == "Lease/LeaseGrant") and super().applies(target)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         await steps.carry_out(doing, self._told(doing))
 
 
@@ -156,7 +153,7 @@ class Late(Fault):
     def applies(self, target: Target) -> bool:
         return target.is_write and target.call not in QUEUEING  # the server stops waiting with its client
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         offer = steps.take_call(doing)
         offer.held.fail_now(leaderless.as_told(offer.held.call, errors.TIMEOUT()))
         doing.party.late.append(attrs.evolve(offer, name=f"{offer.name}.late"))
@@ -168,7 +165,7 @@ class Expire(Fault):
     def applies(self, target: Target) -> bool:
         return target.has_leases and target.is_live
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         await steps.end_leases(doing, steps.leases(doing.party), "is paused until its leases have expired")
 
 
@@ -178,7 +175,7 @@ class BreakWatch(Fault):
     def applies(self, target: Target) -> bool:
         return target.call == WATCH or target.kind is Kind.EVENT or (target.is_idle and target.has_watches)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         error = _stream_error(doing.party)
         if doing.offer is not None:
             steps.take_call(doing).held.release(error=error)
@@ -200,7 +197,7 @@ class Compact(Fault):
             return bool(call.request.create_request.start_revision)
         return call == "KV/Range" and bool(call.request.revision > 0)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.writes.add(EVERYTHING)
         faults, ledger = steps.server.faults, steps.ledger
         watched = faults.watches()
@@ -226,7 +223,7 @@ class Stale(Fault):
             and call.request.serializable
         )
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         assert doing.offer is not None
         revision = steps.ledger.older_revision(doing.offer.held.call.access.reads[0])
         doing.label = doing.label if revision else ""  # the keys have not changed in this run
@@ -239,7 +236,7 @@ class Crash(Fault):
     def applies(self, target: Target) -> bool:
         return target.can_crash and target.is_live and not target.is_idle and target.call != RENEWAL
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
         steps.tell(doing, f"is killed before {before}")
@@ -258,13 +255,13 @@ class Outage(Fault):
     is_global = True
     kind = outages.CUT_OFF
     what = "has no leader"
-    share = 0.25
+    share = OUTAGE
     """How long it lasts, as a share of the patience."""
 
     def applies(self, target: Target) -> bool:
         return target.is_first and target.is_live and target.call != RENEWAL
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.writes.add(EVERYTHING)
         began, first_record = trio.current_time(), len(steps.history.records)
         steps.tell(doing, f"etcd {self.what}", is_outside=True)
@@ -280,7 +277,7 @@ class Outage(Fault):
                     party.take_withdrawn()
                     self._meet(party, begun[party])
                 await trio.lowlevel.checkpoint()
-                with trio.move_on_after(_LOOK_SECONDS):
+                with trio.move_on_after(LOOK_SECONDS):
                     await steps.server.faults.timeline.changed()
                 for party in steps.parties:
                     steps.take_answers(party)
@@ -302,11 +299,11 @@ class Outage(Fault):
             for offer in party.offers:
                 offer.since = trio.current_time()
 
-    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+    async def _go_down(self, doing: CurrentStep, steps: Steps) -> None:
         for party in steps.parties:
             _note_ended_streams(party, steps)
 
-    def _meet(self, party: Party, outage: outages.Outage) -> None:
+    def _meet(self, party: ActorCalls, outage: outages.Outage) -> None:
         def error_of(held: HeldCall) -> StatusError | None:
             refusal = outage.refusal(held.entry)
             return None if refusal is None else refusal[0]
@@ -327,7 +324,7 @@ class RefusedOutage(IdleOutage):
     kind = outages.REFUSED
     what = "is down, and refuses connections"
 
-    def _meet(self, party: Party, outage: outages.Outage) -> None:
+    def _meet(self, party: ActorCalls, outage: outages.Outage) -> None:
         party.meet_outage(lambda _held: errors.STOPPED())
 
 
@@ -336,9 +333,9 @@ class SilentOutage(IdleOutage):
 
     kind = outages.SILENT
     what = "stops answering"
-    share = 0.5  # longer than the timeout of 5 s that many clients have
+    share = SILENCE
 
-    def _meet(self, party: Party, outage: outages.Outage) -> None:
+    def _meet(self, party: ActorCalls, outage: outages.Outage) -> None:
         party.hold_calls()
 
 
@@ -350,7 +347,7 @@ class LongOutage(IdleOutage):
     def applies(self, target: Target) -> bool:
         return target.is_idle and target.has_leases
 
-    async def _go_down(self, doing: Doing, steps: Steps) -> None:
+    async def _go_down(self, doing: CurrentStep, steps: Steps) -> None:
         await super()._go_down(doing, steps)
         await steps.end_leases(doing, steps.leases(doing.party), "its leases expire meanwhile")
 
@@ -365,7 +362,7 @@ class BreakRenewals(Fault):
             and (target.is_idle or (target.is_first and target.is_request))
         )
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         party = doing.party
         if steps.server.faults.break_streams(RENEWAL, errors.NO_LEADER(), client=party.name):
             steps.tell(doing, 'the stream that renews its leases ends with "no leader"')
@@ -373,7 +370,7 @@ class BreakRenewals(Fault):
             party.loses_renewal, doing.label = True, ""
         await steps.make(doing)
 
-    def end(self, party: Party) -> None:
+    def end(self, party: ActorCalls) -> None:
         party.loses_renewal = False
 
 
@@ -384,7 +381,7 @@ class Token(Fault):
         is_call = target.call is not None and target.call != RENEWAL
         return target.has_logged_in and (is_call or (target.is_idle and target.has_leases))
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         await steps.server.control.expire_logins(doing.party.name)
         steps.tell(doing, "its login expires")
         doing.party.expects_retry = doing.offer is not None
@@ -398,7 +395,7 @@ class BadMember(Fault):
         is_new = target.is_idle or (target.is_first and target.call is not None and target.call != RENEWAL)
         return target.has_endpoints and target.is_live and is_new
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
         endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(doing, f"the member at its address {endpoint + 1} has no leader from now on")
@@ -416,7 +413,7 @@ class BadMember(Fault):
         if offer in party.offers:
             await steps.make(doing)
 
-    def end(self, party: Party) -> None:
+    def end(self, party: ActorCalls) -> None:
         party.end_bad_member()
 
 
@@ -426,7 +423,7 @@ class StuckMember(BadMember):
     def applies(self, target: Target) -> bool:
         return target.call is not None and needs_log(target.call) and super().applies(target)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
         assert offer is not None
         party.stuck_endpoint = offer.held.entry.endpoint
@@ -441,7 +438,7 @@ class Bystander(Fault):
     def applies(self, target: Target) -> bool:
         return target.call is not None and (target.is_opening or target.call == WATCH)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.writes.add(EVERYTHING)
         if await steps.ledger.write_unrelated(steps.server.faults.watches()):
             steps.tell(doing, "another client writes an unrelated key", is_outside=True)
@@ -455,7 +452,7 @@ class Rewrite(Fault):
     def applies(self, target: Target) -> bool:
         return target.call == WATCH or target.reads_on or (target.is_idle and target.has_watches)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         watched = doing.party.explored_waits if doing.offer is None else doing.offer.held.call.access.reads
         is_read = doing.offer is not None and doing.offer.held.call != WATCH
         await _rewrite(doing, steps, [KeyRange(steps.last_read(doing.party))] if is_read else watched)
@@ -468,7 +465,7 @@ class Delete(Fault):
     def applies(self, target: Target) -> bool:
         return target.call == WATCH or (target.is_idle and target.has_watches)
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.writes.add(EVERYTHING)
         watched = doing.party.explored_waits if doing.offer is None else doing.offer.held.call.access.reads
         found = await steps.ledger.read(watched)
@@ -488,7 +485,7 @@ class Restore(Fault):
     def applies(self, target: Target) -> bool:
         return target.is_idle and target.is_first
 
-    async def begin(self, doing: Doing, steps: Steps, patience: float) -> None:
+    async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         doing.writes.add(EVERYTHING)
         leases = [lease for party in steps.parties for lease in steps.leases(party)]
         watched = doing.party.explored_waits
@@ -551,11 +548,11 @@ def faults_for(target: Target, allowed: Collection[str]) -> tuple[str, ...]:
     )
 
 
-def _stream_error(party: Party) -> StatusError:
+def _stream_error(party: ActorCalls) -> StatusError:
     return errors.NO_LEADER() if party.usage.requires_leader else errors.STOPPED()
 
 
-def _note_ended_streams(party: Party, steps: Steps) -> None:
+def _note_ended_streams(party: ActorCalls, steps: Steps) -> None:
     if not steps.server.faults.open_streams(OBSERVE, party.name):
         party.stop_observing()
 
@@ -568,12 +565,12 @@ def _has_shown_enough(steps: Steps, first_record: int, seconds: float) -> bool:
     return all(
         party.actor.ending is not None
         or failures[party.name] >= FAST_REPEATS
-        or (seconds > _WATCHER_SECONDS and not failures[party.name] and bool(party.awaited))
+        or (seconds > TIMER_SECONDS and not failures[party.name] and bool(party.awaited))
         for party in steps.parties
     )
 
 
-async def _rewrite(doing: Doing, steps: Steps, watched: Collection[KeyRange]) -> None:
+async def _rewrite(doing: CurrentStep, steps: Steps, watched: Collection[KeyRange]) -> None:
     """Rewrite one of the ``watched`` keys if there is any, and prefer one that is not the actor's own."""
     doing.writes.add(EVERYTHING)
     found, own = await steps.ledger.read(watched), steps.ledger.keys_of(doing.party.name)

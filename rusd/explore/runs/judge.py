@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 import attrs
 
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import Call, End, Event, History, Holding, Incident, Start, Strike
+from rusd.explore.history import Call, End, Event, FaultBegan, History, Holding, Incident, Start
 from rusd.explore.rules.endings import judge_end
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.hangs import judge_hang
@@ -25,12 +25,7 @@ from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_bac
 from rusd.explore.rules.routines import Routine, done_by, have_own_routines, name_of, routines_of
 from rusd.explore.schedules.keys import pattern
 from rusd.explore.schedules.masks import MOST_USES, Use
-
-_SECONDS_PER_RECORD = 1e-4
-"""The rules read the whole history, so a long one is reviewed less often."""
-
-_START_SECONDS = 1.0
-"""By so much a start may take longer than in the control run, besides a share of that time."""
+from rusd.explore.waits import REVIEW_SECONDS, START_SECONDS
 
 
 @attrs.frozen
@@ -126,7 +121,7 @@ class Judge:
             return False
         if now < self._next_review and (self.waits_for is not None or not is_at_rest):
             return self.waits_for is not None
-        self._next_review = now + self._read * _SECONDS_PER_RECORD
+        self._next_review = now + self._read * REVIEW_SECONDS
         suspicions = [*endless_retries(history, now), *keeps_exiting(history, now)] if self._has_loops else []
         if is_at_rest and history.services:
             routines = self._reference.routines
@@ -144,7 +139,7 @@ class Judge:
             coming = [
                 each
                 for each in routine.activities
-                if (needs_rare or each.is_frequent) and now < start + 1.5 * each.begin + _START_SECONDS
+                if (needs_rare or each.is_frequent) and now < start + 1.5 * each.begin + START_SECONDS
             ]
             calls = [call for call in history.of(Call) if call.actor == name] if coming else []
             done = {name_of(*each) for call in calls for each in done_by(call)}
@@ -188,7 +183,7 @@ class Judge:
         ):
             self._note(warning)
         hits = [each.fault for each in records if isinstance(each, Call | Event | Incident) and each.fault]
-        over = max((each.at for each in records if isinstance(each, Strike | Incident)), default=None)
+        over = max((each.at for each in records if isinstance(each, FaultBegan | Incident)), default=None)
         back = max((each.at for each in records if isinstance(each, Holding)), default=None)
         self.episodes.append(
             Episode(

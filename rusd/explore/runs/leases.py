@@ -9,10 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from rusd.control.methods import RENEWAL
-from rusd.explore.history import Call, History, Strike
-
-_LONGEST_TICK_SECONDS = 0.5
-"""A longer time between two ticks has passed in a fault, or while the explorer itself had no processor."""
+from rusd.explore.history import Call, FaultBegan, History
+from rusd.explore.waits import LONGEST_TICK_SECONDS
 
 
 class LeaseTimers:
@@ -28,7 +26,7 @@ class LeaseTimers:
     def tick(self, now: float, running: Iterable[int]) -> None:
         """Let the time since the last tick pass for the ``running`` leases."""
         self._catch_up()
-        seconds = min(now - (self._ticked_at or now), _LONGEST_TICK_SECONDS)
+        seconds = min(now - (self._ticked_at or now), LONGEST_TICK_SECONDS)
         self._ticked_at = now
         for lease in running:
             if lease in self._left:
@@ -44,6 +42,6 @@ class LeaseTimers:
             if isinstance(record, Call) and record.entry.applied:
                 if record.call in ("Lease/LeaseGrant", RENEWAL) and (answer := record.entry.response).TTL > 0:
                     self._left[answer.ID] = self._ttls[answer.ID] = answer.TTL
-            elif isinstance(record, Strike) and record.kind.name == "outage":
+            elif isinstance(record, FaultBegan) and record.kind.name == "outage":
                 self._left |= self._ttls  # a new leader gives each lease its full time
         self._read = len(self._history.records)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from enum import Enum, auto
 
 import attrs
 
@@ -14,21 +15,30 @@ from rusd.explore.rules.harm import Data
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
-from rusd.explore.runs.waiting import LINGER_SECONDS, Limits
+from rusd.explore.runs.waiting import Limits
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.keys import Masks
+from rusd.explore.waits import CONFIRMATION as CONFIRMATION  # noqa: PLC0414 - its earlier path
+from rusd.explore.waits import (
+    GIVING_UP,
+    GRACE_SECONDS,
+    LEAST_CONNECT_SECONDS,
+    LEAST_STALL_SECONDS,
+    LINGER_SECONDS,
+)
+from rusd.explore.waits import OBSERVATION as OBSERVATION  # noqa: PLC0414 - its earlier path
 
 TIME_IS_UP = "the time was up"
 
-CONFIRMATION = 3.75
-"""A service gets so many times the patience to recover.  That is 45 s, because 30 s are usual."""
 
-OBSERVATION = 5.5
-"""The long control run lasts so many times the patience.  That is 66 s, to show what comes once a minute."""
+class Cutoff(Enum):
+    """Why a run was left without a verdict, if that is not due to the program."""
 
-_GRACE_SECONDS = 3.0
-_LEAST_STALL_SECONDS = 30.0
-_LEAST_CONNECT_SECONDS = 60.0
+    TIME_UP = auto()
+    TIME_UP_IN_SUSPICION = auto()
+    """The time was up while the run was waiting for a service to recover."""
+    UNSETTLED = auto()
+    """No control run has confirmed or refuted its failure."""
 
 
 @attrs.frozen
@@ -64,13 +74,15 @@ class Mode:
         idles = self.waits_for_services and not (retries_check and self.confirms)
         # The first run shows the routines, of which a service may set up a part a moment later.
         quiet = min(patience, LINGER_SECONDS) if self.reference is None and not has_check else 0.0
+        is_before_control = self.reference is None and not (has_check or has_actors or self.confirms)
         return Limits(
             patience=patience if self.waits_for_actors else min(patience, LINGER_SECONDS),
             idle=patience if idles else 0.0,
-            stall=max(5 * patience, _LEAST_STALL_SECONDS),
+            stall=max(GIVING_UP * patience, LEAST_STALL_SECONDS),
             is_patient=self.waits_for_actors,
+            routine_steps=3 if is_before_control else 8,
             quiet=quiet,
-            connect=max(5 * patience, _LEAST_CONNECT_SECONDS),
+            connect=max(GIVING_UP * patience, LEAST_CONNECT_SECONDS),
             head_start=patience,
             fault=patience,
             chatter=math.inf if has_check and not self.observes else patience,
@@ -89,7 +101,7 @@ class Mode:
             usual, fast, warning = patience * CONFIRMATION, patience, patience
         else:
             slowest = max((seconds for rule, seconds in self.grace.items() if rule != "check"), default=0.0)
-            usual = warning = max(min(patience, _GRACE_SECONDS), slowest)
+            usual = warning = max(min(patience, GRACE_SECONDS), slowest)
             fast = self.grace.get("endless-retry", 0.0)
         # A check that fails shows the harm of a missed event without a long wait.
         return Waits(
@@ -146,6 +158,13 @@ class Outcome:
     """The tests that have failed in each actor that is a test suite."""
     seconds: float = 0.0
     cpu_seconds: float = 0.0
+    cutoff: Cutoff | None = None
+    """The reason that ``overrun`` gives in words."""
+
+    @property
+    def is_out_of_time(self) -> bool:
+        """Whether the time of the search was up during the run."""
+        return self.cutoff in (Cutoff.TIME_UP, Cutoff.TIME_UP_IN_SUSPICION)
 
     @property
     def has_services(self) -> bool:

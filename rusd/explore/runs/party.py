@@ -22,6 +22,7 @@ from rusd.explore.programs.actors import Actor, Address
 from rusd.explore.runs.naming import MoveNames, Repetitions
 from rusd.explore.schedules import keys
 from rusd.explore.schedules.schedule import Kind, Move
+from rusd.explore.waits import HELD_RENEWAL_SECONDS
 from rusd.rpc.grpc import StatusError
 
 OBSERVE = "Election/Observe"
@@ -30,9 +31,6 @@ _EXPLORED_SERVICES = ("KV/", "Lease/", "Lock/", "Election/")
 
 _EXPLORED_RENEWALS = 3
 """Later renewals come by the clock, so their number differs from run to run."""
-
-_RENEWAL_SECONDS = 0.5
-"""A renewal waits no longer for other actors, because its client would take the lease for lost."""
 
 
 @attrs.define(eq=False)
@@ -56,7 +54,7 @@ class Offer:
         return str(call), call.access.reads, call.access.writes
 
 
-class Aside(NamedTuple):
+class UnheldCall(NamedTuple):
     """A call that went on without a move.  ``met`` is the lasting fault that has failed it.
 
     With ``is_explored``, it would have been a move outside an outage.
@@ -93,7 +91,7 @@ def needs_log(call: SeenCall) -> bool:
     return call.startswith(("KV/", "Lock/", "Lease/LeaseGrant", "Lease/LeaseRevoke")) and not is_local(call)
 
 
-class Party:
+class ActorCalls:
     """Holds the calls and events of ``actor``.  All methods must be called in the server's event loop."""
 
     def __init__(
@@ -133,7 +131,7 @@ class Party:
         """The address at which all calls time out that need the member's log."""
         self.loses_renewal = False
         """Whether its next renewal fails."""
-        self.background: dict[Entry, Aside] = {}
+        self.background: dict[Entry, UnheldCall] = {}
         """Those of :attr:`unanswered` that were no move."""
         prefix = options.prefix.encode() if isinstance(options.prefix, str) else options.prefix
         self.events = faults.hold_events(prefix=prefix, client=self.name)
@@ -218,7 +216,7 @@ class Party:
                 new.append(Offer(held, trio.current_time()))
             else:
                 passed.append(held.call)
-                self.background[held.entry] = Aside()
+                self.background[held.entry] = UnheldCall()
                 self.release(held)
         self.offers += new
         self.has_called |= any(offer.held.call != LOGIN for offer in new)
@@ -235,7 +233,7 @@ class Party:
             if (error := error_of(held)) is not None:
                 self.refuse(held, error, "outage")
             else:
-                self.background[held.entry] = Aside(is_explored=self._is_explored(held.call))
+                self.background[held.entry] = UnheldCall(is_explored=self._is_explored(held.call))
                 self.release(held)
 
     def end_bad_member(self) -> None:
@@ -253,7 +251,7 @@ class Party:
     def refuse(self, held: HeldCall, error: StatusError, fault: str) -> None:
         """Fail a call because of a lasting ``fault``."""
         self.release(held, error)
-        self.background[held.entry] = Aside(fault)
+        self.background[held.entry] = UnheldCall(fault)
 
     def stop_observing(self) -> None:
         """Note that the streams of elections have ended."""
@@ -282,16 +280,16 @@ class Party:
             if offer.held.call == RENEWAL and not offer.name:
                 count = self._names.next_number(label := keys.label(offer.held.call))
                 is_alone = self.is_live and len(self.offers) == 1 and not self.awaited
-                is_alone &= trio.current_time() - offer.since < _RENEWAL_SECONDS
+                is_alone &= trio.current_time() - offer.since < HELD_RENEWAL_SECONDS
                 is_wanted = wanted is None or self._names.next(label) in wanted
                 if not (is_alone and is_wanted and count <= _EXPLORED_RENEWALS and "expire" in self._allowed):
                     self.offers.remove(offer)
-                    self.background[offer.held.entry] = Aside()
+                    self.background[offer.held.entry] = UnheldCall()
                     self.release(offer.held)
 
     # -- moves
 
-    def moves(self, faults_for: Callable[[Party, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
+    def moves(self, faults_for: Callable[[ActorCalls, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
         """Return what can happen next to the actor's calls and events."""
         for offer in sorted(self.offers, key=lambda offer: repr(offer.signature)):
             if not offer.name:
@@ -390,3 +388,9 @@ class Party:
             self._names.count(group)
         kind = self.repetitions.count(offer.signature)
         offer.text, offer.kind = keys.describe(call), Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind
+
+
+Party = ActorCalls  # its name in earlier releases
+
+
+Aside = UnheldCall  # its name in earlier releases

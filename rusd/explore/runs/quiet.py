@@ -10,12 +10,7 @@ import trio.testing
 from rusd.control.timeline import Timeline
 from rusd.environment.system import sleep
 from rusd.explore.programs.actors import Actor
-
-_SHORTEST_PAUSE_SECONDS = 0.001
-_LONGEST_PAUSE_SECONDS = 0.02
-_INEXACT_PAUSE_SECONDS = 0.02
-_LAZY_PAUSE_SECONDS = 0.1
-"""Each look reads two files for each thread, so a long wait has fewer looks.  A call ends a pause at once."""
+from rusd.explore.waits import LAZY_LOOK_SECONDS, LOOK_SECONDS, QUICK_LOOK_SECONDS
 
 _AWAKE_WEIGHT = 2
 """A program that is awake for a third of the time is taken to be working, not waiting."""
@@ -77,10 +72,10 @@ class Quiet:
 
     async def look(self) -> None:
         """Look once more, after a pause unless the last look has only to be confirmed."""
-        longest = min(max(self.elapsed / 25, _LONGEST_PAUSE_SECONDS), _LAZY_PAUSE_SECONDS)
+        longest = min(max(self.elapsed / 25, LOOK_SECONDS), LAZY_LOOK_SECONDS)
         if not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
-            pause = min(max(self.elapsed / 8, _SHORTEST_PAUSE_SECONDS), longest)
-            with trio.move_on_after(pause if sleep.HAS_EXACT_EVIDENCE else _INEXACT_PAUSE_SECONDS):
+            pause = min(max(self.elapsed / 8, QUICK_LOOK_SECONDS), longest)
+            with trio.move_on_after(pause if sleep.HAS_EXACT_EVIDENCE else LOOK_SECONDS):
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()  # the server has read all bytes, and has answered
         self.is_served = not self._absorb()
@@ -96,7 +91,7 @@ class Quiet:
             self.silence += seconds
             self.stall += seconds
             self.slept += seconds
-        if self._sleeps is None and self.stall > _LONGEST_PAUSE_SECONDS:
+        if self._sleeps is None and self.stall > LOOK_SECONDS:
             self._sleeps = [actor.timed_sleep() for actor in self._actors]
 
     def _look_at_all(self) -> Hashable | None:

@@ -14,7 +14,7 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.control.timeline import Entry
 from rusd.explore.history import Call, Change, Event, History, Holding, Incident, Output, Record
 from rusd.explore.runs.ledger import ALL_KEYS, Ledger, Snapshot
-from rusd.explore.runs.party import Offer, Party
+from rusd.explore.runs.party import ActorCalls, Offer
 from rusd.explore.schedules.equivalence import Span, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move
@@ -25,7 +25,7 @@ _RECENT = 50
 
 
 @attrs.define
-class Doing:
+class CurrentStep:
     """The step that is under way.  ``scope`` are the keys that its call can change.
 
     ``label`` is the fault, until a record of the history shows it.
@@ -33,7 +33,7 @@ class Doing:
 
     move: Move
     fault: str
-    party: Party
+    party: ActorCalls
     offer: Offer | None
     at: float
     label: str
@@ -62,7 +62,7 @@ class Steps:
 
     def __init__(
         self,
-        parties: Sequence[Party],
+        parties: Sequence[ActorCalls],
         server: Server,
         ledger: Ledger,
         history: History,
@@ -74,24 +74,24 @@ class Steps:
         self.ledger = ledger
         self.history = history
         self._keeps_output = keeps_output
-        self._later: list[Record | Party] = []  # a party stands for its output
+        self._later: list[Record | ActorCalls] = []  # a party stands for its output
         self._seen = server.faults.timeline.last_number
         self._holdings: dict[str, tuple[object, object]] = {}
 
     # -- moves
 
-    def leases(self, party: Party) -> list[int]:
+    def leases(self, party: ActorCalls) -> list[int]:
         """Return the leases of the present life of an actor."""
         return [lease for lease in self.ledger.leases_of(party.name) if lease not in party.orphans]
 
-    def last_read(self, party: Party) -> bytes:
+    def last_read(self, party: ActorCalls) -> bytes:
         """Return the first key that an actor has got with its last call, if that was a read."""
         calls = (each for each in reversed(self.history.records[-_RECENT:]) if isinstance(each, Call))
         last = next((each for each in calls if each.actor == party.name and not each.is_background), None)
         found = last.entry.response.kvs if last and last.call == "KV/Range" and last.is_answered else ()
         return bytes(found[0].key) if found else b""
 
-    async def make(self, doing: Doing) -> None:
+    async def make(self, doing: CurrentStep) -> None:
         """Make a move as it is without a fault."""
         party = doing.party
         if doing.offer is not None:
@@ -106,7 +106,7 @@ class Steps:
             )
             await self.end_leases(doing, leases, f"{text} expire")
 
-    def take_call(self, doing: Doing) -> Offer:
+    def take_call(self, doing: CurrentStep) -> Offer:
         """Return the call of a step, which is no offer any more."""
         party, offer = doing.party, doing.offer
         assert offer is not None
@@ -114,7 +114,9 @@ class Steps:
         doing.entry = offer.held.entry
         return offer
 
-    async def carry_out(self, doing: Doing, error: StatusError | None = None, revision: int = 0) -> None:
+    async def carry_out(
+        self, doing: CurrentStep, error: StatusError | None = None, revision: int = 0
+    ) -> None:
         """Let the call of a step go on.  It may fail afterwards with ``error``, or read at ``revision``."""
         held = self.take_call(doing).held
         reads, writes = self.ledger.footprint(held.call)
@@ -124,7 +126,7 @@ class Steps:
         doing.before = await self.ledger.read(doing.scope)
         doing.party.release(held, error, applied=error is not None, revision=revision)
 
-    async def end_leases(self, doing: Doing, leases: Sequence[int], text: str) -> None:
+    async def end_leases(self, doing: CurrentStep, leases: Sequence[int], text: str) -> None:
         """Let leases expire."""
         ledger = self.ledger
         doing.writes |= ledger.lease_footprint(leases)
@@ -135,7 +137,7 @@ class Steps:
 
     def tell(
         self,
-        doing: Doing,
+        doing: CurrentStep,
         text: str,
         changes: Sequence[Change] = (),
         leases: Sequence[int] = (),
@@ -148,7 +150,7 @@ class Steps:
         doing.label = ""
         self._note_changes(doing, changes)
 
-    async def finish(self, doing: Doing) -> None:
+    async def finish(self, doing: CurrentStep) -> None:
         """Find out what the call of a step has changed, and record it."""
         party, entry = doing.party, doing.entry
         if entry is not None:
@@ -165,7 +167,7 @@ class Steps:
             party.orphans = self.ledger.leases_of(party.name)
         self.flush(doing)
 
-    def _note_changes(self, doing: Doing, changes: Sequence[Change]) -> None:
+    def _note_changes(self, doing: CurrentStep, changes: Sequence[Change]) -> None:
         changed = [KeyRange(change.key) for change in changes]
         doing.writes |= set(map(span, changed))
         for party in self.parties if changed else ():
@@ -178,7 +180,7 @@ class Steps:
 
     # -- what happens beside the moves
 
-    def take_answers(self, party: Party, current: Entry | None = None) -> list[Entry]:
+    def take_answers(self, party: ActorCalls, current: Entry | None = None) -> list[Entry]:
         """Record the calls that are done and were no move.  Return those that had waited in a queue."""
         queued = []
         for entry in party.take_answered():
@@ -198,11 +200,11 @@ class Steps:
             )
         return queued
 
-    def later(self, record: Record | Party) -> None:
+    def later(self, record: Record | ActorCalls) -> None:
         """Record something, or the output of a party, after the step that is under way."""
         self._later.append(record)
 
-    def flush(self, doing: Doing | None = None) -> None:
+    def flush(self, doing: CurrentStep | None = None) -> None:
         """Record the events that watchers have got, what has waited for the step, and what services hold."""
         timeline, now = self.server.faults.timeline, trio.current_time()
         names = [party.name for party in self.parties]
@@ -228,3 +230,6 @@ class Steps:
                 if held != self._holdings.get(party.name):
                     self._holdings[party.name] = held
                     self.history.add(Holding(party.name, trio.current_time(), *held))
+
+
+Doing = CurrentStep  # its name in earlier releases

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-_FIRST_PAUSE_SECONDS = 0.1
-_LONGEST_PAUSE_SECONDS = 1.0
+from rusd.explore.waits import FIRST_RESTART_SECONDS, LONGEST_RESTART_SECONDS
 
 
 class Supervisor:
@@ -30,7 +29,7 @@ class Supervisor:
             return False
         self._ends = self._ends + 1 if faults == self._faults else 1
         self._faults = faults
-        pause = min(_FIRST_PAUSE_SECONDS * 2 ** min(self._ends - 2, 10), _LONGEST_PAUSE_SECONDS)
+        pause = min(FIRST_RESTART_SECONDS * 2 ** min(self._ends - 2, 10), LONGEST_RESTART_SECONDS)
         self._start_at = now + (pause if self._ends > 1 else 0.0)
         return True
 

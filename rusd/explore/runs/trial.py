@@ -30,14 +30,15 @@ from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.director import Director, Script
 from rusd.explore.runs.judge import Judge, Reference
 from rusd.explore.runs.ledger import Ledger
-from rusd.explore.runs.outcome import OBSERVATION, TIME_IS_UP
+from rusd.explore.runs.outcome import TIME_IS_UP, Cutoff
 from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
-from rusd.explore.runs.party import Party
+from rusd.explore.runs.party import ActorCalls
 from rusd.explore.runs.steps import Server, Steps
-from rusd.explore.runs.waiting import Habits
+from rusd.explore.runs.waiting import LearnedTimings
 from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_LOOK_SECONDS, OBSERVATION, THREAD_END_SECONDS
 from rusd.testing.event_loop import EventLoop
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
@@ -46,13 +47,10 @@ T = TypeVar("T")
 
 Program = Callable[[Any], Any] | str | Sequence[Any]
 
-_RENEWAL_SECONDS = 0.3
 _WRITES_AFTER_BACKUP = 10
 """Other clients write so often after the backup, so that a restore sets the revision back in any case."""
 _CHECKED_RULES = ("no-recovery", "missed-events")
 """After these failures the check still runs, because it tells the harm in the user's own terms."""
-_RELEASE_SECONDS = 0.2
-"""How long a thread may take to end after its server has ended."""
 
 
 @attrs.frozen
@@ -131,7 +129,7 @@ class Trial:
         self,
         plan: Plan,
         mode: Mode,
-        habits: Habits,
+        timings: LearnedTimings,
         *,
         needs_rusd: bool = False,
         note: Callable[[str], None] = lambda text: None,
@@ -150,7 +148,7 @@ class Trial:
         self._note = note
         self._plan = plan
         self._mode = mode
-        self._habits = habits
+        self._timings = timings
         self._needs_rusd = needs_rusd
         self._earlier: Stage | None = None
         self._threads: set[threading.Thread] | None = None  # before the actors
@@ -212,7 +210,7 @@ class Trial:
     def join(self) -> None:
         """Wait for the threads of the actors, which the end of their server has released."""
         for actor in self._actors:
-            actor.wait(_RELEASE_SECONDS)
+            actor.wait(THREAD_END_SECONDS)
         if self._threads is not None:
             end_spinning_threads(self._threads)
 
@@ -283,7 +281,7 @@ class Trial:
         """Make the run, in the server's event loop."""
         mode = self._mode
         parties = [
-            Party(actor, address, stage.faults, options, is_service=index >= len(cast.actors))
+            ActorCalls(actor, address, stage.faults, options, is_service=index >= len(cast.actors))
             for index, (actor, address) in enumerate(zip(self._actors, addresses, strict=True))
         ]
         history = History([party.name for party in parties if party.is_service])
@@ -305,13 +303,13 @@ class Trial:
             self._plan,
             options.faults,
             limits,
-            self._habits,
+            self._timings,
             mode.turns,
             mode.tells,
             reference.routines,
             self._note,
         )
-        arrivals = Arrivals(parties, limits, self._habits, self.surroundings, stage.read_log)
+        arrivals = Arrivals(parties, limits, self._timings, self.surroundings, stage.read_log)
         steps = Steps(parties, server, ledger, history, keeps_output=mode.tells)
         director = Director(steps, judge, script, arrivals)
         with scope, trio.CancelScope() as budget:
@@ -325,11 +323,12 @@ class Trial:
                 nursery.cancel_scope.cancel()
         for party in parties:
             party.let_go()
-        seen = director.seen
+        seen, cutoff = director.seen, None
         if budget.cancelled_caught:
             if mode.reference is None:
                 arrivals.check_time_up()
             awaited = judge.waits_for and judge.waits_for.failure
+            cutoff = Cutoff.TIME_UP_IN_SUSPICION if awaited else Cutoff.TIME_UP
             seen.overrun = TIME_IS_UP + (
                 f" before it was clear whether {awaited.headline}; give it more time" if awaited else ""
             )
@@ -349,6 +348,7 @@ class Trial:
             has_departed=director.has_departed,
             is_disturbed=seen.is_disturbed,
             overrun=seen.overrun,
+            cutoff=cutoff,
             services=history.services,
             has_check=cast.has_check,
             on_etcd=stage.freeze is None,
@@ -389,7 +389,7 @@ def _is_command(program: object) -> bool:
     return isinstance(program, str)
 
 
-def _run_of(parties: Sequence[Party], faults: list[str]) -> Run:
+def _run_of(parties: Sequence[ActorCalls], faults: list[str]) -> Run:
     endings = {
         party.name: party.actor.ending for party in parties if not party.is_live and party.actor.ending
     }
@@ -424,13 +424,13 @@ async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[
 async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge) -> None:
     await trio.sleep(max(0.0, mode.deadline - time.monotonic()))
     while mode.settles and (judge.failure or (judge.waits_for and judge.waits_for.failure)):  # noqa: ASYNC110
-        await trio.sleep(_RENEWAL_SECONDS)
+        await trio.sleep(LAZY_LOOK_SECONDS)
     budget.cancel()
 
 
 async def _keep_alive(ledger: Ledger) -> None:
     while True:
-        await trio.sleep(_RENEWAL_SECONDS)
+        await trio.sleep(KEEP_ALIVE_SECONDS)
         await ledger.renew_leases()
 
 

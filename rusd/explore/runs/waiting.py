@@ -15,18 +15,14 @@ from typing import Protocol
 import attrs
 
 from rusd.explore.schedules.schedule import Kind, Move, stem
-
-LINGER_SECONDS = 1.0
-"""How long the others wait for an actor that sleeps, if it doesn't wait for anything in etcd."""
-
-TIMER_SECONDS = 0.25
-"""A watcher that goes on without an event has a short timer, or after this time it has timed out."""
-
-BUSY_SECONDS = 4.0
-"""How long they wait for one that is awake, starts, or calls ``sleep``.  Many clients give up after 5 s."""
-
-ETCD_LAG_SECONDS = 0.15
-"""A real etcd looks for watchers that are behind every 100 ms."""
+from rusd.explore.waits import (
+    BUSY_SECONDS,
+    ETCD_LAG_SECONDS,
+    LEAST_CONNECT_SECONDS,
+    LINGER_SECONDS,
+    PATIENCE_SECONDS,
+    TIMER_SECONDS,
+)
 
 _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 """If a thread has stayed awake so many times in a row, the wait for it is cut to this share."""
@@ -83,7 +79,7 @@ class Evidence(Protocol):
 
 
 class Subject(Protocol):
-    """What is known about an actor.  :class:`~rusd.explore.runs.party.Party` explains it."""
+    """What is known about an actor.  :class:`~rusd.explore.runs.party.ActorCalls` explains it."""
 
     name: str
     is_service: bool
@@ -114,7 +110,7 @@ class Subject(Protocol):
 
 
 @attrs.define
-class Habits:
+class LearnedTimings:
     """What the runs so far have shown about the program.  It only saves time."""
 
     waits_elsewhere: set[tuple[str, str]] = attrs.Factory(set)
@@ -148,11 +144,11 @@ class Limits:
     """Whether the run may stop waiting for such calls as soon as its plan has no use for them."""
     quiet: float = 0.0
     """Services that make no calls must sleep so long before they are idle, whatever they wait for."""
-    connect: float = 60.0
+    connect: float = LEAST_CONNECT_SECONDS
     """A service must make its first call within so long, over all its starts."""
-    head_start: float = 12.0
+    head_start: float = PATIENCE_SECONDS
     """The actors start without a first call of a service if the services have slept so long."""
-    fault: float = 12.0
+    fault: float = PATIENCE_SECONDS
     """The full patience, of which a lasting fault takes a share."""
     chatter: float = float("inf")
     """Services that keep making new calls are idle after so long without an actor or a fault."""
@@ -174,7 +170,7 @@ class Waiting:
         self,
         parties: Sequence[Subject],
         limits: Limits,
-        habits: Habits,
+        timings: LearnedTimings,
         timers: Mapping[str, float],
         *,
         is_real_etcd: bool = False,
@@ -191,7 +187,7 @@ class Waiting:
         self._periodic = periodic
         self._repeating: set[str] = set()  # the services whose last move was periodic
         self._limits = limits
-        self._habits = habits
+        self._timings = timings
         self._timers = timers
         self._is_real_etcd = is_real_etcd
         self._all_called_at = 0.0
@@ -262,7 +258,7 @@ class Waiting:
 
         ``release_renewals`` lets renewals of leases through, and returns whether an actor has waited for one.
         """
-        habits, elapsed = self._habits, evidence.elapsed
+        timings, elapsed = self._timings, evidence.elapsed
         if elapsed > TIMER_SECONDS:
             release_renewals()
         if any(party.was_crashed for party in self._live) and elapsed < self._limits.stall:
@@ -272,7 +268,7 @@ class Waiting:
             return True
         running = [each for each in self._live if not each.is_blocked and not each.offers]
         longest = BUSY_SECONDS if running else TIMER_SECONDS
-        if habits.busy_streak >= _BUSY_FROM:
+        if timings.busy_streak >= _BUSY_FROM:
             longest *= _BUSY_SHARE
         lag = ETCD_LAG_SECONDS if self._is_real_etcd and any(each.awaited for each in self._live) else 0.0
         linger = max([lag, *map(self._linger, running)])
@@ -282,9 +278,9 @@ class Waiting:
             return False
         if release_renewals() or (not is_overdue and evidence.silence < linger):
             return False
-        habits.busy_streak = 0 if evidence.is_still else habits.busy_streak + 1
+        timings.busy_streak = 0 if evidence.is_still else timings.busy_streak + 1
         if evidence.silence >= LINGER_SECONDS:
-            habits.waits_elsewhere |= {(party.name, party.last_move) for party in running}
+            timings.waits_elsewhere |= {(party.name, party.last_move) for party in running}
         return True
 
     def decide(self, evidence: Evidence, moves: Sequence[Move], now: float, *, is_missing: bool) -> State:
@@ -317,7 +313,7 @@ class Waiting:
 
     def _linger(self, party: Subject) -> float:
         """Return how long an actor must have slept to count as waiting for another one."""
-        is_known = (party.name, party.last_move) in self._habits.waits_elsewhere
+        is_known = (party.name, party.last_move) in self._timings.waits_elsewhere
         has_repeated = party.has_repeated or party.name in self._repeating
         if self.hurries and (has_repeated or self._delays_recovery(party)):
             return 0.0  # its next heartbeat would come first, so that the others would never get a turn
@@ -365,3 +361,6 @@ class Waiting:
 
     def _all_poll(self) -> bool:
         return bool(self.actors) and all(party.offers for party in self.actors)
+
+
+Habits = LearnedTimings  # its name in earlier releases
