@@ -9,7 +9,10 @@ from dataclasses import dataclass
 
 from .pairs import Pair
 
-ANNOUNCEMENT = re.compile(r"^found after ([\d.]+) s: (Warning, )?([\w-]+: .*)", re.MULTILINE)
+ANNOUNCEMENT = re.compile(
+    r"^found after ([\d.]+) s: (Warning, )?([\w-]+: .*?)(?: \(suspected after (\d+) s\))?$", re.MULTILINE
+)
+WITHDRAWAL = re.compile(r"^withdrawn after ", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -19,16 +22,23 @@ class Search:
     failures: Mapping[str, float]
     warnings: Mapping[str, float]
     has_verdict: bool
+    # When each failure was first on the screen, as a suspicion or else as a finding.
+    first_shown: Mapping[str, float]
+    withdrawn: int
 
     @classmethod
     def read(cls, status: int, output: str) -> Search:
         """Make sense of the exit status and the output of `rusd explore`."""
         failures: dict[str, float] = {}
         warnings: dict[str, float] = {}
-        for seconds, warning, finding in ANNOUNCEMENT.findall(output):
+        first_shown: dict[str, float] = {}
+        for seconds, warning, finding, suspected in ANNOUNCEMENT.findall(output):
+            if not warning:
+                first_shown.setdefault(finding, float(suspected or seconds))
             (warnings if warning else failures).setdefault(finding, float(seconds))
         # Python also exits with 1 when it crashes, so the status must agree with the announcements.
-        return cls(failures, warnings, has_verdict=status == (1 if failures else 0))
+        has_verdict = status == (1 if failures else 0)
+        return cls(failures, warnings, has_verdict, first_shown, len(WITHDRAWAL.findall(output)))
 
     def __str__(self) -> str:
         words = [f"{_rule(finding)} ({seconds:.0f} s)" for finding, seconds in self.failures.items()]
@@ -48,10 +58,18 @@ class Score:
     @property
     def seconds(self) -> float | None:
         """When a rule first told the bad version from the fixed one, or None if no rule did."""
+        return self._earliest(self.bad.failures)
+
+    @property
+    def suspected_seconds(self) -> float | None:
+        """When such a finding was first on the screen, as a suspicion that was later confirmed."""
+        return self._earliest(self.bad.first_shown)
+
+    def _earliest(self, times: Mapping[str, float]) -> float | None:
         if not (self.bad.has_verdict and self.fixed.has_verdict):
             return None
         findings = [each for each in self._unexplained(self.bad) if _rule(each) not in self.false_failures]
-        return min((self.bad.failures[each] for each in findings), default=None)
+        return min((times[each] for each in findings), default=None)
 
     @property
     def only_warned(self) -> bool:
@@ -70,11 +88,11 @@ class Score:
 
     def __str__(self) -> str:
         if self.seconds is not None:
-            verdict = f"found after {self.seconds:.0f} s"
+            verdict = f"suspected {self.suspected_seconds:3.0f} s, found {self.seconds:3.0f} s"
         else:
             verdict = "only a warning" if self.only_warned else "not found"
         return (
-            f"{self.pair.name:22} {verdict:18} {self.pair.bad}: {self.bad}; {self.pair.fixed}: {self.fixed}"
+            f"{self.pair.name:22} {verdict:29} {self.pair.bad}: {self.bad}; {self.pair.fixed}: {self.fixed}"
         )
 
 
@@ -92,4 +110,8 @@ def totals(scores: Sequence[Score]) -> str:
         "False failures": [f"{s.pair.name} ({rule})" for s in scores for rule in s.false_failures],
     }
     lines = [f"{title}: {', '.join(names) or 'none'}." for title, names in lists.items()]
+    if suspected := [score.suspected_seconds for score in scores if score.suspected_seconds is not None]:
+        median += f". They were first suspected after a median of {statistics.median(suspected):.0f} s"
+    bad, fixed = sum(s.bad.withdrawn for s in scores), sum(s.fixed.withdrawn for s in scores)
+    lines.append(f"Withdrawn suspicions: {bad} in the versions with the bug, {fixed} in the fixed ones.")
     return "\n".join([f"Found {len(times)} of {len(scores)}{median}.", *lines])

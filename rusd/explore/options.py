@@ -11,11 +11,10 @@ from rusd.base.guessing import did_you_mean
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.rules.failure import RULES
+from rusd.explore.waits import PATIENCE_SECONDS
 
 RUNS = 300
 DEPTH = 2
-PATIENCE_SECONDS = 12.0
-"""Longer than the timeout of 10 s that many clients have by default."""
 
 
 class ExploreError(Exception):

@@ -18,7 +18,7 @@ LATE_READ_SECONDS = 5.0
 # -- Limits.  If one of these is too short, a run has no verdict.
 
 GIVING_UP = 5.0
-"""A program gets so long for its first call, and so long without progress."""
+"""A program gets so long for its first call, and so long without progress.  So do the setup and the check."""
 LEAST_CONNECT_SECONDS = 60.0
 """The least time for the first call, however short the patience is."""
 LEAST_STALL_SECONDS = 30.0
@@ -30,6 +30,8 @@ LONGEST_NOTICE_SECONDS = 60.0
 
 # -- Waits of the search.  If one of these is too short, a bug is missed, or a suspicion is withdrawn.
 
+SURVEY_SECONDS = 180.0
+"""The budget for services without actors and without a check, unless the user sets one."""
 GRACE_SECONDS = 3.0
 """A service that has not recovered after so long is suspected."""
 OUTAGE = 0.25
@@ -87,3 +89,7 @@ THREAD_REACTION_SECONDS = 1.0
 """A thread that is awake gets so long to react to an interruption."""
 THREAD_SAMPLE_SECONDS = 0.005
 """The pause between two looks at the threads that are left."""
+WORKER_END_SECONDS = 15.0
+"""A worker of ``--jobs`` gets so long to end its programs, before it is killed."""
+REMINDER_SECONDS = 0.2
+"""The pause between the signals that tell a worker to end."""

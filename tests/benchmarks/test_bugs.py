@@ -8,7 +8,9 @@ from benchmarks.bugs.score import Score, Search, totals
 
 PASSES = Search.read(0, "")
 LOST = Search.read(
-    1, "found after 52 s: no-recovery: nodes/1 is gone\nfound after 70 s: no-recovery: again\n"
+    1,
+    "found after 52 s: no-recovery: nodes/1 is gone (suspected after 8 s)\n"
+    "withdrawn after 60 s: hang: a waits (it has passed)\nfound after 70 s: no-recovery: again\n",
 )
 BOTH = Search.read(1, "found after 9 s: endless-retry: revision 4\nfound after 30 s: missed-events: svc/1\n")
 RETRIES = Search.read(1, "found after 11 s: endless-retry: revision 4\n")
@@ -29,10 +31,11 @@ def test_a_bug_is_found_only_if_a_rule_tells_the_versions_apart():
     scores.append(Score(replace(plain, remaining={"endless-retry": "Another bug."}), BOTH, RETRIES))
     assert [score.seconds for score in scores] == [52, None, None, None, None, 30]
     assert totals(scores).splitlines() == [
-        "Found 2 of 6, after a median of 41 s.",
+        "Found 2 of 6, after a median of 41 s. They were first suspected after a median of 19 s.",
         "Only a warning: warned.",
         "No verdict: crashed.",
         "False failures: alike (no-recovery).",
+        "Withdrawn suspicions: 3 in the versions with the bug, 1 in the fixed ones.",
     ]
 
 

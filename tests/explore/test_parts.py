@@ -22,7 +22,7 @@ from rusd.explore.runs.supervisor import Supervisor
 from rusd.explore.runs.waiting import LearnedTimings, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import Step, Trace
 from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, shifted
-from rusd.explore.schedules.survey import Survey
+from rusd.explore.schedules.survey import Rank, Survey
 
 LIMITS = Limits(patience=12, idle=0, stall=60, is_patient=True)
 CALL = Move("a.put.1", "a")
@@ -286,9 +286,19 @@ def run_service(plan, fails_at="", recovers=True):
     return Trace(("a",), (routine[0],), tuple(steps))
 
 
+def begun_survey(runs=300, **options):
+    survey = Survey(runs, 2, **options)
+    survey.record(Plan(), run_service(Plan()))
+    return survey
+
+
+def next_plans(survey, jobs=1):
+    return [survey.next_plan() for _ in range(jobs) if survey.next_rank]
+
+
 def survey_all(fails_at="", jobs=1, runs=300):
-    survey, starts, tokens = Survey(runs, 2), 0, []
-    while plans := survey.next_plans(jobs):
+    survey, starts, tokens = begun_survey(runs), 1, ["default"]
+    while plans := next_plans(survey, jobs):
         starts += len(plans)
         for plan in plans:
             for own, trace in survey.split(plan, run_service(plan, fails_at)):
@@ -306,38 +316,44 @@ def test_a_survey_runs_each_schedule_once_and_many_of_them_with_one_start(jobs):
     assert all(Plan.from_token(token).token == token for token in tokens)
 
 
-def test_a_survey_tries_each_kind_of_fault_before_it_repeats_one():
-    _, _, tokens = survey_all(runs=5)
-    assert [token.rpartition("=")[2] for token in tokens[1:]] == ["expire", "break-watch", "lost", "applied"]
+def test_a_survey_begins_at_rest_and_with_errors_in_recoveries():
+    _, _, tokens = survey_all(runs=6)
+    faults = [token.rpartition("=")[2] for token in tokens[1:]]
+    assert faults == ["break-watch", "expire", "lost", "lost", "applied"]
 
 
-def test_a_tour_with_the_first_try_of_a_fault_has_no_repetitions():
-    survey = Survey(300, 2)
-    for _ in range(3):
-        (plan,) = survey.next_plans()
-        for own, trace in survey.split(plan, run_service(plan)):
+def test_a_survey_tries_each_fault_at_each_kind_of_call_before_it_repeats_one():
+    survey = begun_survey()
+    while survey.next_rank <= Rank.NEW_CALL:
+        assert survey.targets.left(["lost", "applied"])
+        for own, trace in survey.split(plan := survey.next_plan(), run_service(plan)):
             survey.record(own, trace)
-    assert [each.fault for each in plan.departures if not each.is_at_rest] == ["lost", "applied"]
+    assert (survey.targets.left(["lost", "applied", "expire"]), survey.coverage.runs) == ([], 8)
+
+
+def test_a_tour_that_is_put_back_comes_again_and_counts_once():
+    survey = begun_survey(3)
+    survey.put_back(tour := survey.next_plan())
+    assert next_plans(survey, 2) == [tour]
 
 
 def test_schedules_that_wait_for_their_verdict_count_against_the_budget():
-    survey = Survey(3, 2)
-    survey.record(Plan(), run_service(Plan()))
-    (tour,) = survey.next_plans()
+    survey = begun_survey(3)
+    (tour,) = next_plans(survey)
     assert len(survey.split(tour, run_service(tour))) == 2
-    assert survey.next_plans() == []
+    assert next_plans(survey) == []
 
 
 def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
-    survey, tokens = Survey(300, 2, longest_tour=1), []
-    while plans := survey.next_plans():
+    survey, tokens = begun_survey(longest_tour=1), []
+    while plans := next_plans(survey):
         # After the first runs, the service no longer makes the calls of its recovery.
         recovers = all(each.is_at_rest for each in plans[0].departures)
         for own, trace in survey.split(plans[0], run_service(plans[0], recovers=recovers)):
             survey.record(own, trace)
             tokens.append(own.token)
-    assert [token for token in tokens if token.endswith("=lost")][:2] == [
-        "a.idle.1=expire,a.after1.put.x.1=lost",
+    assert [token for token in tokens if token.endswith("x.1=lost")][:2] == [
+        "a.idle.1=break-watch,a.after1.put.x.1=lost",
         "a.put.x.1=lost",
     ]
 

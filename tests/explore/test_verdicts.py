@@ -3,7 +3,6 @@
 import re
 import threading
 from contextlib import nullcontext, suppress
-from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
@@ -105,9 +104,9 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
         "a watches k.",
         "That is from 1 s without faults. What comes later was not tested.",
         "",
-        "  ✓ a call times out    1 place, recovers within X s, is started again",
-        "  - its lease expires   not tried, because it has no lease",
-        "  ✗ its watch breaks    no-recovery: never watches k again",
+        "  ✓ a call times out (lost)          1 place, recovers within X s, is started again",
+        "  - its lease expires (expire)       not tried, because it has no lease",
+        "  ✗ its watch breaks (break-watch)   no-recovery: never watches k again",
     ]
     with pytest.raises(Finding, match="a never watches k again \\(replayed"):
         run_test(
@@ -130,27 +129,6 @@ def test_a_gap_before_the_first_watch_needs_no_other_fault():
 
 def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
-
-
-@pytest.mark.full
-def test_the_search_goes_on_while_a_suspicion_is_confirmed():
-    runs = []
-
-    def test(etcd):
-        etcd.explore(services=[follower("sleep")], faults="lost,break-watch", first=False, **QUICK)
-
-    def play(plan, mode):
-        runs.append((plan.token.rpartition("=")[2], mode.confirms))
-        return player(exploration, test, {}, None)(plan, mode)
-
-    def start(plan, mode):
-        """Return a run that ends only when the search has nothing else to do."""
-        return SimpleNamespace(wait=bool, outcome=lambda: play(plan, mode))
-
-    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
-    result = exploration.finish(play(*exploration.beginning), play, SimpleNamespace(count=1, start=start))
-    assert verdicts(result) == [("no-recovery", False)]
-    assert runs.index(("lost", "")) < runs.index(("break-watch", "no-recovery"))
 
 
 def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):

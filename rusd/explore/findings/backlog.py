@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Iterator
 
 import attrs
@@ -9,6 +10,8 @@ import attrs
 from rusd.explore.findings.confirmation import Case, may_overlap
 from rusd.explore.findings.control import Running
 from rusd.explore.findings.examiner import Examiner
+from rusd.explore.options import ExploreError
+from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.outcome import Mode
 from rusd.explore.schedules.schedule import Plan
 
@@ -17,8 +20,6 @@ Job = tuple[Case, Plan | None]
 
 _Key = tuple[tuple[str, str], tuple[str, ...]]
 """The signature of a failure, and the kinds of the faults before it."""
-
-_LOOK_SECONDS = 0.1
 
 
 @attrs.define
@@ -44,17 +45,24 @@ class Backlog:
         self._most = most
         self._suspects: dict[_Key, _Suspect] = {}
         self._postponed: list[Job] = []
+        self._lonely: list[Job] = []  # another copy may have caused these failures
+        self._was_provisional = False
 
     @property
     def cases(self) -> list[Case]:
         """The schedules that wait for their verdict, with their runs."""
         jobs = [job for suspect in self._suspects.values() for job in suspect.jobs]
-        return [case for case, _ in (*jobs, *self._postponed)]
+        return [case for case, _ in (*jobs, *self._postponed, *self._lonely)]
 
     @property
-    def is_busy(self) -> bool:
-        """Whether runs are made in the background."""
-        return bool(self._suspects)
+    def running(self) -> list[Running]:
+        """The runs in the background."""
+        return [suspect.running for suspect in self._suspects.values()]
+
+    @property
+    def needs_solitude(self) -> bool:
+        """Whether only the runs of the search keep a failure from being examined alone."""
+        return bool(self._lonely) and not self._suspects and not self._examiner.control.is_pending()
 
     def stop_overlapping(self) -> None:
         """Begin no further run in the background."""
@@ -62,51 +70,84 @@ class Backlog:
 
     def pass_on(self, jobs: Iterable[Job]) -> Iterator[Job]:
         """Yield the schedules that can be judged now, and keep those that need a long wait."""
+        examiner = self._examiner
         for job in jobs:
             case, _ = job
-            if (failure := self._examiner.to_confirm(case)) is None:
+            is_early = examiner.control.is_provisional
+            self._was_provisional |= is_early
+            failure = examiner.to_confirm(case)
+            if failure is None or examiner.confirmation.is_too_late(case.plan, failure):
                 yield job
-                continue
-            # Each kind of fault has its own wait.  A schedule with several may only show the same again.
-            faults = [each.fault.partition(".")[0] for each in case.plan.departures]
-            alike = [key for key in self._suspects if key[0] == failure.signature]
-            key = alike[0] if alike and faults[1:] else (failure.signature, tuple(faults))
-            if key in self._suspects:
+            elif case.outcome.failure is not None and not may_overlap(failure):
+                self._lonely.append(job)
+            elif (key := self._key(case, failure)) in self._suspects:
                 self._suspects[key].jobs.append(job)
-            elif not may_overlap(failure):  # it is examined while nothing else runs
-                yield from self._take_running()
-                self._examiner.control.is_pending(None)
-                yield job
+            elif is_early and (failure.claims or self._start is None):  # that takes the long run anyway
+                self._postponed.append(job)
             elif self._start is not None and len(self._suspects) < self._most:
-                running = self._examiner.confirmation.begin(case, failure, self._start)
-                self._suspects[key] = _Suspect(running, [job])
-            elif self._start is not None or failure.is_warning or self._examiner.is_known(case):
+                self._suspects[key] = _Suspect(examiner.confirmation.begin(case, failure, self._start), [job])
+            elif self._start is not None or failure.kind == "no-timeout" or examiner.is_known(case):
                 self._postponed.append(job)
             else:
                 yield job
 
-    def take_ready(self, seconds: float = 0.0) -> Iterator[Job]:
-        """Yield the schedules whose suspicion is settled, after a wait of up to ``seconds`` for each."""
-        for key in list(self._suspects):
-            if key not in self._suspects or not self._suspects[key].running.wait(seconds):
-                continue
-            if self._examiner.control.is_pending(seconds) and self._has_claims(key):
-                continue
+    def take_ready(self) -> Iterator[Job]:
+        """Yield the schedules whose suspicion is settled."""
+        if self._examiner.control.is_provisional:
+            return
+        ready = [key for key, suspect in self._suspects.items() if self._is_ready(suspect.running)]
+        for key in ready:
             first, *others = self._suspects.pop(key).jobs
+            self._postponed += others  # if the first is refuted, the next may be real
             yield first
-            postponed, self._postponed = self._postponed, []
-            yield from self.pass_on([*others, *postponed])  # if the first was refuted, the next may be real
+        if ready or self._was_provisional:
+            self._was_provisional = False
+            for _ in range(len(self._postponed)):
+                yield from self.pass_on([self._postponed.pop(0)])
 
-    def take_all(self) -> Iterator[Job]:
-        """Yield all schedules, each as soon as its suspicion is settled."""
-        yield from self._take_running()
-        while self._postponed:
-            yield self._postponed.pop(0)
+    def take_alone(self) -> Iterator[Job]:
+        """Yield the schedules that are to be examined while nothing else runs."""
+        jobs = self._lonely or self._postponed
+        while jobs:
+            yield jobs.pop(0)
 
-    def _take_running(self) -> Iterator[Job]:
-        while self._suspects:
-            yield from self.take_ready(_LOOK_SECONDS)
+    def take_unfounded(self) -> Iterator[Job]:
+        """Yield the schedules that have missed something which the control run does not have either."""
+        jobs, self._postponed = self._postponed, []
+        for job in jobs:
+            plan, outcome = job[0]
+            if outcome.failure is None or self._examiner.control.agrees_with(outcome.failure):
+                self._postponed.append(job)
+            else:
+                self._examiner.settle(plan, "the run without faults does not bear it out")
+                yield job
 
-    def _has_claims(self, key: _Key) -> bool:
-        failure = self._suspects[key].jobs[0][0].outcome.failure
-        return failure is not None and bool(failure.claims)
+    def drop(self) -> None:
+        """Forget all schedules, because the search begins again."""
+        for case in self.cases:
+            self._examiner.settle(case.plan, "the search begins again, and knows the services better now")
+        self._examiner.confirmation.cancel()
+        self._suspects, self._postponed, self._lonely = {}, [], []
+
+    def _key(self, case: Case, failure: Failure) -> _Key:
+        """Return what is equal for the schedules that share one long wait.
+
+        Each kind of fault has its own wait.  But a schedule with several may only show the same again, and
+        several loops at once would slow each other down.
+        """
+        signature = self._examiner.signature(failure)
+        faults = tuple(each.fault.partition(".")[0] for each in case.plan.departures)
+        is_new_loop = failure.kind == "endless-retry" and not self._examiner.is_known(case)
+        if case.outcome.failure is None:  # a warning must not hold up a failure in the same place
+            return signature, ()
+        alike = [key for key in self._suspects if key[0] == signature and key[1]]
+        return alike[0] if alike and (faults[1:] or is_new_loop) else (signature, faults)
+
+    def _is_ready(self, running: Running) -> bool:
+        if not running.wait(0):
+            return False
+        with contextlib.suppress(ExploreError):
+            outcome = running.outcome()
+            if any(each and each.claims for each in (outcome.failure, *outcome.warnings)):
+                return not self._examiner.control.is_pending()
+        return True

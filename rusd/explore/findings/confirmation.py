@@ -18,9 +18,9 @@ from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import Data, judge_data, view
 from rusd.explore.rules.mistakes import Mistake
-from rusd.explore.rules.recovery import EXITS
-from rusd.explore.runs.outcome import CONFIRMATION, Mode, Outcome
+from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import CONFIRMATION
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
@@ -69,8 +69,8 @@ class Confirmation:
         self._play = play
         self._control = control
         self._note = note
-        self._begun: dict[Plan, Running] = {}
-        self._simplified: dict[Plan, Case] = {}
+        self._begun: dict[tuple[Plan, str], tuple[Running, int]] = {}  # with the version of the routines
+        self._simplified: dict[tuple[Plan, str], Case] = {}
         self._passed: set[Plan] = set()
         self._base: Outcome | None = None
         self._undisturbed: list[Data] = []
@@ -95,9 +95,15 @@ class Confirmation:
         self._base = outcome
         self._control.take_base(outcome)
 
-    def take_passed(self, plan: Plan) -> None:
-        """Take note of a schedule that has passed, so that shrinking need not try it."""
-        self._passed.add(plan)
+    def take_passed(self, case: Case) -> None:
+        """Take note if a single fault has passed, so that shrinking need not try it."""
+        plan, outcome = case
+        if len(plan.departures) == 1 and not (outcome.failure or outcome.doubt or outcome.warnings):
+            self._passed.add(plan)
+
+    def forget_passed(self) -> None:
+        """Forget those schedules, because the routines have changed."""
+        self._passed.clear()
 
     def take_data(self, data: Data) -> None:
         """Take note of the data after a run without faults."""
@@ -135,32 +141,45 @@ class Confirmation:
 
     def simplified(self, case: Case, failure: Failure) -> Case:
         """Return the case without the departures that a slow suspicion does not need."""
-        if failure.kind not in _SLOW_RULES:
+        if failure.kind not in _SLOW_RULES and case.outcome.failure is not None:
             return case
-        if case.plan not in self._simplified:
-            self._simplified[case.plan] = self.shrink(case, failure)
-        return self._simplified[case.plan]
+        if (case.plan, failure.kind) not in self._simplified:
+            self._simplified[case.plan, failure.kind] = self.shrink(case, failure)
+        return self._simplified[case.plan, failure.kind]
 
     def begin(self, case: Case, failure: Failure, start: Callable[[Plan, Mode], Running]) -> Running:
         """Start the run that :meth:`rerun` will need for ``failure``, and return at once."""
         case = self.simplified(case, failure)
-        running = self._begun[case.plan] = start(case.pinned, self.careful(failure))
-        return running
+        if (key := (case.plan, failure.kind)) not in self._begun:
+            self._begun[key] = start(case.pinned, self.careful(failure)), self._control.version
+        return self._begun[key][0]
 
-    def is_too_late(self, plan: Plan) -> bool:
+    def cancel(self) -> None:
+        """End the runs from :meth:`begin`, and forget all schedules."""
+        for running, _ in self._begun.values():
+            running.cancel()
+        for table in (self._begun, self._simplified, self._passed):
+            table.clear()
+
+    def is_too_late(self, plan: Plan, failure: Failure) -> bool:
         """Return whether ``plan`` gets no further run, because the time is up and the search has failed."""
-        is_begun = (self._simplified[plan].plan if plan in self._simplified else plan) in self._begun
-        return not is_begun and self._is_over
+        simpler = self._simplified.get((plan, failure.kind))
+        return self._is_over and (simpler.plan if simpler else plan, failure.kind) not in self._begun
 
     @property
     def _is_over(self) -> bool:
         return self._has_failed() and time.monotonic() >= self._mode.deadline
 
-    def _take_begun(self, plan: Plan) -> Outcome | None:
+    def _take_begun(self, plan: Plan, suspected: Failure) -> Outcome | None:
         """Return what has come of the run from :meth:`begin`, unless the search may have disturbed it."""
+        if (plan, suspected.kind) not in self._begun:
+            return None
+        running, version = self._begun.pop((plan, suspected.kind))
         with contextlib.suppress(ExploreError):
-            outcome = self._begun.pop(plan).outcome() if plan in self._begun else None
-            if outcome is not None and (outcome.failure is None or may_overlap(outcome.failure)):
+            outcome = running.outcome()
+            if outcome.failure is not None:
+                return outcome if may_overlap(outcome.failure) else None
+            if version == self._control.version or shows(outcome, suspected):
                 return outcome
         return None
 
@@ -175,17 +194,17 @@ class Confirmation:
                 break
             outcome = again()
         doubt = f"{UNSETTLED} {found[0].headline}, because the runs without faults differ or end early"
-        return attrs.evolve(outcome, failure=None, episodes=(), overrun=doubt)
+        return attrs.evolve(outcome, failure=None, episodes=(), overrun=doubt, cutoff=Cutoff.UNSETTLED)
 
     def rerun(self, case: Case, failure: Failure) -> Outcome:
         """Run a case again with long waits.  A result without a failure refutes a suspicion."""
 
         def play() -> Outcome:
-            return self._take_begun(case.plan) or self._play(case.pinned, self.careful(failure))
+            return self._take_begun(case.plan, failure) or self._play(case.pinned, self.careful(failure))
 
         for _ in range(TRIES):
             outcome = self.controlled(play(), play)
-            if outcome.fails or outcome.overrun.startswith(UNSETTLED) or shows(outcome, failure):
+            if outcome.fails or outcome.cutoff is Cutoff.UNSETTLED or shows(outcome, failure):
                 break
             is_refuted = case.outcome.is_suspicion or case.outcome.failure is None
             if (
@@ -313,7 +332,7 @@ def may_overlap(failure: Failure) -> bool:
 
     That is worth it for the slow ones.  But a service that exits may have met a lock of its other copy.
     """
-    return failure.kind in _SLOW_RULES and not failure.place.endswith(EXITS)
+    return failure.kind in _SLOW_RULES and not failure.keeps_exiting
 
 
 def shows(outcome: Outcome, failure: Failure) -> bool:

@@ -1,13 +1,15 @@
 """The control runs, which show what a program does without faults.
 
-A disturbed run is judged against them.  The first one is short, so that the search can begin soon.  A long
-one follows beside the search, or when a suspicion needs it.
+A disturbed run is judged against them.  The first one is short, so that verdicts can come soon.  If copies of
+the program can run at once, it and a long one run beside the search.  Otherwise the long one is made when a
+suspicion needs it.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 import attrs
@@ -16,10 +18,11 @@ from rusd.explore.options import ExploreError
 from rusd.explore.rules.claims import is_borne_out
 from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.judge import Reference
-from rusd.explore.runs.outcome import OBSERVATION, Mode, Outcome
+from rusd.explore.runs.outcome import Mode, Outcome
 from rusd.explore.schedules.keys import Masks, pattern, use_masks
 from rusd.explore.schedules.masks import learn_masks
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import OBSERVATION
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
@@ -39,6 +42,30 @@ class Running(Protocol):
     def outcome(self) -> Outcome:
         """Wait for the end of the run, and return what has come of it."""
 
+    def cancel(self) -> None:
+        """End the run, because its outcome is no longer needed."""
+
+
+class Workers(Protocol):
+    """Makes several runs at once."""
+
+    @property
+    def count(self) -> int:
+        """How many runs it makes at once."""
+
+    @property
+    def urgent_count(self) -> int:
+        """The same for the runs without which the table is not complete."""
+
+    def play_many(self, plans: Sequence[Plan], mode: Mode) -> Sequence[Outcome]:
+        """Make one run for each plan."""
+
+    def start(self, plan: Plan, mode: Mode) -> Running:
+        """Begin one more run, and return at once."""
+
+    def measure(self, outcome: Outcome) -> None:
+        """Take note of how much of a core a run has used."""
+
 
 class Control:
     """Makes the control runs with ``play``.  ``note`` gets a text before each."""
@@ -56,10 +83,15 @@ class Control:
         """The latest control run, if its own failure or warnings have not been reported yet."""
         self.is_in_doubt = False
         """Whether the run in the background has failed, and was not repeated alone yet."""
+        self.has_news = False
+        """Whether there are new activities or names, so that the search needs a new first run."""
+        self.version = 0
+        """Grows when the routines change so that a run which has passed might now fail."""
         self._play = play
         self._note = note
         self._running: Running | None = None
-        self._has_news = False
+        self._first: Running | None = None
+        self._long_began = 0.0
         self._has_compared = False
         self._is_broken = False  # a longer run is not to be had
 
@@ -76,17 +108,52 @@ class Control:
         return self.take_news()
 
     def take_news(self) -> bool:
-        """Return whether there are new activities or names, so that the search needs a new first run."""
-        has_news, self._has_news = self._has_news, False
+        """Return :attr:`has_news`, and reset it."""
+        has_news, self.has_news = self.has_news, False
         return has_news
 
-    def start(self, start: Callable[[Plan, Mode], Running]) -> None:
-        """Begin the long run in the background."""
+    @property
+    def is_provisional(self) -> bool:
+        """Whether the first control run is still in the background, so that no run can pass yet."""
+        return self._first is not None
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the long run was under way at the last look."""
+        return self._running is not None
+
+    @property
+    def seconds_left(self) -> float:
+        """About how long it takes until there is a long control run."""
+        if self.is_running:
+            return max(0.0, self._long_began + self.long_seconds - time.monotonic())
+        return self.long_seconds * (self.seconds < self.long_seconds)
+
+    def start(self, start: Callable[[Plan, Mode], Running], first_seconds: float = 0.0) -> None:
+        """Begin the long run in the background, and with ``first_seconds`` the first one too."""
+        if first_seconds:
+            self._first = start(Plan(), self._mode(first_seconds))
         if self.seconds < self.long_seconds and not self._is_broken:
-            self._running = start(Plan(), self._mode(self.long_seconds))
+            self._running, self._long_began = start(Plan(), self._mode(self.long_seconds)), time.monotonic()
+
+    def cancel(self) -> None:
+        """End the runs in the background."""
+        for running in filter(None, (self._first, self._running)):
+            running.cancel()
+        self._first = self._running = None
+
+    def take_first(self) -> bool | None:
+        """Return whether the first control run is of use, or None while it is under way."""
+        if self._first is None or not self._first.wait(0):
+            return None
+        first, self._first = self._first, None
+        return self._take_background(first)
 
     def is_pending(self, seconds: float | None = 0.0) -> bool:
-        """Return whether the long run is still under way after so many seconds.  Else take its result."""
+        """Return whether a run is still under way after so many seconds.  Else take the long one's result."""
+        if self._first is not None:
+            self._first.wait(seconds)
+            return True
         if self._running is not None and self._running.wait(seconds):
             self._take_running()
         return self._running is not None
@@ -131,26 +198,34 @@ class Control:
         return Mode(observes=seconds, masks=self.masks)
 
     def _take_running(self) -> None:
-        """Take the result of the background run, unless its other copy seems to have disturbed it."""
         running, self._running = self._running, None
-        if running is None or self.reference is None:
-            return
+        if running is not None:
+            self._take_background(running)
+
+    def _take_background(self, running: Running) -> bool:
+        """Take the result of a run, unless another copy seems to have disturbed it."""
+        assert self.reference is not None
         with contextlib.suppress(ExploreError):
             outcome = running.outcome()
             self.is_in_doubt = outcome.failure is not None and not _has_lasted(outcome)
+            self._learn(outcome)
             later = outcome.reference.routines if outcome.reference else {}
             if _has_lasted(outcome) and all(
                 name in later and later[name].has_tried(routine)
                 for name, routine in self.reference.routines.items()
             ):
-                self._take(outcome, self.long_seconds)
+                self._take(outcome, outcome.observed)
+                return True
+        return False
 
     def _take(self, outcome: Outcome, seconds: float) -> None:
         assert outcome.reference is not None
         self._learn(outcome)
         if _activities(outcome.reference) - _activities(self.reference or Reference()):
-            self._has_news = True
+            self.has_news = True
             self.needed_seconds = seconds if self.seconds else 0.0
+        is_first_news = not self.seconds and _demands(outcome.reference) != _demands(self.reference)
+        self.version += self.has_news or is_first_news
         self.reference, self.seconds = outcome.reference, seconds
         self.last = attrs.evolve(outcome, failure=None)
 
@@ -161,7 +236,7 @@ class Control:
             before = [pattern(each.key) for each in uses]
             self.masks = tuple(dict.fromkeys((*self.masks, *learn_masks(uses, outcome.reference.uses))))
             use_masks(self.masks)
-            self._has_news |= before != [pattern(each.key) for each in uses]
+            self.has_news |= before != [pattern(each.key) for each in uses]
 
 
 def _has_lasted(outcome: Outcome) -> bool:
@@ -171,3 +246,16 @@ def _has_lasted(outcome: Outcome) -> bool:
 
 def _activities(reference: Reference) -> set[object]:
     return {(name, each.name) for name, routine in reference.routines.items() for each in routine.activities}
+
+
+def _demands(reference: Reference | None) -> list[object]:
+    """Return what the rules expect of the services after a fault."""
+    return [
+        (
+            {(each.name, each.may_expire, each.is_frequent) for each in routine.activities},
+            routine.renews,
+            routine.renewal_pause is None,
+            set(map(pattern, routine.writes)),
+        )
+        for routine in (reference.routines.values() if reference else ())
+    ]

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from enum import Enum
 from typing import Protocol
 
 import attrs
@@ -22,19 +23,20 @@ from rusd.explore.findings.confirmation import (
     shows,
 )
 from rusd.explore.findings.control import Control, Play
-from rusd.explore.findings.result import Result
+from rusd.explore.findings.result import Result, Row
 from rusd.explore.findings.story import Finding
+from rusd.explore.findings.suspicions import OpenSuspicion
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import Failure
-from rusd.explore.runs.outcome import TIME_IS_UP, Mode, Outcome
+from rusd.explore.runs.outcome import TIME_IS_UP, Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Search
 from rusd.explore.schedules.survey import Survey
+from rusd.explore.waits import CONFIRMATION, LOOK_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
 _NOT_AGAIN = "a failure did not come again: "
-_LEAST_SECONDS = 0.01
 _RULES_WITH_MEMORY = ("events-twice", "leak")
 """These warnings may need the faults before the last one."""
 
@@ -48,8 +50,29 @@ class Listener(Protocol):
     def estimate(self, first: Outcome, runs: int, budget: float | None) -> None:
         """Take the first run, the number of runs that are expected, and the budget in seconds."""
 
-    def found(self, finding: Finding) -> None:
-        """Take a new finding."""
+    def routines(self, result: Result) -> None:
+        """Take a result whose routines may have changed."""
+
+    def rows(self, rows: Sequence[Row]) -> None:
+        """Take the rows of the table that are known so far."""
+
+    def suspected(self, suspicion: OpenSuspicion) -> None:
+        """Take a new suspicion."""
+
+    def withdrawn(self, suspicion: OpenSuspicion, reason: str) -> None:
+        """Take a suspicion that has not become a finding."""
+
+    def found(self, finding: Finding, suspicion: OpenSuspicion | None) -> None:
+        """Take a new finding, with the suspicion that it confirms."""
+
+
+class Origin(Enum):
+    """Where the schedule of a finding comes from, with the words for its story."""
+
+    SEARCH = "run {} of the search"
+    CONTROL_RUN = "the control run"
+    REPLAY = "replayed"
+    MEMORY = "remembered from the last time"
 
 
 class StopSearchError(Exception):
@@ -65,6 +88,8 @@ class _Verdict:
     doubt: str = ""
     is_minor: bool = False
     """Whether the doubt is only that a suspicion has not come again in a run with the same faults."""
+    is_unsettled: bool = False
+    """Whether the doubt is that no control run could be compared."""
 
 
 def _too_late(outcome: Outcome) -> _Verdict:
@@ -102,31 +127,48 @@ class Examiner:
         self._usual_hints = frozenset() if first.fails else first.hints
         self._result.allowed_faults = self._options.faults
         self._has_table = not first.has_check and first.reference is not None
+        self._show_routines()
         self.review_control()
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the search has found a bug."""
+        return bool(self._result.failures)
+
+    @property
+    def first_control_seconds(self) -> float:
+        """How long the first control run lasts.  It leaves most of a short search for the faults."""
+        left = self.confirmation.mode.deadline - time.monotonic()
+        return max(min(self._options.patience, left / 3), LOOK_SECONDS)
 
     def observe(self, seconds: float = 0.0) -> None:
         """Make the first control run, which lasts so many ``seconds``, or the usual time."""
-        left = self.confirmation.mode.deadline - time.monotonic()
-        self.control.observe(max(min(self._options.patience, left / 3), _LEAST_SECONDS))
+        self.control.observe(self.first_control_seconds)
         self.control.observe(seconds)
 
     def review_control(self) -> None:
         """Take note of the latest control run, and report what has gone wrong in it."""
         control, result = self.control, self._result
-        self._show_routines()
         outcome, control.last = control.last, None
         if outcome is None:
             return
+        self._show_routines()
         plan = Plan(observed=outcome.observed)
-        leaks = [each for each in outcome.warnings if each.kind == "leak"]
-        for failure in leaks if outcome.failure is None else [outcome.failure]:
+        warnings = [each for each in outcome.warnings if each.kind in ("leak", "late-renewal")]
+        for failure in warnings if outcome.failure is None else [outcome.failure]:
             if result.find(failure, plan, frozenset()) is None:
-                self._report(Case(plan, outcome), failure, "the control run")
+                self._report(Case(plan, outcome), failure, Origin.CONTROL_RUN)
 
     def _show_routines(self) -> None:
         if self._has_table and (reference := self.control.reference) is not None:
             self._result.routines = {name: str(each) for name, each in reference.routines.items()}
             self._result.observed = self.control.seconds
+            self._listener.routines(self._result)
+
+    def show_rows(self, waiting: Sequence[Case] = ()) -> None:
+        """Tell the listener the rows that are known, unless a ``waiting`` schedule may change them."""
+        if self._result.routines:
+            self._listener.rows(self._result.known_rows([case.plan for case in waiting]))
 
     def complete(self, case: Case) -> Case:
         """Return a case that was the first run, after the runs without departures that the rules need."""
@@ -139,7 +181,7 @@ class Examiner:
         if outcome.has_departed and not (is_open and has_question) and not self._is_of_service(outcome):
             return case
         base = self._play(Plan(timers=plan.timers), Mode(deadline=deadline)) if plan.departures else outcome
-        if base.overrun.startswith(TIME_IS_UP):
+        if base.is_out_of_time:
             return Case(plan, base)
         confirmation.take_base(base)
         if base.data is not None:
@@ -162,7 +204,7 @@ class Examiner:
             outcome.has_services and outcome.failure is not None and outcome.failure.kind == "missed-events"
         )
 
-    def report_known(self, case: Case, origin: str, repeats: int) -> None:
+    def report_known(self, case: Case, origin: Origin, repeats: int) -> None:
         """Report what a careful run has shown whose schedule did not come from the search."""
         plan, outcome = case
         self._result.failed_tests.note(plan, outcome, self._command)
@@ -183,8 +225,8 @@ class Examiner:
         """Return the failure or warning of a run that takes a further run to judge, if any."""
         plan, outcome = case
         if (failure := outcome.failure) is None:
-            slow = [each for each in outcome.warnings if each.kind == "no-timeout" and not outcome.doubt]
-            new = [each for each in slow if each.signature not in self._doubted]
+            new = [each for each in outcome.warnings if each.signature not in self._doubted]
+            new = [] if outcome.doubt else new
             return next((each for each in new if not self._result.find(each, plan, frozenset())), None)
         needs_mark = (
             outcome.is_suspicion and not outcome.is_disturbed and self._result.lacks_mark(failure, plan)
@@ -195,7 +237,7 @@ class Examiner:
         """Give a run its verdict, and tell ``search``.  Raises :class:`StopSearchError`."""
         plan, outcome = case
         coverage, result = search.coverage, self._result
-        origin = f"run {coverage.runs + 1} of the search"
+        origin = Origin.SEARCH
         moves = (*outcome.trace.first, *(move for step in outcome.trace.steps for move in step.after))
         result.offered_faults |= {
             FORMS[fault].name for faults in {move.faults for move in moves} for fault in faults
@@ -215,9 +257,9 @@ class Examiner:
             self._record(plan, attrs.evolve(verdict, has_failed=True), search)
             raise
         if verdict.doubt and (outcome.failure is not None or outcome.is_waiting):
-            is_fleeting = verdict.is_minor or (outcome.failure is None and TIME_IS_UP in outcome.overrun)
+            is_fleeting = verdict.is_minor or (outcome.failure is None and outcome.is_out_of_time)
             result.note_suspicion(plan, verdict.doubt, is_fleeting=is_fleeting)
-        if verdict.doubt.startswith(UNSETTLED):
+        if verdict.is_unsettled or verdict.outcome.cutoff is Cutoff.UNSETTLED:
             result.unsettled.append(printable(verdict.doubt))
         elif verdict.doubt and not verdict.is_minor and outcome.failure and may_overlap(outcome.failure):
             result.unsettled.append(printable(f"{UNSETTLED} {outcome.failure.headline}: {verdict.doubt}"))
@@ -227,6 +269,8 @@ class Examiner:
 
     def _record(self, plan: Plan, verdict: _Verdict, search: Search | Survey) -> None:
         outcome, trace = verdict.outcome, verdict.outcome.trace
+        is_real = outcome.failure is not None and not verdict.doubt
+        self.settle(plan, "" if is_real else verdict.doubt or "it has passed with a longer wait")
         if isinstance(search, Survey):
             trace = search.alone(plan, trace)
         has_departed = search.record(
@@ -234,23 +278,72 @@ class Examiner:
         )
         is_decided = verdict.has_failed or (has_departed and not verdict.doubt)
         self._result.count_run(plan, outcome.episodes, has_failed=verdict.has_failed, is_decided=is_decided)
-        is_single = [each.is_at_rest for each in plan.departures] == [True]
-        if is_decided and not verdict.has_failed and is_single and not outcome.warnings:
-            self.confirmation.take_passed(plan)
+        if is_decided and not verdict.has_failed and all(each.is_at_rest for each in plan.departures):
+            self.confirmation.take_passed(Case(plan, outcome))
         if outcome.reference is not None and outcome.data is not None and not outcome.doubt:
             self.confirmation.take_data(outcome.data)
 
+    # -- suspicions
+
+    def signature(self, failure: Failure) -> tuple[str, str]:
+        """Return what is equal for the same failure in all copies of a service."""
+        return self._result.copies.signature(failure)
+
+    def suspect(self, case: Case) -> None:
+        """Show the failure of a run as a suspicion, if it is a new one."""
+        plan, outcome = case
+        if (failure := outcome.failure) is None or self.is_known(case):
+            return
+        suspicions, key = self._result.suspicions, self.signature(failure)
+        is_new = key not in suspicions
+        if is_new:
+            suspicions[key] = OpenSuspicion(failure, time.monotonic(), *self._wait_for(failure, outcome))
+        token = attrs.evolve(plan, observed=self.control.needed_seconds).token
+        suspicions[key].commands[plan] = self._command(token)
+        if is_new:
+            self._listener.suspected(suspicions[key])
+
+    def _wait_for(self, failure: Failure, outcome: Outcome) -> tuple[float, str]:
+        """Return about how many seconds it can take to settle a suspicion, and what takes them."""
+        control, wait = self.control, self._options.patience
+        if not outcome.is_suspicion:
+            before = control.seconds_left * control.is_running
+            return before + (1 + REPEATS) * outcome.seconds, "a repetition while no other copy runs"
+        wait *= CONFIRMATION if outcome.has_services and failure.kind != "check" else 1
+        seconds, text = wait + outcome.seconds, f"a repetition in which it gets {wait:.0f} s to recover"
+        if failure.claims and (left := control.seconds_left):
+            seconds = max(seconds, left) if control.is_running else seconds + left
+            text += f", and for a run of {control.long_seconds:.0f} s without faults"
+        return seconds, text
+
+    def settle(self, plan: Plan, refutation: str) -> None:
+        """Note that a schedule is no longer suspected.  Without a ``refutation``, its failure is real."""
+        for key, suspicion in list(self._result.suspicions.items()):
+            if suspicion.commands.pop(plan, None) is not None:
+                suspicion.is_confirmed |= not refutation
+                if not suspicion.commands:
+                    del self._result.suspicions[key]
+                    if not suspicion.is_confirmed:
+                        self._listener.withdrawn(suspicion, refutation)
+
+    def abandon(self, case: Case) -> None:
+        """Note that the search has ended before the verdict on a run."""
+        if (failure := self.to_confirm(case)) is not None:
+            self._result.note_unfinished(case.plan, failure)
+
     # -- failures
 
-    def _examine_failure(self, case: Case, tour: Plan | None, origin: str) -> _Verdict:
+    def _examine_failure(self, case: Case, tour: Plan | None, origin: Origin) -> _Verdict:
         plan, outcome = case
         suspected, confirmation = outcome.failure, self.confirmation
         assert suspected is not None
         if known := self._result.find(suspected, plan, outcome.hints - self._usual_hints):
             return self._examine_duplicate(case, known)
-        if outcome.is_suspicion and confirmation.is_too_late(plan):
+        if outcome.is_suspicion and confirmation.is_too_late(plan, suspected):
             return _too_late(outcome)
-        self._listener.show(f"{origin.removesuffix(' of the search')} has failed; making sure")
+        if outcome.is_suspicion and origin is Origin.SEARCH:
+            self.suspect(case)
+        self._listener.show("a run has failed; making sure")
         if (passing := confirmation.with_leases_by_clock(case)) is not None:
             return _Verdict(passing)
         simpler = confirmation.simplified(case, suspected)
@@ -268,7 +361,11 @@ class Examiner:
             is_refuted &= not again.doubt
             reason = again.doubt or _NOT_AGAIN + suspected.headline
             is_minor = outcome.is_suspicion and again.has_departed and not again.doubt
-            return _Verdict(again) if is_refuted else _Verdict(outcome, doubt=reason, is_minor=is_minor)
+            if is_refuted:
+                return _Verdict(again)
+            return _Verdict(
+                outcome, doubt=reason, is_minor=is_minor, is_unsettled=again.cutoff is Cutoff.UNSETTLED
+            )
         case = Case(plan, again)
         coverage = self._result.coverage
         is_minimal = coverage.is_exact and coverage.full_depth >= len(plan.departures) - 1
@@ -294,7 +391,7 @@ class Examiner:
         A service may recover only once, so the faults before the last one may matter.
         """
         confirmation = self.confirmation
-        if tour is None or confirmation.is_too_late(tour):
+        if tour is None or confirmation.is_too_late(tour, failure):
             return None
         if (whole := confirmation.hurried(tour, failure)) is None:
             return None
@@ -308,7 +405,7 @@ class Examiner:
         assert failure is not None
         if self._result.lacks_mark(failure, plan) and not outcome.is_disturbed:
             if outcome.is_suspicion:
-                if self.confirmation.is_too_late(plan):
+                if self.confirmation.is_too_late(plan, failure):
                     return _too_late(outcome)
                 again = self.confirmation.rerun(case, failure)
                 if again.failure is None or not again.fails:
@@ -319,7 +416,7 @@ class Examiner:
 
     # -- warnings, and mistakes in runs that have passed
 
-    def _examine_warnings(self, case: Case, tour: Plan | None, origin: str) -> _Verdict | None:
+    def _examine_warnings(self, case: Case, tour: Plan | None, origin: Origin) -> _Verdict | None:
         """Report the warnings that come again.  Return another verdict if one turns out to be a failure."""
         plan, outcome = case
         for warning in outcome.warnings:
@@ -329,7 +426,7 @@ class Examiner:
             elif warning.signature not in self._doubted:
                 again = case
                 if not outcome.lines or warning.kind == "no-timeout":
-                    again = self.confirmation.shrink(case, warning)
+                    again = self.confirmation.simplified(case, warning)
                     again = Case(again.plan, self.confirmation.rerun(again, warning))
                 if again.outcome.fails and again is not case and warning.kind != "no-timeout":
                     return self._examine_failure(again, None, origin)
@@ -341,7 +438,7 @@ class Examiner:
                     self._doubted.add(warning.signature)
         return None
 
-    def _examine_data(self, case: Case, origin: str) -> bool:
+    def _examine_data(self, case: Case, origin: Origin) -> bool:
         """Report the mistakes that have changed the data, and return whether the run fails for one."""
         plan, outcome = case
         has_failed = False
@@ -375,7 +472,7 @@ class Examiner:
         self,
         case: Case,
         failure: Failure,
-        origin: str,
+        origin: Origin,
         suspected: Failure | None = None,
         repeats: int = REPEATS,
     ) -> Finding:
@@ -388,11 +485,11 @@ class Examiner:
         notes, on_etcd = [], None
         if repeats < REPEATS:
             notes.append("It does not fail each time with this schedule, so something else matters too.")
-        if self._has_etcd and not (failure.is_warning and is_warning) and origin != "the control run":
+        if self._has_etcd and not (failure.is_warning and is_warning) and origin is not Origin.CONTROL_RUN:
             on_etcd, note = self.confirmation.try_on_etcd(case, failure)
             notes.append(note)
         shown = attrs.evolve(failure, is_warning=is_warning)
-        is_searched = origin.startswith("run ")
+        run = self._result.coverage.runs + 1 if origin is Origin.SEARCH else 0
         plan = attrs.evolve(plan, observed=plan.observed or self.control.needed_seconds)
         finding = Finding(
             shown,
@@ -400,8 +497,8 @@ class Examiner:
             actors=outcome.trace.actors,
             replay=plan.token,
             command=self._command(plan.token),
-            run=self._result.coverage.runs + 1 if is_searched else 0,
-            origin=origin,
+            run=run,
+            origin=origin.value.format(run),
             notes=notes,
             on_etcd=on_etcd,
             commands=outcome.commands,
@@ -411,8 +508,11 @@ class Examiner:
         self._result.add(finding, aliases, plan, outcome.hints - self._usual_hints)
         self._result.mark(failure, plan, outcome.trace, finding)
         self._show_routines()
+        suspicion = self._result.suspicions.get(self.signature(suspected)) if suspected else None
+        if suspicion is not None:
+            suspicion.is_confirmed = True
         if finding not in self._result.accepted:
-            self._listener.found(finding)
+            self._listener.found(finding, suspicion)
         if options.first and finding in self._result.failures:
             raise StopSearchError
         return finding

@@ -11,7 +11,7 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
-from rusd.explore.findings.result import Result
+from rusd.explore.findings.result import Result, Sign
 from rusd.explore.findings.story import Finding
 from rusd.explore.findings.summary import baseline_lines, last_line, undecided_lines
 from rusd.explore.schedules.coverage import count
@@ -56,11 +56,11 @@ def _fill(case: Element, kind: str, result: Result) -> None:
     others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each, result)]
     if bugs:
         _add(case, "failure", "\n\n".join(map(str, bugs)), message=bugs[0].title, type=bugs[0].kind)
-    elif marks := [row.text for row in rows if row.sign == "✗"]:  # another test has the story
+    elif marks := [row.text for row in rows if row.sign is Sign.BUG]:  # another test has the story
         _add(case, "failure", "\n".join(marks), message=marks[0], type=marks[0].partition(":")[0])
     elif not result.coverage.runs:
         _add(case, "skipped", "", message="not tried, because the search has ended before")
-    elif unjudged := [row.text for row in rows if row.sign in "?-"]:
+    elif unjudged := [row.text for row in rows if row.sign in (Sign.UNDECIDED, Sign.UNTRIED)]:
         _add(case, "skipped", "", message=unjudged[0])
     elif rows and result.failures and not result.routines and (failed := result.failed_runs(kind)):
         # Only for services is a known bug confirmed with each kind of fault.

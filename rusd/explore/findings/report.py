@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from html import escape
 from pathlib import Path
 
-from rusd.explore.findings.result import Result
+from rusd.explore.findings.result import Result, Sign
 from rusd.explore.findings.story import Finding, Line, shortened, without_logs
 from rusd.explore.findings.summary import (
     baseline_lines,
@@ -22,7 +22,13 @@ from rusd.explore.findings.summary import (
 )
 from rusd.explore.schedules.coverage import Coverage, count
 
-_SIGNS = {"✓": "pass", "✗": "bug", "!": "warn", "?": "warn", "-": "about"}
+_SIGNS = {
+    Sign.PASSED: "pass",
+    Sign.BUG: "bug",
+    Sign.WARNING: "warn",
+    Sign.UNDECIDED: "warn",
+    Sign.UNTRIED: "about",
+}
 _MOST_MARKED = 4
 
 _STYLE = """
@@ -101,7 +107,7 @@ def _overview(result: Result) -> str:
     badge = '<b class="pass">PASS</b>'
     if result.failures:
         badge = "<b>FOUND</b>"
-    elif result.has_judged_no_fault or result.coverage.stopped_by in ("an interruption", "an error"):
+    elif result.has_judged_no_fault or result.is_cut_short:
         badge = '<b class="warn">NO VERDICT</b>'
     headline = score(result) if result.findings or result.accepted else "Nothing was found"
     if result.failed_tests.names:

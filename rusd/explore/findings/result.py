@@ -4,19 +4,23 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from enum import StrEnum
 
 import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.fault_kinds import FORMS, KINDS, OTHER_ERRORS, REWRITE
 from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
+from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.story import OWN_WORDS, Finding, Line
+from rusd.explore.findings.suspicions import OpenSuspicion
 from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.judge import Episode
-from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.schedule import Departure, Plan
+from rusd.explore.schedules.targets import Targets
 
 _BREAK_STREAMS = ("break-watch", "break-renewals", "outage", "bad-member")
 
@@ -37,11 +41,25 @@ class Tally:
     marks: dict[tuple[str, str], tuple[bool, str]] = attrs.Factory(dict)
 
 
+class Sign(StrEnum):
+    """The verdict in a row of the table."""
+
+    PASSED = "✓"
+    BUG = "✗"
+    WARNING = "!"
+    UNDECIDED = "?"
+    UNTRIED = "-"
+
+
+def _as_sign(text: str) -> Sign:
+    return Sign(text)
+
+
 @attrs.frozen
 class Row:
-    """A row of the table for services.  ``sign`` is ✓, ✗, ! for a warning, ? without a verdict, or -."""
+    """A row of the table for services."""
 
-    sign: str
+    sign: Sign = attrs.field(converter=_as_sign)
     title: str
     text: str
 
@@ -66,6 +84,10 @@ class Result:
         self.replayed: Sequence[Line] = ()
         """The story of a replayed run, if it is to be shown also without a finding."""
         self.coverage = Coverage(0)
+        self.targets = Targets()
+        self.copies = Copies({})
+        self.suspicions: dict[tuple[str, str], OpenSuspicion] = {}
+        """The failures whose schedules wait for a verdict, by their signatures."""
         self.routines: Mapping[str, str] = {}
         """What each service does without faults, if there is to be a table."""
         self.observed = 0.0
@@ -118,10 +140,27 @@ class Result:
     @property
     def has_judged_no_fault(self) -> bool:
         """Whether faults were caused, but no run with one has a verdict."""
-        is_cut = bool(self.routines and self.offered_faults) and self.coverage.stopped_by == "the time"
+        is_cut = bool(self.routines and self.offered_faults) and self.coverage.stopped_by == Stop.TIME
         return (self._has_caused_faults or is_cut) and not any(
             each.passed or each.failed for each in self._tallies.values()
         )
+
+    @property
+    def is_cut_short(self) -> bool:
+        """Whether a signal or an error has ended the search."""
+        return self.coverage.stopped_by in (Stop.INTERRUPTION, Stop.ERROR)
+
+    @property
+    def open_suspicions(self) -> list[OpenSuspicion]:
+        """The suspicions that are neither confirmed nor withdrawn."""
+        return [each for each in self.suspicions.values() if not each.is_confirmed]
+
+    def is_same_entry(self, one: str, other: str) -> bool:
+        """Return whether two lines of a baseline name the same bug, perhaps in two copies of a service."""
+        (rule, _, place), (other_rule, _, other_place) = one.partition(": "), other.partition(": ")
+        if rule in OWN_WORDS:
+            return one == other
+        return rule == other_rule and self.copies.shared(place) == self.copies.shared(other_place)
 
     # -- causes
 
@@ -140,7 +179,7 @@ class Result:
                 continue  # an accepted bug must not hide a new one
             if failure.kind == "no-recovery" and not failure.is_warning and not known.errors <= _errors(plan):
                 continue
-            if failure.signature in known.signatures and (
+            if self.copies.signature(failure) in known.signatures and (
                 failure.kind not in OWN_WORDS or known.cause <= traits
             ):
                 return known.finding
@@ -148,11 +187,13 @@ class Result:
 
     def add(self, finding: Finding, failures: Sequence[Failure], plan: Plan, hints: frozenset[str]) -> None:
         """Add a finding that stands for all these ``failures``.  It replaces a warning about the same."""
-        signatures = frozenset(failure.signature for failure in failures)
+        signatures = frozenset(self.copies.signature(failure) for failure in failures)
         is_proven = not failures[0].is_warning
         self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
         cause = hints or _families(plan)
         subject, entry = subject_of(failures[0]), entry_of(failures[0], cause, _errors(plan))
+        entries = self.baseline.entries if self.baseline else ()
+        entry = next((each for each in entries if self.is_same_entry(each, entry)), entry)
         self._known.append(_Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry))
 
     # -- the kinds of faults
@@ -195,20 +236,24 @@ class Result:
             else:
                 self._tallies[kind].suspicion = printable(text)
 
+    def note_unfinished(self, plan: Plan, failure: Failure) -> None:
+        """Note that the search has ended before the verdict on ``plan``."""
+        self.note_suspicion(plan, f"the search has ended before it was clear whether {failure.headline}")
+
     def lacks_mark(self, failure: Failure, plan: Plan) -> bool:
         """Return whether ``plan`` has one fault, and the table does not show ``failure`` for it yet."""
         kinds = _kinds(plan)
         return (
-            bool(self.routines) and len(kinds) == 1 and failure.signature not in self._tallies[kinds[0]].marks
+            bool(self.routines)
+            and len(kinds) == 1
+            and self.copies.signature(failure) not in self._tallies[kinds[0]].marks
         )
 
     def mark(self, failure: Failure, plan: Plan, trace: Trace, finding: Finding) -> None:
         """Show ``failure`` in the row of the first fault of ``plan``.  ``finding`` tells its story."""
         if kinds := _kinds(plan):
             conditions = [
-                f"if {step.move.text} fails"
-                if KINDS[kind].title == KINDS["lost"].title
-                else f"if {KINDS[kind].title}"
+                f"if {step.move.text} fails" if KINDS[kind].times_out else f"if {KINDS[kind].title}"
                 for step in [step for step in trace.steps if step.fault][1:]
                 for kind in [FORMS[step.fault].name]
             ]
@@ -223,13 +268,13 @@ class Result:
             is_accepted = finding in self.accepted
             text += " (accepted)" * is_accepted
             marks = self._tallies[kinds[0]].marks
-            if marks.get(failure.signature, (True, ""))[0]:
-                marks[failure.signature] = finding.is_warning or is_accepted, text
+            if marks.get(self.copies.signature(failure), (True, ""))[0]:
+                marks[self.copies.signature(failure)] = finding.is_warning or is_accepted, text
             for kind in kinds[1:]:  # the finding needs these too
                 if KINDS[kind].title != KINDS[kinds[0]].title:
                     later = f'{failure.kind}: after "{KINDS[kinds[0]].title}", {brief}'
                     mark = finding.is_warning or is_accepted, printable(later) + " (accepted)" * is_accepted
-                    self._tallies[kind].marks.setdefault(failure.signature, mark)
+                    self._tallies[kind].marks.setdefault(self.copies.signature(failure), mark)
 
     def faults_of(self, finding: Finding) -> set[str]:
         """Return the kinds of faults that a finding needs."""
@@ -244,23 +289,57 @@ class Result:
         titles: defaultdict[str, list[str]] = defaultdict(list)
         for kind in only or self.allowed_faults:
             titles[KINDS[kind].title].append(kind)
-        for title, kinds in titles.items():
+        for words, kinds in titles.items():
+            title = f"{words} ({', '.join(kinds)})"
             tallies = [self._tallies[kind] for kind in kinds]
             marks = sorted({key: mark for tally in tallies for key, mark in tally.marks.items()}.values())
             for is_warning, text in marks:
-                yield Row("!" if is_warning else "✗", title, text)
+                yield Row(Sign.WARNING if is_warning else Sign.BUG, title, text)
             if not marks:
-                yield self._plain_row(title, KINDS[kinds[0]].untried, tallies)
+                yield self._plain_row(title, kinds)
 
-    def _plain_row(self, title: str, untried: str, tallies: Sequence[Tally]) -> Row:
+    def known_rows(self, waiting: Sequence[Plan]) -> list[Row]:
+        """Return the rows that have a verdict, although these schedules are still ``waiting`` for theirs."""
+        unsure = {KINDS[kind].title for plan in waiting for kind in _kinds(plan)}
+        sure = [kind for kind in self.allowed_faults if KINDS[kind].title not in unsure]
+        passed = [row for row in self.rows(sure) if row.sign is Sign.PASSED] if sure else []
+        return [row for row in self.rows() if row.sign in (Sign.BUG, Sign.WARNING) or row in passed]
+
+    def _describe_left(self, kinds: Sequence[str]) -> str:
+        """Return at which kinds of calls these faults have no verdict, and what would give them one."""
+        if not (targets := self.targets.left(kinds)):
+            return ""
+        left, coverage = {each.call for each in targets}, self.coverage
+        call = targets[0].call
+        example = f'"{self.targets.describe(call)}"' + f" of {call.actor}" * (len(self.routines) > 1)
+        faults = ",".join(kinds)
+        if coverage.stopped_by == Stop.TIME:
+            advice = "a longer --duration" + f", or --faults {faults}" * (
+                len(self.allowed_faults) > len(kinds)
+            )
+        elif coverage.stopped_by:
+            advice = "a search to its end"
+        elif coverage.full_depth < coverage.depth:
+            advice = "more --runs"
+        else:
+            advice = f"a new search with --faults {faults}, as these runs had no verdict"
+        total = count(len(self.targets.calls(kinds)), "kind")
+        return printable(f"{len(left)} of {total} of calls left, such as {example}; that needs {advice}")
+
+    def _plain_row(self, title: str, kinds: Sequence[str]) -> Row:
+        tallies, untried = [self._tallies[kind] for kind in kinds], KINDS[kinds[0]].untried
         if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
-            return Row("?", title, suspicions[0])
-        if title == FORMS[REWRITE].title and self._has_rewritten is False:
-            return Row("-", title, "not tried on watched keys, because none exists (see --setup)")
+            return Row(Sign.UNDECIDED, title, suspicions[0])
+        if FORMS[REWRITE].name in kinds and self._has_rewritten is False:
+            return Row(Sign.UNTRIED, title, "not tried on watched keys, because none exists (see --setup)")
         fleeting = [text for tally in tallies for text in tally.fleeting]
         passed, undecided = sum(each.passed for each in tallies), sum(each.undecided for each in tallies)
         if 0 < passed < undecided:
-            return Row("?", title, f"{undecided} of {count(passed + undecided, 'run')} gave no verdict")
+            return Row(
+                Sign.UNDECIDED, title, f"{undecided} of {count(passed + undecided, 'run')} gave no verdict"
+            )
+        if passed and (left := self._describe_left(kinds)):
+            return Row(Sign.UNDECIDED, title, f"{count(passed, 'place')} passed, but {left}")
         if passed:
             parts = [count(passed, "place")]
             if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:
@@ -269,20 +348,19 @@ class Result:
                 parts.append("is started again")
             if fleeting:
                 parts.append(f"{count(len(fleeting), 'run')} without a verdict")
-            return Row("✓", title, ", ".join(parts))
+            return Row(Sign.PASSED, title, ", ".join(parts))
         if any(tally.failed for tally in tallies):
-            return Row("?", title, "tried only in runs that have failed")
+            return Row(Sign.UNDECIDED, title, "tried only in runs that have failed")
         if any(tally.has_missed for tally in tallies) and not fleeting:
-            return Row("-", title, f"not tried, because {untried}")
+            return Row(Sign.UNTRIED, title, f"not tried, because {untried}")
         if any(tally.undecided for tally in tallies):
-            return Row("?", title, fleeting[0] if fleeting else "no run has given a verdict")
+            return Row(Sign.UNDECIDED, title, fleeting[0] if fleeting else "no run has given a verdict")
         coverage = self.coverage
         if coverage.depth < 1:
-            return Row("-", title, "not tried, because the depth is 0")
-        is_cut = coverage.full_depth < coverage.depth and title in {
-            KINDS[kind].title for kind in self.offered_faults
-        }
-        return Row("-", title, f"not tried, because {'the search has ended before' if is_cut else untried}")
+            return Row(Sign.UNTRIED, title, "not tried, because the depth is 0")
+        if coverage.full_depth < coverage.depth and self.offered_faults & {*kinds}:
+            untried = ": ".join(filter(None, ("the search has ended before", self._describe_left(kinds))))
+        return Row(Sign.UNTRIED, title, f"not tried, because {untried}")
 
 
 def _kinds(plan: Plan) -> list[str]:

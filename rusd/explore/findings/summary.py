@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 import attrs
 
@@ -13,18 +13,29 @@ from rusd.explore.findings.story import Finding, story_rows
 from rusd.explore.schedules.coverage import Coverage, count
 
 
-def describe_result(result: Result, *, has_table: bool = True) -> str:
-    """Return the table for services, the stories, what else there is to know, and the coverage."""
+def describe_result(result: Result, *, has_table: bool = True, told: Collection[Finding] = ()) -> str:
+    """Return the table for services, the stories, what else there is to know, and the coverage.
+
+    The stories that were ``told`` during the search are left out.
+    """
     stories = [*result.findings, *(each for each in result.accepted if is_told(result, each))]
     blocks = [
-        *(_table(result) if has_table else ()),
-        *map(str, stories),
+        *(_table(result, told) if has_table else ()),
+        *(str(each) for each in stories if each not in told),
+        *suspicion_blocks(result),
         "" if stories else "\n".join(story_rows(result.replayed, verbose=True)),
         *failed_test_blocks(result),
         "\n".join(baseline_lines(result)),
         "\n".join(undecided_lines(result.coverage)),
     ]
     return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
+
+
+def suspicion_blocks(result: Result) -> Iterator[str]:
+    """Yield each suspicion that is still open, with the command that settles it."""
+    for each in result.open_suspicions:
+        simplest = min(each.commands, key=lambda plan: len(plan.departures))
+        yield f"Suspected, but not confirmed: {each.title}\nSettle it:  {each.commands[simplest]}"
 
 
 def routine_lines(result: Result) -> list[str]:
@@ -59,7 +70,8 @@ def baseline_lines(result: Result) -> Iterator[str]:
         if entry in found:
             yield printable(f"Accepted by {baseline.path}:{number}: {found[entry].title}")
     for entry, number in baseline.entries.items():
-        if entry not in found and not isinstance(result.coverage, Replayed):
+        is_found = any(result.is_same_entry(entry, each) for each in found)
+        if not is_found and not isinstance(result.coverage, Replayed):
             yield printable(f"Not found this time, {baseline.path}:{number}: {entry}")
 
 
@@ -102,11 +114,12 @@ def last_line(result: Result, *, has_reasons: bool = True) -> str:
         coverage.silent = tuple(name for name in coverage.silent if name not in _senders(result))
     if result.findings or result.accepted:
         return f"{score(result)}: {coverage}"
+    if suspicions := result.open_suspicions:
+        return f"No verdict, with {count(len(suspicions), 'open suspicion')}: {coverage}"
     if result.has_judged_no_fault:
         return f"No fault could be judged: {coverage}"
-    is_cut = result.coverage.stopped_by in ("an interruption", "an error")
     noun = "No bug" if result.failed_tests.names else "Nothing"
-    return f"{noun} was found{' so far' * is_cut}: {coverage}"
+    return f"{noun} was found{' so far' * result.is_cut_short}: {coverage}"
 
 
 def row_line(row: Row, width: int) -> str:
@@ -114,7 +127,7 @@ def row_line(row: Row, width: int) -> str:
     return f"  {row.sign} {row.title:{width}}   {row.text}"
 
 
-def _table(result: Result) -> Iterator[str]:
+def _table(result: Result, told: Collection[Finding]) -> Iterator[str]:
     if result.routines:
         rows = list(result.rows())
         width = max((len(row.title) for row in rows), default=0)
@@ -122,4 +135,6 @@ def _table(result: Result) -> Iterator[str]:
         yield "\n".join(row_line(row, width) for row in rows)
         if result.findings:
             stories = "The stories follow" if result.findings[1:] else "The story follows"
+            if told:
+                stories = "The stories are above" if result.findings[1:] else "The story is above"
             yield f"{score(result)}, in {result.seconds:.0f} s. {stories}."

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import os
 import signal
 import sys
 import tempfile
@@ -31,20 +32,26 @@ from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.actors import CommandActor
 from rusd.explore.runs.arrivals import Surroundings, describe_rejection
 from rusd.explore.runs.trial import current_trial
-from rusd.explore.schedules.coverage import count
+from rusd.explore.schedules.coverage import Stop, count
+from rusd.explore.waits import GIVING_UP, LEAST_CONNECT_SECONDS
 
 __all__ = ["main", "make_parser"]
 
 _NOT_REPLAYED = ("--replay", "--baseline", "--write-baseline")
 _SHOWN_LINES = 20
-_LEAST_COMMAND_SECONDS = 60.0
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command, and return the exit status."""
     flags = parse_flags(arguments)
     jobs = 1 if flags.jobs is None else flags.jobs
-    progress = Progress(sys.stderr, writes_lines=True, jobs=jobs, interval=60 if flags.envtest else 10)
+    progress = Progress(
+        sys.stderr,
+        writes_lines=True,
+        tells_stories=not (flags.first or flags.replay),
+        jobs=jobs,
+        interval=60 if flags.envtest else 10,
+    )
     prepare = _prepare_suite if flags.envtest else _prepare_programs
     result, search = prepare(flags, progress, partial(_replay_command, arguments))
     problem = ""
@@ -55,7 +62,7 @@ def main(arguments: Sequence[str]) -> int:
         status = 1 if result.failures else 2 if result.has_judged_no_fault else 0
     except (ExploreError, OSError) as error:
         status, problem = 1 if result.failures else 2, str(error)
-        result.coverage.stopped_by = "an error"
+        result.coverage.stopped_by = Stop.ERROR
         start = "The search has ended early" if result.coverage.runs > 1 else "Nothing could be explored"
         if isinstance(error, ProgramError):
             progress.explain(error, f"{start}: ")
@@ -64,22 +71,24 @@ def main(arguments: Sequence[str]) -> int:
     except Exception:  # Python would end with status 1, which means a finding
         traceback.print_exc()
         status, problem = 2, "the explorer has failed"
-        result.coverage.stopped_by = "an error"
+        sys.stderr.write("There is no verdict, because the explorer itself has failed. Please report this.\n")
+        result.coverage.stopped_by = Stop.ERROR
     except KeyboardInterrupt as interruption:
         status, problem = 128 + int(next(iter(interruption.args), signal.SIGINT)), "interrupted"
-        result.coverage.stopped_by = "an interruption"
+        result.coverage.stopped_by = Stop.INTERRUPTION
         if not result.coverage.runs and not result.findings:
             sys.stderr.write("Interrupted, so there is no verdict.\n")
+    has_news = bool(result.findings or result.accepted or result.open_suspicions)
+    is_shown = not problem or has_news or result.coverage.runs > (status == 2)
     if status == 2 and not problem:
         problem = "no run with a fault has given a verdict"
+        if result.coverage.stopped_by == Stop.TIME:
+            problem += " before the time was up; give the search a longer --duration"
+        sys.stderr.write(f"There is no verdict: {problem}.\n")
     try:
-        _write(
-            flags,
-            result,
-            problem,
-            is_shown=not problem
-            or bool(result.findings or result.accepted or result.coverage.runs > (status == 2)),
-        )
+        if is_shown:
+            _show(flags, result, progress)
+        _write_files(flags, result, problem)
     except OSError as error:
         sys.stderr.write(f"The result could not be written: {error}\n")
         return status or 2
@@ -118,14 +127,20 @@ def _prepare_suite(
     return result, partial(search_suite, flags, result, progress, repeat_command)
 
 
-def _write(flags: argparse.Namespace, result: Result, problem: str, *, is_shown: bool) -> None:
-    if is_shown:
-        with contextlib.suppress(BrokenPipeError):
-            is_table_shown = bool(flags.envtest)
-            sys.stdout.write("\n" * is_table_shown + describe_result(result, has_table=not is_table_shown))
-            sys.stdout.flush()
-        if flags.report:
-            write_report(flags.report, result)
+def _show(flags: argparse.Namespace, result: Result, progress: Progress) -> None:
+    """Print the result.  If it goes elsewhere than the progress, it has all stories again."""
+    is_one_screen = False
+    with contextlib.suppress(OSError, ValueError):
+        is_one_screen = os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
+    text = describe_result(result, has_table=not flags.envtest, told=progress.told if is_one_screen else ())
+    with contextlib.suppress(BrokenPipeError):
+        sys.stdout.write("\n" * bool(flags.envtest or (is_one_screen and result.routines)) + text)
+        sys.stdout.flush()
+    if flags.report:
+        write_report(flags.report, result)
+
+
+def _write_files(flags: argparse.Namespace, result: Result, problem: str) -> None:
     if flags.junit:
         write_junit(flags.junit, result, problem, flags.faults)
     if flags.write_baseline and (result.accepted or not problem):
@@ -136,7 +151,7 @@ def _write(flags: argparse.Namespace, result: Result, problem: str, *, is_shown:
 
 def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:
     """Make one run."""
-    seconds = max(5 * flags.patience, _LEAST_COMMAND_SECONDS)
+    seconds = max(GIVING_UP * flags.patience, LEAST_CONNECT_SECONDS)
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="rusd-", ignore_cleanup_errors=True))
         trial = current_trial()

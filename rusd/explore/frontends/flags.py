@@ -14,10 +14,11 @@ from rusd.explore.envtest import plan as envtest
 from rusd.explore.fault_kinds import FAULTS, KINDS
 from rusd.explore.findings.baseline import Baseline, read_baseline
 from rusd.explore.findings.memory import FOLDER
-from rusd.explore.options import DEPTH, PATIENCE_SECONDS, RUNS, Options, choose_faults, choose_rules
+from rusd.explore.options import DEPTH, RUNS, Options, choose_faults, choose_rules
 from rusd.explore.rules.failure import RULES
 from rusd.explore.runs.trial import Cast
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import PATIENCE_SECONDS
 
 DESCRIPTION = """\
 Find bugs in programs that use etcd. The explorer runs them again and again, each time on a new server, with \
@@ -39,7 +40,7 @@ Commands run through sh -c, with these variables:
   RUSD_GAVE_UP       for the check: the actors that were crashed or failed after a fault, separated by spaces
   RUSD_RUN_DIR       an empty folder for the files of this run
 
-The exit status is 0 if nothing was found, 1 for a bug, and 2 if nothing could be explored."""
+The exit status is 0 if nothing was found, 1 for a bug, and 2 if there is no verdict."""
 
 _ONLY_FOR_PROGRAMS = (
     "service actor setup check port endpoints auth tls runs depth prefix patience no_skip etcd_binary"
@@ -193,7 +194,8 @@ def make_parser() -> Parser:
         dest="time",
         metavar="TIME",
         type=seconds,
-        help="end the search after this time, such as 30, 30s or 5m (default: 3m if there are only services)",
+        help="try new faults for this long, such as 30, 30s or 5m; an open suspicion is settled after that "
+        "time, which can take about 2 min more (default: 3m if there are only services)",
     )
     faults = add(
         "--faults",

@@ -25,15 +25,16 @@ from rusd.explore.findings.control import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import REMINDER_SECONDS, WORKER_END_SECONDS
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
-_END_SECONDS = 15.0
-_REMINDER_SECONDS = 0.2
 _LOAD = 0.75
 """The share of the cores to use.  On a machine that is too busy, clients would time out."""
 _MOST_PER_CORE = 4
 _MOST_JOBS = 32
-_MOST_UNASKED = 4
+_MOST_UNASKED = 6
+_LEAST_URGENT = 3
+"""So many of the first runs are made at once even on a busy machine, because they mostly wait."""
 _MEMORY = 0.9
 _LOST_WORKER = "a worker of --jobs has ended in the middle of a run"
 
@@ -41,7 +42,8 @@ _LOST_WORKER = "a worker of --jobs has ended in the middle of a run"
 class _Background:
     """The run that the worker at ``pipe`` makes.  The pipe is added to ``spare`` afterwards."""
 
-    def __init__(self, pipe: Connection, spare: list[Connection]) -> None:
+    def __init__(self, pipe: Connection, worker: BaseProcess, spare: list[Connection]) -> None:
+        self._worker = worker
         self._pipe = pipe
         self._spare = spare
         self._answer: Outcome | ExploreError | None = None
@@ -61,6 +63,12 @@ class _Background:
             raise self._answer
         assert self._answer is not None
         return self._answer
+
+    def cancel(self) -> None:
+        if self._answer is None:
+            self._answer = ExploreError("the run was cancelled")
+            self._pipe.close()
+            _end([self._worker])
 
 
 class Jobs:
@@ -90,6 +98,11 @@ class Jobs:
             return min(1 + int(idle / max(share, 0.01)), _MOST_UNASKED)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
+    @property
+    def urgent_count(self) -> int:
+        """How many runs are made at once while the table is not complete."""
+        return self._count or max(self.count, _LEAST_URGENT)
+
     def measure(self, outcome: Outcome) -> None:
         """Take note of how much of a core a run has used."""
         self._seconds = _MEMORY * self._seconds + outcome.seconds
@@ -101,14 +114,7 @@ class Jobs:
     def __exit__(self, *_: object) -> None:
         for pipe in self._pipes:
             pipe.close()
-        deadline = time.monotonic() + _END_SECONDS
-        while (alive := [each for each in self._workers if each.is_alive()]) and time.monotonic() < deadline:
-            # Again and again, because Python sleeps through a signal that comes just before a wait.
-            for worker in alive:
-                worker.terminate()
-            alive[0].join(_REMINDER_SECONDS)
-        for worker in alive:
-            worker.kill()
+        _end(self._workers)
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> list[Outcome]:
         """Make one run for each plan.  A worker that is done takes the next one."""
@@ -138,13 +144,13 @@ class Jobs:
         return outcomes
 
     def start(self, plan: Plan, mode: Mode) -> Running:
-        """Begin a run in a worker that does not count, because such a run mostly waits."""
+        """Begin a run in a further worker.  The caller decides whether there is room for it."""
         pipe = self._take_worker()
         try:
             pipe.send((plan, mode))
         except OSError:
             raise ExploreError(_LOST_WORKER) from None
-        return _Background(pipe, self._spare)
+        return _Background(pipe, self._workers[self._pipes.index(pipe)], self._spare)
 
     def _take_worker(self) -> Connection:
         if self._spare:
@@ -183,13 +189,24 @@ class Jobs:
             _ignore_signals()  # the parent sends SIGTERM right after it has closed the pipe
 
 
+def _end(workers: Sequence[BaseProcess]) -> None:
+    deadline = time.monotonic() + WORKER_END_SECONDS
+    while (alive := [each for each in workers if each.is_alive()]) and time.monotonic() < deadline:
+        # Again and again, because Python sleeps through a signal that comes just before a wait.
+        for worker in alive:
+            worker.terminate()
+        alive[0].join(REMINDER_SECONDS)
+    for worker in alive:
+        worker.kill()
+
+
 def _end_with_parent() -> None:
     """Interrupt this worker if the explorer is killed, because the run in progress could take minutes."""
     if parent := multiprocessing.parent_process():
         parent.join()
         while True:
             os.kill(os.getpid(), signal.SIGTERM)
-            time.sleep(_REMINDER_SECONDS)
+            time.sleep(REMINDER_SECONDS)
 
 
 def interrupt_once() -> None:

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
+from collections.abc import Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from rusd.base.printable import printable
 from rusd.explore.options import ProgramError
+from rusd.explore.waits import CONFIRMATION, GRACE_SECONDS, OBSERVATION
 
 if TYPE_CHECKING:
+    from rusd.explore.findings.result import Result, Row
     from rusd.explore.findings.story import Finding
+    from rusd.explore.findings.suspicions import OpenSuspicion
     from rusd.explore.runs.outcome import Outcome
 
 _SAVE_CURSOR, _RESTORE_CURSOR, _ERASE_REST = "\x1b7", "\x1b8", "\x1b[K"
 _NO_WRAP, _WRAP = "\x1b[?7l", "\x1b[?7h"
 
+_CTRL_C = "Ctrl-C prints the commands that settle them later"
 _LONG_SECONDS = 20
 _SLEEPY = 0.5
 """Runs that use less of a core than this mostly sleep."""
@@ -26,13 +32,26 @@ class Progress:
 
     The note stands after the cursor, so that it doesn't disturb the line that pytest is writing.
 
-    With ``writes_lines``, there are also lines that stay: the estimate, each finding, and without a terminal
-    the note after each ``interval`` seconds.  ``jobs`` runs are made at once, or as many as fit if that is 0.
+    With ``writes_lines``, there are also lines that stay: all that becomes known, and without a terminal the
+    note after each ``interval`` seconds.  With ``tells_stories``, a finding comes with its story.
+    ``jobs`` runs are made at once, or as many as fit if that is 0.
     """
 
     def __init__(
-        self, stream: Any, *, writes_lines: bool = False, jobs: int = 1, interval: float = 10.0
+        self,
+        stream: Any,
+        *,
+        writes_lines: bool = False,
+        tells_stories: bool = False,
+        jobs: int = 1,
+        interval: float = 10.0,
     ) -> None:
+        self.told: list[Finding] = []
+        """The findings whose stories were written."""
+        self._tells_stories = tells_stories
+        self._promised_end = math.inf  # the monotonic time that the user was told last
+        self._settled_by = 0.0
+        self._recovery_seconds = 0.0
         self._stream = stream
         self._is_terminal = stream is not None and stream.isatty() and os.environ.get("TERM") != "dumb"
         self._writes_lines = writes_lines
@@ -41,7 +60,7 @@ class Progress:
         self._process = os.getpid()
         self._began = self._written_at = time.monotonic()
         self._note = ""
-        self._shown: set[str] = set()
+        self._shown: set[Hashable] = set()
 
     def __enter__(self) -> Self:
         return self
@@ -57,6 +76,10 @@ class Progress:
         """Replace the note."""
         if os.getpid() != self._process:  # a worker of --jobs
             return
+        if (now := time.monotonic()) > self._promised_end + GRACE_SECONDS:
+            self._promised_end = max(self._settled_by, now + self._recovery_seconds)
+            more = duration(self._promised_end - now)
+            self._say(f"The time is up. Settling the open suspicions can take about {more} more; {_CTRL_C}.")
         if self._is_terminal:
             self._replace_note(f" exploring: {printable(text)}")
         elif time.monotonic() - self._written_at >= self._interval:
@@ -70,15 +93,24 @@ class Progress:
             if first.seconds < 10
             else f"The first run took {first.seconds:.0f} s."
         )
+        options = first.options
+        self._promised_end = self._began + (budget or math.inf)
+        self._recovery_seconds = (
+            options.patience * (CONFIRMATION if first.has_services else 1) + first.seconds
+        )
         if budget is not None and (seconds > budget or first.has_services):
-            text += f" The search will stop after {duration(budget)}; --duration sets that."
+            more = self._recovery_seconds + OBSERVATION * options.patience * first.has_services
+            text += (
+                f" The search tries faults for {duration(budget)} (--duration). A suspicion is settled after "
+                f"that time, which can take about {duration(more)} more."
+            )
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
-        options = first.options
         is_sleepy = first.cpu_seconds < _SLEEPY * first.seconds
         ways = (
             self._jobs == 1
             and not options.port
+            and not first.is_survey
             and (is_sleepy or (os.cpu_count() or 1) > 1)
             and "--jobs auto",
             options.depth > 1 and "--depth 1",
@@ -89,20 +121,55 @@ class Progress:
             text += f" To shorten it: {', '.join(advice)}."
         self._say(text)
 
-    def found(self, finding: Finding) -> None:
-        """Name a finding at once, because its story comes only at the end."""
+    def routines(self, result: Result) -> None:
+        """Say what each service does without faults, unless that was said before."""
+        source = f"in {result.observed:.0f} s without faults" if result.observed else "in the first run"
+        for name, routine in result.routines.items():
+            self._say_once((name, routine), f"{source}: {name} {routine}")
+
+    def rows(self, rows: Sequence[Row]) -> None:
+        """Show each row when it gets a new sign."""
+        for row in rows:
+            self._say_once((row.sign, row.title), f"so far: {row.sign} {row.title}: {row.text}")
+
+    def suspected(self, suspicion: OpenSuspicion) -> None:
+        """Show a suspicion, and what it takes to settle it."""
+        self._settled_by = max(self._settled_by, suspicion.since + suspicion.seconds)
+        beyond = ", even if the time is up before" * (self._settled_by > self._promised_end)
+        self._say(f"suspected after {suspicion.since - self._began:.0f} s: {suspicion.title}")
+        self._say(f"  Waiting for {suspicion.awaited}: about {duration(suspicion.seconds)}{beyond}.")
+
+    def withdrawn(self, suspicion: OpenSuspicion, reason: str) -> None:
+        """Take a suspicion back."""
+        self._say(f"withdrawn after {time.monotonic() - self._began:.0f} s: {suspicion.title} ({reason})")
+
+    def found(self, finding: Finding, suspicion: OpenSuspicion | None = None) -> None:
+        """Show a finding at once."""
         what = f"{'Warning, ' * finding.is_warning}{finding.kind}: {finding.headline}"
+        what += f" (suspected after {suspicion.since - self._began:.0f} s)" if suspicion else ""
         self._say(f"found after {time.monotonic() - self._began:.0f} s: {what}")
+        if self._tells_stories and self._writes_lines:
+            self._write(f"\n{finding}\n\n")
+            self.told.append(finding)
 
     def explain(self, error: ProgramError, start: str = "") -> None:
         """Show the output of a program that can't start, and then the error.  Each is shown only once."""
-        if os.getpid() != self._process or error.headline in self._shown:
+        if os.getpid() != self._process:
+            return
+        if error.headline in self._shown:
+            if start:
+                self._say(f"{start}see the error above.")
             return
         if (output := "\n".join(error.output)) not in self._shown:
             for line in error.output:
                 self._say(line)
         self._shown |= {output, error.headline}
         self._say(f"{start}{error.headline}. {error.advice}".rstrip())
+
+    def _say_once(self, key: Hashable, text: str) -> None:
+        if key not in self._shown:
+            self._shown.add(key)
+            self._say(text)
 
     def _say(self, text: str) -> None:
         if self._writes_lines:

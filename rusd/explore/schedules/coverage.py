@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import NamedTuple
 
 import attrs
 
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.schedule import Plan, Scheduler
+
+
+class Stop(StrEnum):
+    """What can end a search early.  The values are those of :attr:`Coverage.stopped_by`."""
+
+    TIME = "the time"
+    FIRST_FAILURE = "the first failure"
+    INTERRUPTION = "an interruption"
+    ERROR = "an error"
 
 
 class Undecided(NamedTuple):

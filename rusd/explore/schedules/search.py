@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 from typing import NamedTuple, TypeVar
@@ -18,6 +18,7 @@ from rusd.explore.schedules.coverage import Coverage as Coverage  # noqa: PLC041
 from rusd.explore.schedules.coverage import Recorder
 from rusd.explore.schedules.equivalence import KnownRuns, Trace
 from rusd.explore.schedules.schedule import Departure, Plan, Scheduler
+from rusd.explore.schedules.targets import Target, Targets
 
 T = TypeVar("T")
 
@@ -43,6 +44,7 @@ class Search:
         self, runs: int, depth: int, *, skip_equivalent: bool = True, most_waiting: int = 20_000
     ) -> None:
         self.coverage = Coverage(depth)
+        self.targets = Targets()
         self._recorder = Recorder(self.coverage)
         self._budget = runs
         self._most_waiting = max(most_waiting, runs)
@@ -67,6 +69,7 @@ class Search:
                 # Single departures are few, and they also find the bugs of actors that share memory or files.
                 if self._known and self._level > 1 and (predicted := self._known.predict(departures)):
                     self.coverage.skipped += 1
+                    self.targets.note_verdict(departures)
                     self._extend(departures, predicted)
                 elif self.coverage.runs + len(plans) < self._level_budget:
                     # The number of periodic calls before a service is idle differs from run to run.
@@ -93,6 +96,9 @@ class Search:
         """
         scheduler = trace.follow(plan.departures)
         is_exact = self._recorder.record(plan, trace, scheduler, doubt=doubt, has_failed=has_failed)
+        self.targets.learn(trace)
+        if not scheduler.left and not doubt:
+            self.targets.note_verdict(plan.departures, has_failed=has_failed)
         if is_exact and self._known and not any(each.is_slow for each in plan.departures):
             self._known.learn(trace)
         if not scheduler.left and not (has_failed and plan.departures):  # further ones would fail too
@@ -106,6 +112,7 @@ class Search:
         for step, departure in scheduler.openings:
             if not departure.may_follow(departures):
                 continue
+            self.targets.offer(departure)
             candidate = _Candidate(departures, departure, step, scheduler.offered)
             self._next_count += 1
             if len(self._next_level) < self._most_waiting:
@@ -127,10 +134,22 @@ class Search:
             self._queue = deque(self._sample(candidates))
         else:
             self._queue = deque(sorted(candidates, key=lambda each: (len(_faults(each)), each.last.is_slow)))
+        if self._level == 1:
+            self._queue = deque(self._new_targets_first(self._queue))
         if len(candidates) > _HOPELESS * left:  # leave a share for the schedules with more departures
             left = -(-left // (self.coverage.depth - self._level + 1))
         self._level_budget = self.coverage.runs + left
         return bool(candidates)
+
+    def _new_targets_first(self, candidates: Iterable[_Candidate]) -> list[_Candidate]:
+        """Put off the second place of a fault at the same kind of call."""
+        tries: Counter[Target] = Counter()
+
+        def is_repetition(candidate: _Candidate) -> bool:
+            tries[target := self.targets.of(candidate.last)] += 1
+            return bool(target.fault) and tries[target] > 1
+
+        return sorted(candidates, key=is_repetition)
 
     def _sample(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Shuffle so that each number of faults gets the same share, and within that each kind of fault."""

@@ -10,89 +10,145 @@ import heapq
 import itertools
 from collections import Counter
 from collections.abc import Hashable, Sequence
+from enum import IntEnum, auto
 from typing import NamedTuple
 
 import attrs
 
-from rusd.explore.fault_kinds import FORMS, REWRITE
+from rusd.explore.fault_kinds import FORMS, OTHER_ERRORS, REWRITE
 from rusd.explore.schedules.coverage import Coverage, Recorder
 from rusd.explore.schedules.equivalence import Step, Trace
 from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, shifted
+from rusd.explore.schedules.targets import Target, Targets
 
 _SHORT_TOUR = 6
+_SLOW_EPISODE = 3
+"""An episode that waits for an outage or a renewal counts as so many in the length of a tour."""
+
+_WRITES = ("put", "txn", "deleterange")
+
+_PROMISING = {
+    REWRITE: ("watch", "range"),  # a gap between a read and a watch, or between two pages
+    "bad-member.stuck": ("put", "txn", "range"),
+    "expire": ("put", "txn"),  # a write of a former leader, or with a lease that is gone
+    "applied": ("txn",),
+}
+"""The methods at which a fault has found bugs before.  So has an error in the recovery from these faults:"""
+_FRAGILE_RECOVERIES = ("expire", "break-watch", "compact")
+
+
+class Rank(IntEnum):
+    """Why a schedule is worth its run.  The first ranks come first."""
+
+    AT_REST = auto()
+    """It strikes an idle service, and shows the calls of a recovery."""
+    PROMISING = auto()
+    """Such a fault at such a call has found bugs in other programs."""
+    NEW_FAULT = auto()
+    NEW_CALL = auto()
+    """The fault was not tried at this kind of call.  After this rank, each row of the table is known."""
+    NEW_ERROR = auto()
+    NEW_RECOVERY = auto()
+    """The fault was tried at this kind of call, but not in this kind of recovery, or not in the start."""
+    REPETITION = auto()
+    RARE = auto()
+    """It only changes the order, takes long, or is likely to show a known bug again."""
+
+
+@attrs.frozen
+class _Schedule:
+    """A plan, with what must still be untried for each rank.  If nothing is, it has the rank ``last``."""
+
+    plan: Plan
+    target: Target
+    novelties: tuple[tuple[Rank, Hashable], ...]
+    last: Rank
 
 
 class _Queued(NamedTuple):
-    rank: int
+    rank: Rank
     needs_start: bool
     size: int
-    lasts: bool  # its first fault takes seconds
+    length: int
     is_of_lease: bool  # calls for keys show more bugs
     number: int
-    plan: Plan
+    schedule: _Schedule
 
 
 class Survey:
-    """Hands out at most ``runs`` schedules with up to ``depth`` departures, in tours of ``longest_tour``.
+    """Hands out at most ``runs`` schedules with up to ``depth`` departures, in the order of their ranks.
 
-    Each kind of fault comes once before any comes twice, then once at each kind of call, and then at each
-    kind of call in each kind of recovery.  Other orders of the same calls come last.
+    A tour has up to ``longest_tour`` episodes.  Several runs may be under way at once.
     """
 
     def __init__(self, runs: int, depth: int, *, longest_tour: int = 24, most_waiting: int = 20_000) -> None:
         self.coverage = Coverage(depth)
+        self.targets = Targets()
+        self.budget = runs
         self._recorder = Recorder(self.coverage)
-        self._budget = runs
         self._longest_tour = longest_tour
         self._most_waiting = most_waiting
         self._queue: list[_Queued] = []
         self._numbers = itertools.count()
-        self._added: set[tuple[Departure, ...]] = set()
-        self._tried: set[Hashable] = set()
-        self._failing: set[Hashable] = set()  # the faults at kinds of calls that fail a run by themselves
-        self._decided: set[Hashable] = set()  # the kinds of faults that have struck, by actor
-        self._missed: set[Hashable] = set()  # the others, if a run has missed their call
+        self._open: set[Plan] = set()  # the schedules without a verdict
+        self._sizes: Counter[int] = Counter()  # how many of them have each number of departures
+        self._out: dict[Plan, _Queued] = {}  # those of them that have left the queue
+        self._done: set[Plan] = set()
+        self._tours: dict[Plan, list[Plan]] = {}
+        self._tried: set[Hashable] = set()  # the novelties
+        self._failing: set[Target] = set()  # these fail a run by themselves
+        self._missed: Counter[Target] = Counter()  # how many of their runs had no verdict
         self._unreached: set[Hashable] = set()  # the calls that have not come again
-        self._unrecorded = 0  # the schedules that have been run
-        self._open: Counter[int] = Counter()  # the schedules without a run, by their number of departures
-        self._tours: dict[Plan, list[_Queued]] = {}
+        self._needs_first_run = False
 
     @property
-    def expected_runs(self) -> int:
-        """About how many schedules the search will run in all."""
-        return (
-            self._budget
-            if self.coverage.depth > 1
-            else min(self._budget, self.coverage.runs + len(self._queue))
-        )
+    def used_share(self) -> float:
+        """How much of the budget of runs is used."""
+        return (self.coverage.runs + len(self._out)) / self.budget
 
-    def next_plans(self, most: int = 1) -> list[Plan]:
-        """Return up to ``most`` plans, or none at the end.  All earlier plans must have been split."""
-        if not self.coverage.runs:
-            return [Plan()]
-        left = self._budget - self.coverage.runs - self._unrecorded
-        # A verdict that has come in the background is reported only between two runs.
-        longest_tour = min(self._longest_tour, _SHORT_TOUR) if self._unrecorded else self._longest_tour
-        plans: list[Plan] = []
-        episodes: list[_Queued] = []
-        while len(plans) + len(episodes) < left and (first := self._peek()) is not None:
-            is_full = len(episodes) >= (most - len(plans)) * longest_tour
-            if len(plans) + bool(episodes) >= most if first.needs_start else is_full:
+    @property
+    def next_rank(self) -> Rank | None:
+        """The rank of the next plan, or None if there is none now."""
+        if self.used_share >= 1:
+            return None
+        if self._needs_first_run:
+            return Rank.AT_REST
+        return None if (first := self._peek()) is None else first.rank
+
+    @property
+    def is_beginning(self) -> bool:
+        """Whether schedules are still queued that come before the first try of each fault."""
+        return (self.next_rank or Rank.RARE) <= Rank.NEW_FAULT
+
+    def next_plan(self, *, is_short: bool = False) -> Plan:
+        """Return the plan of :attr:`next_rank`.  A short tour leaves more schedules for other workers."""
+        if self._needs_first_run:
+            self._needs_first_run = False
+            return Plan()
+        room = min(self._longest_tour, _SHORT_TOUR) if is_short else self._longest_tour
+        first = self._take()
+        if first.needs_start:
+            return first.schedule.plan
+        episodes, room = [first.schedule.plan], room - first.length
+        while self.next_rank == first.rank and not self._queue[0].needs_start:
+            if (room := room - self._queue[0].length) < 0:
                 break
-            if episodes and episodes[0].rank <= 1 < first.rank and not first.needs_start:
-                break  # a kind of fault that misses its call needs its second chance before the repetitions
-            heapq.heappop(self._queue)
-            self._tried.update(_novelties(first.plan))
-            if first.needs_start:
-                plans.append(first.plan)
-            else:
-                episodes.append(first)
-        tours = min(len(episodes), most - len(plans))
-        shares: list[list[_Queued]] = [[] for _ in range(tours)]
-        for index, queued in enumerate(episodes):  # the event of a rewrite must come before a broken watch
-            is_first = queued.size == 1 and queued.plan.departures[0].fault in (REWRITE, "break-watch")
-            shares[0 if is_first else index % tours].append(queued)
-        return [self._join(share) for share in shares if share] + plans
+            episodes.append(self._take().schedule.plan)
+        tour = Plan(tuple(each.shifted(i) for i, plan in enumerate(episodes) for each in plan.departures))
+        self._tours[tour] = episodes
+        return tour
+
+    def put_back(self, plan: Plan) -> None:
+        """Queue a schedule or a tour again, because its run can't count.  Promising new ones go first."""
+        for each in self._tours.pop(plan, [plan]):
+            self._requeue(each, Rank.NEW_FAULT)
+
+    def renew(self) -> None:
+        """Strike the idle services again after a new first run, because they have further activities."""
+        self._needs_first_run = self.coverage.depth > 0
+        for plan in [each for each in self._done if each.departures and each.departures[0].is_at_rest]:
+            self._done.remove(plan)
+            self.targets.reopen(plan.departures[0])
 
     def split(self, plan: Plan, trace: Trace) -> list[tuple[Plan, Trace]]:
         """Return the schedules that a run has begun, each with its part of the trace.
@@ -101,17 +157,15 @@ class Survey:
         """
         episodes = self._tours.pop(plan, None)
         if episodes is None:
-            self._unrecorded += bool(plan.departures)
             return [(plan, trace)]
         starts = [i for i, step in enumerate(trace.steps) if step.move.kind is Kind.IDLE and step.fault]
         parts = []
         for number, (start, end) in enumerate(itertools.pairwise([*starts, len(trace.steps)])):
             steps = tuple(_shifted_step(step, -number) for step in trace.steps[start:end])
-            parts.append((episodes[number].plan, Trace(trace.actors, (steps[0].move,), steps)))
-        parts = parts or [(episodes[0].plan, Trace(trace.actors, (), ()))]
-        for queued in episodes[len(parts) :]:
-            heapq.heappush(self._queue, queued._replace(rank=-1))
-        self._unrecorded += len(parts)
+            parts.append((episodes[number], Trace(trace.actors, (steps[0].move,), steps)))
+        parts = parts or [(episodes[0], Trace(trace.actors, (), ()))]
+        for unreached in episodes[len(parts) :]:
+            self._requeue(unreached, Rank.AT_REST)
         return parts
 
     @staticmethod
@@ -128,106 +182,130 @@ class Survey:
         # Calls that come by the clock have no fixed order, so it is enough that the departures were taken.
         followed = plan if scheduler.left else attrs.evolve(plan, expected=())
         self._recorder.record(followed, trace, scheduler, doubt=doubt, has_failed=has_failed)
-        self._open[len(before)] -= bool(before)
-        self._unrecorded = max(0, self._unrecorded - 1)
-        if before:
-            self._learn(plan, has_departed=not scheduler.left, has_failed=has_failed)
-        if not scheduler.left and not (has_failed and before) and len(before) < self.coverage.depth:
-            for step, departure in scheduler.openings:
-                if departure.may_follow(before):
-                    self._add((*before, departure), scheduler.offered[: step + 1])
-        self.coverage.full_depth = min((+self._open), default=self.coverage.depth + 1) - 1
+        if not (has_failed and before):
+            self.extend(plan, trace)
+        if (queued := self._out.pop(plan, None)) is not None:
+            self._open.remove(plan)
+            self._done.add(plan)
+            self._sizes[len(before)] -= 1
+            if scheduler.left:
+                self._unreached.add((*before[:-1], before[-1].at))
+            if has_failed and not before[1:]:
+                self._failing.add(queued.schedule.target)
+            elif has_failed or doubt or scheduler.left:
+                self._try_elsewhere(queued.schedule)
+            if not doubt and not scheduler.left:
+                self.targets.note_verdict(before, has_failed=has_failed)
+        self._note_depth()
         return not scheduler.left
 
-    def _learn(self, plan: Plan, *, has_departed: bool, has_failed: bool) -> None:
-        """Take note of what makes other schedules less urgent, or more."""
-        *before, last = plan.departures
-        kind = _novelties(plan)[0]
-        if has_departed or has_failed:
-            self._decided.add(kind)
-            self._failing |= {_strike(last)} if has_failed and not before else set()
+    def extend(self, plan: Plan, trace: Trace) -> None:
+        """Queue the schedules with one more departure.  That need not wait for the verdict on ``plan``."""
+        trace, before = self.alone(plan, trace), plan.departures
+        if len(before) >= self.coverage.depth or (scheduler := trace.follow(before)).left:
             return
-        self._unreached.add((*before, last.at))
-        if kind not in self._decided and kind not in self._missed:  # it gets another chance at once
-            self._missed.add(kind)
-            self._tried.discard(kind)
-            self._queue = [each._replace(rank=min(each.rank, self._rank(each.plan))) for each in self._queue]
-            heapq.heapify(self._queue)
+        self.targets.learn(trace)
+        # After an event, a watch is resumed in another way than before the first one.
+        for step, departure in sorted(scheduler.openings, key=lambda each: each[1].fault != REWRITE):
+            if departure.may_follow(before):
+                self._add((*before, departure), scheduler.offered[: step + 1])
+        self._note_depth()
+
+    def _note_depth(self) -> None:
+        self.coverage.full_depth = min(+self._sizes, default=self.coverage.depth + 1) - 1
 
     def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[str]]) -> None:
-        if not departures[0].is_at_rest:  # a later first run has the same start, but comes to another rest
-            if departures in self._added:
-                return
-            self._added.add(departures)
-        self._open[len(departures)] += 1
+        first, last = departures[0], departures[-1]
+        plan = Plan(departures, () if first.is_at_rest else expected)
+        if plan in self._open or plan in self._done:
+            return
+        self.targets.offer(last)
+        self._sizes[len(departures)] += 1
         if len(self._queue) < self._most_waiting:
-            needs_start = not departures[0].is_at_rest
-            plan = Plan(departures, expected if needs_start else ())
+            self._open.add(plan)
+            schedule = _weigh(plan, self.targets.of(last))
+            is_slow = any(FORMS[each.fault].ends_leases for each in departures if each.fault)
             queued = _Queued(
-                self._rank(plan),
-                needs_start,
+                self._rank(schedule),
+                not first.is_at_rest,
                 len(departures),
-                bool(departures[0].fault) and FORMS[departures[0].fault].is_slow,
-                ".lease" in departures[-1].at,
+                _SLOW_EPISODE if is_slow else 1,
+                schedule.target.call.method.startswith("lease"),
                 next(self._numbers),
-                plan,
+                schedule,
             )
             heapq.heappush(self._queue, queued)
+
+    def _take(self) -> _Queued:
+        self._peek()
+        queued = heapq.heappop(self._queue)
+        self._tried.update(queued.schedule.novelties)
+        self._out[queued.schedule.plan] = queued
+        return queued
+
+    def _requeue(self, plan: Plan, best: Rank) -> None:
+        """Queue a schedule again.  It keeps its rank, because no other one stands in for its novelties."""
+        if (queued := self._out.pop(plan, None)) is not None:
+            rank = max(queued.rank, best)
+            schedule = attrs.evolve(queued.schedule, last=rank)
+            heapq.heappush(self._queue, queued._replace(rank=rank, schedule=schedule))
+
+    def _try_elsewhere(self, schedule: _Schedule) -> None:
+        """Let another schedule try what this one has left without a verdict, up to two times."""
+        self._missed[target := schedule.target] += 1
+        if self._missed[target] <= 2:
+            self._tried.difference_update(schedule.novelties)
+            self._queue = [
+                each._replace(rank=self._rank(each.schedule)) if each.schedule.target == target else each
+                for each in self._queue
+            ]
+            heapq.heapify(self._queue)
 
     def _peek(self) -> _Queued | None:
         """Return the most urgent schedule.  Ranks only grow, so they are renewed when they come first."""
         while self._queue:
             first = self._queue[0]
-            if first.rank < 0 or (rank := self._rank(first.plan)) <= first.rank:
+            if (rank := self._rank(first.schedule)) <= first.rank:
                 return first
             heapq.heapreplace(self._queue, first._replace(rank=rank))
         return None
 
-    def _rank(self, plan: Plan) -> int:
-        *before, last = plan.departures
-        if last.is_at_rest:  # after an event, a watch is resumed in another way than before the first one
-            return -1 if last.fault == REWRITE else 0
-        novelties = _novelties(plan)
-        rank = next((i for i, each in enumerate(novelties) if each not in self._tried), len(novelties))
-        if before and novelties[0] in self._missed:  # the calls of a start are more likely to come again
-            rank = max(rank, 1)
-        is_costly = last.is_costly and not (last.is_slow and rank == 0)  # unless it was not tried at rest
-        is_rare = not last.fault or is_costly or bool(before and not before[0].is_at_rest)
-        is_rare |= _strike(last) in self._failing  # it would only show the same bug again
-        is_rare |= (*before, last.at) in self._unreached
-        return 1 + rank + is_rare * len(novelties)
-
-    def _join(self, episodes: list[_Queued]) -> Plan:
-        departures = [each.shifted(i) for i, queued in enumerate(episodes) for each in queued.plan.departures]
-        self._tours[tour := Plan(tuple(departures))] = episodes
-        return tour
+    def _rank(self, schedule: _Schedule) -> Rank:
+        *before, last = schedule.plan.departures
+        if schedule.target in self._failing or (*before, last.at) in self._unreached:
+            return Rank.RARE
+        rank = min([schedule.last, *(each[0] for each in schedule.novelties if each not in self._tried)])
+        if before and self._missed[schedule.target]:  # the calls of a start are more likely to come again
+            return max(rank, Rank.NEW_ERROR)
+        return rank
 
 
-def _novelties(plan: Plan) -> list[Hashable]:
-    """Return what a schedule tries, from the roughest description to the finest."""
-    first, last = plan.departures[0], plan.departures[-1]
-    actor, method, key = _place(last)
-    fault = last.fault
-    recovery = FORMS[first.fault].name if first.is_at_rest and first is not last else ""
-    return [
-        (actor, fault),
-        (actor, fault, method),
-        (actor, fault, method, recovery),
-        (actor, fault, method, recovery, key),
+def _weigh(plan: Plan, target: Target) -> _Schedule:
+    """Return a plan with the ranks that it can have."""
+    *before, last = plan.departures
+    fault, (actor, method, _) = target
+    if not fault:  # services race if one of them comes between a read and a write of another
+        is_race = not before and method in _WRITES and not last.to.startswith(f"{actor}.")
+        return _Schedule(plan, target, ((Rank.NEW_FAULT, target),) if is_race else (), Rank.RARE)
+    new_fault = (Rank.NEW_FAULT, (actor, fault))
+    if last.is_at_rest:  # an outage takes long, and mostly shows what a broken watch or a lost lease shows
+        rank = Rank.NEW_FAULT if FORMS[fault].name == "outage" else Rank.AT_REST
+        return _Schedule(plan, target, (new_fault,), rank)
+    if before and not before[0].is_at_rest:  # only for the calls that no simpler schedule reaches
+        return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
+    if fault in OTHER_ERRORS:
+        return _Schedule(plan, target, ((Rank.NEW_ERROR, (actor, fault)),), Rank.RARE)
+    recovery = FORMS[before[0].fault].name if before else ""
+    novelties: list[tuple[Rank, Hashable]] = [
+        new_fault,
+        (Rank.NEW_CALL, target),
+        (Rank.NEW_RECOVERY, (target, recovery)),
     ]
-
-
-def _place(departure: Departure) -> tuple[str, str, str]:
-    """Return the actor, the method and the key of the move at which a departure happens."""
-    actor, *parts = departure.at.split(".")
-    method, key, *_ = [*(part for part in parts if not part.startswith("after")), ""]
-    return actor, method, key
-
-
-def _strike(departure: Departure) -> Hashable:
-    """Return which fault strikes which kind of call.  Waiting for an event is the same as being idle."""
-    actor, method, _ = _place(departure)
-    return actor, departure.fault, "idle" if method == "event" else method
+    if fault in ("lost", REWRITE) and recovery in _FRAGILE_RECOVERIES:
+        novelties.append((Rank.PROMISING, (actor, fault, method, recovery)))
+    elif method in _PROMISING.get(fault, ()) or fault == "token":  # each method may log in again by itself
+        novelties.append((Rank.PROMISING, (actor, fault, method)))
+    return _Schedule(plan, target, tuple(novelties), Rank.RARE if last.is_slow else Rank.REPETITION)
 
 
 def _shifted_step(step: Step, episodes: int) -> Step:

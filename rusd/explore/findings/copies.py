@@ -1,0 +1,42 @@
+"""Recognizes the copies of one service, so that a bug which all of them have is one finding.  Sans-IO."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+
+from rusd.explore.rules.failure import Failure
+
+_ARGUMENT = re.compile(r"[^\s=:'\"]+")
+_INDEX = re.compile(r"\d+|(?<![^\W_])(?<!^-)[a-z]$")
+_FILE = re.compile(r"/|\.[a-z]")
+
+
+class Copies:
+    """Services are copies if their ``commands`` differ only in names such as ``node1`` or ``worker-b``."""
+
+    def __init__(self, commands: Mapping[str, str]) -> None:
+        groups: defaultdict[tuple[str, ...], dict[str, list[str]]] = defaultdict(dict)
+        for name, command in commands.items():
+            if "<lambda>" not in command:
+                words = _ARGUMENT.findall(command)
+                shape = [word if _FILE.search(word) else _INDEX.sub("*", word) for word in words[1:]]
+                groups[*words[:1], *shape][name] = words
+        self._groups: dict[str, tuple[str, re.Pattern[str]]] = {}  # the first copy, and the names of all
+        for group in (each for each in groups.values() if len(each) > 1):
+            own = [word for words in zip(*group.values(), strict=True) if len({*words}) > 1 for word in words]
+            names = "|".join(map(re.escape, (*group, *own)))
+            self._groups |= dict.fromkeys(group, (min(group), re.compile(rf"(?<![^\W_])({names})(?![^\W_])")))
+
+    def shared(self, place: str) -> str:
+        """Return a text that begins with the name of a service in a form that is equal for its copies."""
+        name, _, rest = place.partition(" ")
+        if name not in self._groups:
+            return place
+        first, names = self._groups[name]
+        return f"{first} {names.sub('*', rest)}"
+
+    def signature(self, failure: Failure) -> tuple[str, str]:
+        """Return what is equal for the same failure in all copies."""
+        return failure.kind, self.shared(failure.place)
