@@ -214,15 +214,19 @@ def test_a_call_gets_the_errors_that_etcd_has_for_it(call, requires_leader, faul
         ("x = socket.create_connection(('127.0.0.1', int(sys.argv[1])))", True),
         ("x = open('log', 'w')", False),
         ("import fcntl, os; fcntl.flock(os.open('.', os.O_RDONLY), fcntl.LOCK_EX)", False),
-        ("x = socket.socketpair()[0]", False),
+        ("x = socket.socketpair()[0]", True),
+        ("x = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM); x.bind('')", True),
+        ("x = socket.socket(socket.AF_UNIX); x.connect(chr(0) + 'rusd-test-' + sys.argv[1])", False),
         ("x = socket.create_server(('127.0.0.1', 0))", False),
         ("x = socket.socket(socket.AF_UNIX); x.bind('admin')", False),
     ],
 )
 def test_two_copies_may_run_at_once_only_without_a_port_and_a_shared_file(tmp_path, code, expected):
     (tmp_path / "own").mkdir()
-    with socket.create_server(("127.0.0.1", 0)) as etcd:
+    with socket.create_server(("127.0.0.1", 0)) as etcd, socket.socket(socket.AF_UNIX) as database:
         port = etcd.getsockname()[1]
+        database.bind(f"\0rusd-test-{port}")
+        database.listen()
         command = [
             sys.executable,
             "-Suc",

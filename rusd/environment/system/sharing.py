@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
+import socket
 import stat
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
 _PRIVATE_FILES = ("/dev/null", "/dev/urandom", "/memfd:")
+_AUTOMATIC_NAME = re.compile(r"@[0-9a-f]{5}")
+_UNCONNECTED = 1
+_REFERENCES_WITHOUT_PEER = 2
 
 
 def is_self_contained(processes: Collection[int], ports: Collection[int], folder: str) -> bool:
@@ -48,9 +53,23 @@ def _shared_sockets(ports: Collection[int], own: Collection[str]) -> Iterator[st
             if int(row[2].rpartition(":")[2], 16) not in ports:
                 yield f"socket:[{row[9]}]"
     for row in _rows("unix"):
+        if _leads_nowhere(row):
+            continue
         # The table doesn't name the other end, but the two ends of a pair get consecutive numbers.
         if row[7:] or not any(f"socket:[{int(row[6]) + step}]" in own for step in (-1, 1)):
             yield f"socket:[{row[6]}]"
+
+
+def _leads_nowhere(row: list[str]) -> bool:
+    """Return whether a Unix socket has no other end, and no name that its program has chosen.
+
+    A JVM keeps one half of a pair.  etcd's client for Go has a socket for systemd's journal, which the kernel
+    has named.
+    """
+    references, kind, is_connected = int(row[1], 16), int(row[4], 16), int(row[5], 16) != _UNCONNECTED
+    if kind == socket.SOCK_DGRAM:
+        return not is_connected and bool(_AUTOMATIC_NAME.fullmatch(" ".join(row[7:])))
+    return not row[7:] and references == _REFERENCES_WITHOUT_PEER
 
 
 def _rows(name: str) -> list[list[str]]:

@@ -323,8 +323,7 @@ class Result:
             advice = "more --runs"
         else:
             advice = f"a new search with --faults {faults}, as these runs had no verdict"
-        total = count(len(self.targets.calls(kinds)), "kind")
-        return printable(f"{len(left)} of {total} of calls left, such as {example}; that needs {advice}")
+        return printable(f"{count(len(left), 'kind')} of call left, such as {example}; that needs {advice}")
 
     def _plain_row(self, title: str, kinds: Sequence[str]) -> Row:
         tallies, untried = [self._tallies[kind] for kind in kinds], KINDS[kinds[0]].untried
@@ -339,7 +338,7 @@ class Result:
                 Sign.UNDECIDED, title, f"{undecided} of {count(passed + undecided, 'run')} gave no verdict"
             )
         if passed and (left := self._describe_left(kinds)):
-            return Row(Sign.UNDECIDED, title, f"{count(passed, 'place')} passed, but {left}")
+            return Row(Sign.UNDECIDED, title, f"{count(passed, 'place')} passed, {left}")
         if passed:
             parts = [count(passed, "place")]
             if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:

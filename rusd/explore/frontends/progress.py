@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import time
 from collections.abc import Hashable, Sequence
 from typing import TYPE_CHECKING, Any, Self
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 _SAVE_CURSOR, _RESTORE_CURSOR, _ERASE_REST = "\x1b7", "\x1b8", "\x1b[K"
 _NO_WRAP, _WRAP = "\x1b[?7l", "\x1b[?7h"
 
+_SECONDS = re.compile(r"[\d.]+ s\b")
 _CTRL_C = "Ctrl-C prints the commands that settle them later"
 _LONG_SECONDS = 20
 _SLEEPY = 0.5
@@ -125,7 +127,7 @@ class Progress:
         """Say what each service does without faults, unless that was said before."""
         source = f"in {result.observed:.0f} s without faults" if result.observed else "in the first run"
         for name, routine in result.routines.items():
-            self._say_once((name, routine), f"{source}: {name} {routine}")
+            self._say_once((name, _SECONDS.sub("", routine)), f"{source}: {name} {routine}")
 
     def rows(self, rows: Sequence[Row]) -> None:
         """Show each row when it gets a new sign."""

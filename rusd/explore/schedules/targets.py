@@ -68,10 +68,6 @@ class Targets:
         """Note that a departure must be tried again, because more is known about the program."""
         self._judged.discard(self.of(departure))
 
-    def calls(self, kinds: Collection[str]) -> set[CallKind]:
-        """Return the kinds of calls that these kinds of faults can hit."""
-        return {each.call for each in self._offered if FORMS[each.fault].name in kinds}
-
     def left(self, kinds: Collection[str]) -> list[Target]:
         """Return the targets of these kinds of faults that have no verdict."""
         return [
