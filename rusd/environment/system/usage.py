@@ -73,3 +73,12 @@ def usable_cores() -> int:
     if sys.platform == "linux":
         cores = len(os.sched_getaffinity(0))
     return cores
+
+
+def ready_threads() -> float:
+    """Return how many other threads run or wait for a core now.  Without ``/proc``, it is an average."""
+    try:
+        with open("/proc/loadavg", "rb") as file:
+            return int(file.read().split()[3].partition(b"/")[0]) - 1
+    except OSError:
+        return os.getloadavg()[0]

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Iterator
 import attrs
 
 from rusd.explore.findings.confirmation import Case, may_overlap
-from rusd.explore.findings.control import Running
-from rusd.explore.findings.examiner import Examiner
+from rusd.explore.findings.control import Running, Start
+from rusd.explore.findings.examiner import RULES_WITH_MEMORY, Examiner
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
 from rusd.explore.runs.outcome import Mode
@@ -24,9 +24,10 @@ _Key = tuple[tuple[str, str], tuple[str, ...]]
 
 @attrs.define
 class _Suspect:
-    """The schedules with one suspicion.  ``running`` repeats the first of them."""
+    """The schedules with one suspicion.  ``running`` and the ``further`` runs examine the first one."""
 
     running: Running
+    further: Iterator[Running]
     jobs: list[Job]
 
 
@@ -38,7 +39,7 @@ class Backlog:
     """
 
     def __init__(
-        self, examiner: Examiner, start: Callable[[Plan, Mode], Running] | None, most: int = 6
+        self, examiner: Examiner, start: Start | None, most: int = 6
     ) -> None:
         self._examiner = examiner
         self._start = start
@@ -46,13 +47,14 @@ class Backlog:
         self._suspects: dict[_Key, _Suspect] = {}
         self._postponed: list[Job] = []
         self._lonely: list[Job] = []  # another copy may have caused these failures
+        self._laborious: list[Job] = []  # these warnings may take many runs, which hold up all else
         self._was_provisional = False
 
     @property
     def cases(self) -> list[Case]:
         """The schedules that wait for their verdict, with their runs."""
         jobs = [job for suspect in self._suspects.values() for job in suspect.jobs]
-        return [case for case, _ in (*jobs, *self._postponed, *self._lonely)]
+        return [case for case, _ in (*jobs, *self._postponed, *self._lonely, *self._laborious)]
 
     @property
     def running(self) -> list[Running]:
@@ -80,12 +82,15 @@ class Backlog:
                 yield job
             elif case.outcome.failure is not None and not may_overlap(failure):
                 self._lonely.append(job)
+            elif failure.kind in RULES_WITH_MEMORY:
+                self._laborious.append(job)
             elif (key := self._key(case, failure)) in self._suspects:
                 self._suspects[key].jobs.append(job)
             elif is_early and (failure.claims or self._start is None):  # that takes the long run anyway
                 self._postponed.append(job)
             elif self._start is not None and len(self._suspects) < self._most:
-                self._suspects[key] = _Suspect(examiner.confirmation.begin(case, failure, self._start), [job])
+                runs = examiner.confirmation.begin(case, failure, self._start)
+                self._suspects[key] = _Suspect(next(runs), runs, [job])
             elif self._start is not None or failure.kind == "no-timeout" or examiner.is_known(case):
                 self._postponed.append(job)
             else:
@@ -93,9 +98,9 @@ class Backlog:
 
     def take_ready(self) -> Iterator[Job]:
         """Yield the schedules whose suspicion is settled."""
+        ready = [key for key, suspect in self._suspects.items() if self._advance(suspect)]
         if self._examiner.control.is_provisional:
             return
-        ready = [key for key, suspect in self._suspects.items() if self._is_ready(suspect.running)]
         for key in ready:
             first, *others = self._suspects.pop(key).jobs
             self._postponed += others  # if the first is refuted, the next may be real
@@ -105,9 +110,14 @@ class Backlog:
             for _ in range(len(self._postponed)):
                 yield from self.pass_on([self._postponed.pop(0)])
 
+    def take_laborious(self) -> Iterator[Job]:
+        """Yield the warnings that take many runs, unless that would delay the verdict on a suspicion."""
+        while self._laborious and not self._suspects and not self._examiner.control.is_provisional:
+            yield self._laborious.pop(0)
+
     def take_alone(self) -> Iterator[Job]:
         """Yield the schedules that are to be examined while nothing else runs."""
-        jobs = self._lonely or self._postponed
+        jobs = self._lonely or self._postponed or self._laborious
         while jobs:
             yield jobs.pop(0)
 
@@ -126,6 +136,8 @@ class Backlog:
         """Forget all schedules, because the search begins again."""
         for case in self.cases:
             self._examiner.settle(case.plan, "the search begins again, and knows the services better now")
+        for running in self.running:
+            running.cancel()
         self._examiner.confirmation.cancel()
         self._suspects, self._postponed, self._lonely = {}, [], []
 
@@ -143,11 +155,15 @@ class Backlog:
         alike = [key for key in self._suspects if key[0] == signature and key[1]]
         return alike[0] if alike and (faults[1:] or is_new_loop) else (signature, faults)
 
-    def _is_ready(self, running: Running) -> bool:
-        if not running.wait(0):
+    def _advance(self, suspect: _Suspect) -> bool:
+        """Begin the next run for a suspicion if it is due.  Return whether all that it needs is there."""
+        if not suspect.running.wait(0):
+            return False
+        if (following := next(suspect.further, None)) is not None:
+            suspect.running = following
             return False
         with contextlib.suppress(ExploreError):
-            outcome = running.outcome()
+            outcome = suspect.running.outcome()
             if any(each and each.claims for each in (outcome.failure, *outcome.warnings)):
                 return not self._examiner.control.is_pending()
         return True

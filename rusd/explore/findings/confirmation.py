@@ -6,13 +6,13 @@ import contextlib
 import itertools
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 import attrs
 
 import rusd
-from rusd.explore.findings.control import Control, Play, Running
+from rusd.explore.findings.control import Control, Play, Running, Start
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
@@ -53,6 +53,13 @@ class Case(NamedTuple):
         if any(each.is_slow for each in self.plan.departures):  # how many calls come by the clock differs
             return self.plan
         return attrs.evolve(self.plan, expected=self.outcome.trace.follow(self.plan.departures).offered)
+
+
+class _UnderWayError(Exception):
+    """Shrinking can go on only after a run in the background."""
+
+    def __init__(self, running: Running) -> None:
+        self.running = running
 
 
 class Confirmation:
@@ -147,12 +154,27 @@ class Confirmation:
             self._simplified[case.plan, failure.kind] = self.shrink(case, failure)
         return self._simplified[case.plan, failure.kind]
 
-    def begin(self, case: Case, failure: Failure, start: Callable[[Plan, Mode], Running]) -> Running:
-        """Start the run that :meth:`rerun` will need for ``failure``, and return at once."""
-        case = self.simplified(case, failure)
+    def begin(self, case: Case, failure: Failure, start: Start) -> Iterator[Running]:
+        """Start the runs that :meth:`simplified` and :meth:`rerun` will need, each when the last has ended."""
+        tries: dict[Plan, Running] = {}
+
+        def play(plan: Plan, mode: Mode) -> Outcome:
+            if plan not in tries:
+                tries[plan] = start(plan, mode)
+                raise _UnderWayError(tries[plan])
+            return tries[plan].outcome()
+
+        while (case.plan, failure.kind) not in self._simplified:
+            try:
+                self._simplified[case.plan, failure.kind] = self.shrink(case, failure, play)
+            except _UnderWayError as error:
+                yield error.running
+            except ExploreError:  # the program has refused to start beside its other copy
+                self._simplified[case.plan, failure.kind] = case
+        case = self._simplified[case.plan, failure.kind]
         if (key := (case.plan, failure.kind)) not in self._begun:
             self._begun[key] = start(case.pinned, self.careful(failure)), self._control.version
-        return self._begun[key][0]
+        yield self._begun[key][0]
 
     def cancel(self) -> None:
         """End the runs from :meth:`begin`, and forget all schedules."""
@@ -177,9 +199,12 @@ class Confirmation:
         running, version = self._begun.pop((plan, suspected.kind))
         with contextlib.suppress(ExploreError):
             outcome = running.outcome()
-            if outcome.failure is not None:
-                return outcome if may_overlap(outcome.failure) else None
-            if version == self._control.version or shows(outcome, suspected):
+            # With older routines, a run may have overlooked an activity, so it only confirms what it was for.
+            is_current = version == self._control.version
+            if (failure := outcome.failure) is not None:
+                is_valid = is_current or bool(suspected.claims) or not failure.claims
+                return outcome if is_valid and may_overlap(failure) else None
+            if is_current or shows(outcome, suspected):
                 return outcome
         return None
 
@@ -220,19 +245,19 @@ class Confirmation:
                 break
         return outcome
 
-    def hurried(self, plan: Plan, failure: Failure) -> Case | None:
+    def hurried(self, plan: Plan, failure: Failure, play: Play | None = None) -> Case | None:
         """Return a run with the short waits of the search, if it follows ``plan`` and shows ``failure``."""
-        outcome = self._play(plan, attrs.evolve(self.mode, deadline=math.inf))
+        outcome = (play or self._play)(plan, attrs.evolve(self.mode, deadline=math.inf))
         return Case(plan, outcome) if outcome.has_departed and shows(outcome, failure) else None
 
-    def shrink(self, case: Case, failure: Failure) -> Case:
+    def shrink(self, case: Case, failure: Failure, play: Play | None = None) -> Case:
         """Leave out each departure without which a hurried run still shows ``failure``."""
         smallest = case
 
         def still_fails(plan: Plan) -> bool:
             nonlocal smallest
             self._note("shrinking")
-            found = None if plan in self._passed else self.hurried(plan, failure)
+            found = None if plan in self._passed else self.hurried(plan, failure, play)
             smallest = found or smallest
             return found is not None
 

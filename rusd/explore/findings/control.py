@@ -46,6 +46,10 @@ class Running(Protocol):
         """End the run, because its outcome is no longer needed."""
 
 
+Start = Callable[[Plan, Mode], Running]
+"""Begins a run in the background."""
+
+
 class Workers(Protocol):
     """Makes several runs at once."""
 
@@ -53,9 +57,8 @@ class Workers(Protocol):
     def count(self) -> int:
         """How many runs it makes at once."""
 
-    @property
-    def urgent_count(self) -> int:
-        """The same for the runs without which the table is not complete."""
+    def has_room(self, begun: int, *, is_urgent: bool) -> bool:
+        """Return whether a run may begin now beside so many others.  The table needs an urgent one."""
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> Sequence[Outcome]:
         """Make one run for each plan."""
@@ -129,7 +132,7 @@ class Control:
             return max(0.0, self._long_began + self.long_seconds - time.monotonic())
         return self.long_seconds * (self.seconds < self.long_seconds)
 
-    def start(self, start: Callable[[Plan, Mode], Running], first_seconds: float = 0.0) -> None:
+    def start(self, start: Start, first_seconds: float = 0.0) -> None:
         """Begin the long run in the background, and with ``first_seconds`` the first one too."""
         if first_seconds:
             self._first = start(Plan(), self._mode(first_seconds))

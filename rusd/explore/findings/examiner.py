@@ -37,7 +37,7 @@ from rusd.explore.waits import CONFIRMATION, LOOK_SECONDS
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
 _NOT_AGAIN = "a failure did not come again: "
-_RULES_WITH_MEMORY = ("events-twice", "leak")
+RULES_WITH_MEMORY = ("events-twice", "leak")
 """These warnings may need the faults before the last one."""
 
 
@@ -90,11 +90,12 @@ class _Verdict:
     """Whether the doubt is only that a suspicion has not come again in a run with the same faults."""
     is_unsettled: bool = False
     """Whether the doubt is that no control run could be compared."""
+    is_too_late: bool = False
 
 
 def _too_late(outcome: Outcome) -> _Verdict:
     assert outcome.failure is not None
-    return _Verdict(outcome, doubt=f"{TIME_IS_UP} before it was clear whether {outcome.failure.headline}")
+    return _Verdict(outcome, doubt=f"{TIME_IS_UP} before it was clear whether {outcome.failure.headline}", is_too_late=True)
 
 
 class Examiner:
@@ -270,7 +271,8 @@ class Examiner:
     def _record(self, plan: Plan, verdict: _Verdict, search: Search | Survey) -> None:
         outcome, trace = verdict.outcome, verdict.outcome.trace
         is_real = outcome.failure is not None and not verdict.doubt
-        self.settle(plan, "" if is_real else verdict.doubt or "it has passed with a longer wait")
+        if not (verdict.is_too_late or verdict.is_unsettled):
+            self.settle(plan, "" if is_real else verdict.doubt or "it has passed with a longer wait")
         if isinstance(search, Survey):
             trace = search.alone(plan, trace)
         has_departed = search.record(
@@ -430,7 +432,7 @@ class Examiner:
                     again = Case(again.plan, self.confirmation.rerun(again, warning))
                 if again.outcome.fails and again is not case and warning.kind != "no-timeout":
                     return self._examine_failure(again, None, origin)
-                if not shows(again.outcome, warning) and warning.kind in _RULES_WITH_MEMORY:
+                if not shows(again.outcome, warning) and warning.kind in RULES_WITH_MEMORY:
                     again = self._with_earlier_faults(tour, warning) or again
                 if same := [each for each in again.outcome.warnings if each.signature == warning.signature]:
                     self._report(again, same[0], origin)

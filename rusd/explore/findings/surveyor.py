@@ -77,12 +77,14 @@ class Surveyor:
         for each in [each for each in self._begun if each.running.wait(0)]:
             self._collect(each)
         self._assess(self._backlog.take_ready())
+        if not self._survey.has_queued(Rank.NEW_CALL):
+            self._assess(self._backlog.take_laborious())
         if self._backlog.needs_solitude and not self._begun:
             self._assess(self._backlog.take_alone())
         if not self._backlog.needs_solitude and self._begin_run():
             return True
         if waiting := [*(each.running for each in self._begun), *self._backlog.running]:
-            if waiting[0].wait(LAZY_LOOK_SECONDS) and not self._begun:
+            if waiting[0].wait(LAZY_LOOK_SECONDS) and not self._begun:  # it needs the long control run
                 self._control.is_pending(LAZY_LOOK_SECONDS)
             return True
         if not self._backlog.cases and not self._control.is_provisional:
@@ -130,9 +132,10 @@ class Surveyor:
             self._take(plan := survey.next_plan(), self._play(plan, mode), self._control.version)
             return True
         is_urgent = rank <= Rank.NEW_CALL
-        if len(self._begun) >= (workers.urgent_count if is_urgent else workers.count):
-            return False
-        if self._control.is_provisional and rank > Rank.NEW_FAULT:
+        if self._control.is_provisional and rank > Rank.PROMISING:  # it may have to be made again
+            if rank > Rank.NEW_FAULT or not workers.has_room(len(self._begun) + 1, is_urgent=False):
+                return False
+        elif not workers.has_room(len(self._begun), is_urgent=is_urgent):
             return False
         if not is_urgent and survey.used_share > _EARLY_SHARE and self._control.is_pending():
             return False
@@ -181,7 +184,7 @@ class Surveyor:
         for case, tour in jobs:
             self._examiner.assess(case, tour, self._survey)
             has_news = True
-        if has_news and not self._survey.is_beginning:
+        if has_news and not self._survey.has_queued(Rank.NEW_FAULT):
             self._examiner.show_rows(self._backlog.cases)
 
     def _observe_longer(self, first: Outcome) -> bool:

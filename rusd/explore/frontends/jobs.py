@@ -20,12 +20,12 @@ from multiprocessing.process import BaseProcess
 from typing import Self, cast
 
 from rusd.environment.system.processes import adopt_orphans, settle_after_fork
-from rusd.environment.system.usage import usable_cores
+from rusd.environment.system.usage import ready_threads, usable_cores
 from rusd.explore.findings.control import Play, Running
 from rusd.explore.options import ExploreError
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import REMINDER_SECONDS, WORKER_END_SECONDS
+from rusd.explore.waits import CALM_SECONDS, REMINDER_SECONDS, WORKER_END_SECONDS
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _LOAD = 0.75
@@ -33,8 +33,10 @@ _LOAD = 0.75
 _MOST_PER_CORE = 4
 _MOST_JOBS = 32
 _MOST_UNASKED = 6
-_LEAST_URGENT = 3
+_LEAST_URGENT = 2
 """So many of the first runs are made at once even on a busy machine, because they mostly wait."""
+_READY_PER_CORE = 2
+"""Further ones begin while no more threads than this are ready to run."""
 _MEMORY = 0.9
 _LOST_WORKER = "a worker of --jobs has ended in the middle of a run"
 
@@ -82,6 +84,7 @@ class Jobs:
         self._play = play
         self._count = count
         self._seconds = self._cpu_seconds = 0.0  # of the latest runs
+        self._calm_since = 0.0
         self._pipes: list[Connection] = []
         self._workers: list[BaseProcess] = []
         self._spare: list[Connection] = []  # the pipes of the workers that make no run now
@@ -98,10 +101,18 @@ class Jobs:
             return min(1 + int(idle / max(share, 0.01)), _MOST_UNASKED)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
-    @property
-    def urgent_count(self) -> int:
-        """How many runs are made at once while the table is not complete."""
-        return self._count or max(self.count, _LEAST_URGENT)
+    def has_room(self, begun: int, *, is_urgent: bool) -> bool:
+        """Return whether a run may begin now beside so many others.  The table needs an urgent one."""
+        if self._count is not None:
+            return begun < self.count
+        if begun < (_LEAST_URGENT if is_urgent else 1):
+            return True
+        if begun >= (_MOST_UNASKED if is_urgent else self.count):
+            return False
+        # The load average takes a minute to follow, and a start is over in seconds.
+        if ready_threads() > _READY_PER_CORE * usable_cores():
+            self._calm_since = time.monotonic()
+        return time.monotonic() - self._calm_since >= CALM_SECONDS
 
     def measure(self, outcome: Outcome) -> None:
         """Take note of how much of a core a run has used."""
@@ -145,7 +156,7 @@ class Jobs:
 
     def start(self, plan: Plan, mode: Mode) -> Running:
         """Begin a run in a further worker.  The caller decides whether there is room for it."""
-        pipe = self._take_worker()
+        pipe, self._calm_since = self._take_worker(), time.monotonic()
         try:
             pipe.send((plan, mode))
         except OSError:

@@ -115,10 +115,9 @@ class Survey:
             return Rank.AT_REST
         return None if (first := self._peek()) is None else first.rank
 
-    @property
-    def is_beginning(self) -> bool:
-        """Whether schedules are still queued that come before the first try of each fault."""
-        return (self.next_rank or Rank.RARE) <= Rank.NEW_FAULT
+    def has_queued(self, rank: Rank) -> bool:
+        """Return whether the next plan has this rank or a better one."""
+        return self.next_rank is not None and self.next_rank <= rank
 
     def next_plan(self, *, is_short: bool = False) -> Plan:
         """Return the plan of :attr:`next_rank`.  A short tour leaves more schedules for other workers."""
@@ -140,6 +139,7 @@ class Survey:
 
     def put_back(self, plan: Plan) -> None:
         """Queue a schedule or a tour again, because its run can't count.  Promising new ones go first."""
+        self._needs_first_run |= not plan.departures
         for each in self._tours.pop(plan, [plan]):
             self._requeue(each, Rank.NEW_FAULT)
 
