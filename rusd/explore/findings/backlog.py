@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 import attrs
 
@@ -12,7 +12,6 @@ from rusd.explore.findings.control import Running, Start
 from rusd.explore.findings.examiner import RULES_WITH_MEMORY, Examiner
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Failure
-from rusd.explore.runs.outcome import Mode
 from rusd.explore.schedules.schedule import Plan
 
 Job = tuple[Case, Plan | None]
@@ -38,9 +37,7 @@ class Backlog:
     suspicion that could only add a row for a known bug waits until the search has ended.
     """
 
-    def __init__(
-        self, examiner: Examiner, start: Start | None, most: int = 6
-    ) -> None:
+    def __init__(self, examiner: Examiner, start: Start | None, most: int = 6) -> None:
         self._examiner = examiner
         self._start = start
         self._most = most

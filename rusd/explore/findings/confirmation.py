@@ -155,7 +155,7 @@ class Confirmation:
         return self._simplified[case.plan, failure.kind]
 
     def begin(self, case: Case, failure: Failure, start: Start) -> Iterator[Running]:
-        """Start the runs that :meth:`simplified` and :meth:`rerun` will need, each when the last has ended."""
+        """Start the runs that :meth:`simplified` and :meth:`rerun` will need, one after the other."""
         tries: dict[Plan, Running] = {}
 
         def play(plan: Plan, mode: Mode) -> Outcome:

@@ -95,7 +95,11 @@ class _Verdict:
 
 def _too_late(outcome: Outcome) -> _Verdict:
     assert outcome.failure is not None
-    return _Verdict(outcome, doubt=f"{TIME_IS_UP} before it was clear whether {outcome.failure.headline}", is_too_late=True)
+    return _Verdict(
+        outcome,
+        doubt=f"{TIME_IS_UP} before it was clear whether {outcome.failure.headline}",
+        is_too_late=True,
+    )
 
 
 class Examiner:

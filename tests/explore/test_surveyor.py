@@ -1,0 +1,168 @@
+"""What a search of services shows while it runs, and what its table claims."""
+
+import io
+from contextlib import suppress
+from functools import cache
+from types import SimpleNamespace
+
+import pytest
+
+from rusd.explore import ExploreError
+from rusd.explore.findings.baseline import Baseline
+from rusd.explore.findings.copies import Copies
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.memory import Memory
+from rusd.explore.findings.summary import describe_result
+from rusd.explore.frontends import command
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import player
+from rusd.explore.schedules.coverage import Stop
+from tests.explore.programs import EtcdError, get, put
+from tests.explore.test_control import pause, rest
+from tests.explore.test_verdicts import QUICK, follower, result_of, verdicts
+
+
+class Search:
+    """A search whose control runs and confirmations end only when it has nothing else to do."""
+
+    def __init__(self, *services, baseline=None, before=lambda mode: None, in_background=False, **options):
+        self.runs, self.screen = [], io.StringIO()
+        progress = Progress(self.screen, writes_lines=True, tells_stories=True)
+        exploration = Exploration(Memory(None, ""), "replay {}".format, progress, baseline=baseline)
+        self.result = exploration.result
+
+        def test(etcd):
+            etcd.explore(services=services, first=False, **QUICK | options)
+
+        def play(plan, mode):
+            before(mode)
+            self.runs.append("control" if mode.observes else mode.confirms or plan.token.rpartition("=")[2])
+            return player(exploration, test, {}, None)(plan, mode)
+
+        def start(plan, mode):
+            waits = [not (mode.observes or mode.confirms)]
+            return SimpleNamespace(
+                wait=lambda seconds: waits.append(seconds) or any(waits),
+                outcome=cache(lambda: play(plan, mode)),
+                cancel=lambda: None,
+            )
+
+        workers = SimpleNamespace(start=start, has_room=lambda *_, **__: True, measure=lambda _: None)
+        with suppress(KeyboardInterrupt):
+            exploration.finish(play(*exploration.beginning), play, workers if in_background else None)
+
+
+@pytest.mark.full
+def test_faults_wait_neither_for_the_control_run_nor_for_a_confirmation():
+    search = Search(follower("sleep"), faults="lost,break-watch", in_background=True)
+    assert verdicts(search.result) == [("no-recovery", False)]
+    assert search.runs.index("break-watch") < search.runs.index("control")
+    assert search.runs.index("lost") < search.runs.index("no-recovery")
+    news = ["first run: a watches k", "suspected after", "so far: ✓", "found after", "Repeat it", "so far: ✗"]
+    assert sorted(news, key=search.screen.getvalue().index) == news
+
+
+@pytest.mark.full
+def test_a_run_that_has_passed_before_the_routine_was_known_is_made_again():
+    def serve(address):
+        with suppress(EtcdError):
+            while True:
+                get(address, "k")
+                pause(0.02)
+        rest(address)
+
+    search = Search(serve, faults="lost", runs=2, patience=0.4, in_background=True)
+    assert search.runs[:3] == ["default", "lost", "control"]
+    assert verdicts(search.result) == [("no-recovery", False)]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_control", [False, True])
+def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
+    errors = [ExploreError("the port is taken")]
+
+    def refuse(mode):
+        if errors and (mode.observes if is_control else mode.reference):
+            raise errors.pop()
+
+    search = Search(follower("read"), faults="break-watch", before=refuse, in_background=True)
+    assert (errors, [row.sign for row in search.result.rows()]) == ([], ["✓"])
+
+
+@pytest.mark.full
+def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
+    def interrupt(mode):
+        if mode.confirms:
+            raise KeyboardInterrupt
+
+    text = describe_result(Search(follower("sleep"), faults="break-watch", before=interrupt).result)
+    assert "a never watches k again\nSettle it:  replay a.idle.1=break-watch\n" in text
+    assert "? its watch breaks" in text and "No verdict, with 1 open suspicion" in text
+
+
+@pytest.mark.full
+def test_a_suspicion_that_does_not_come_again_is_withdrawn():
+    modes = []
+
+    def serve(address):
+        follower("read" if modes[-1].confirms else "sleep")(address)
+
+    search = Search(serve, faults="break-watch", runs=2, before=modes.append)
+    assert (search.result.findings, search.result.open_suspicions) == ([], [])
+    assert "withdrawn after" in search.screen.getvalue()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("runs", "sign", "text"),
+    [(2, "?", '1 kind of call left, such as "put k"; that needs more --runs'), (3, "✓", "2 places")],
+)
+def test_a_fault_has_passed_only_after_each_kind_of_call(runs, sign, text):
+    def serve(address):
+        get(address, "jobs/1")
+        get(address, "jobs/2")
+        put(address, "k", 1)
+        rest(address)
+
+    (row,) = result_of(services=[serve], faults="lost", runs=runs).rows()
+    assert row.sign == sign and text in row.text
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("known", ["", "b", "ab"])
+def test_a_bug_of_two_copies_is_one_finding_and_the_line_of_either_accepts_it(known):
+    baseline = Baseline("known", entries={f"no-recovery: {name} watches k": 1 for name in known})
+    result = Search(*[follower("sleep")] * 2, faults="break-watch", runs=3, baseline=baseline).result
+    assert (len(result.failures), len(result.accepted)) == ((0, 1) if known else (1, 0))
+    assert (result.coverage.failed, len(list(result.rows()))) == (2, 1)
+    assert "Not found" not in describe_result(result)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "keys", "expected"),
+    [
+        ("./node", "./node", "a b", True),
+        ("./node --name=n1", "./node --name=n2", "n1 n2", True),
+        ("node main.js worker-x", "node main.js worker-y", "k k", True),
+        ("./node", "./node", "x y", False),
+        ("./node -p", "./node -s", "k k", False),
+        ("./node publish", "./node subscribe", "k k", False),
+        ("python v1.py", "python v2.py", "k k", False),
+    ],
+)
+def test_copies_differ_only_in_their_names(one, other, keys, expected):
+    copies, (first, second) = Copies({"a": one, "b": other}), keys.split()
+    assert (copies.shared(f"a keeps up/{first}") == copies.shared(f"b keeps up/{second}")) == expected
+
+
+def test_a_search_whose_time_ends_before_the_first_fault_says_so(monkeypatch, capsys):
+    def conduct(exploration, *_):
+        result = exploration.result
+        result.routines, result.offered_faults = {"a": "watches k"}, {"lost"}
+        result.coverage.runs, result.coverage.stopped_by = 1, Stop.TIME
+
+    monkeypatch.setattr(command, "conduct", conduct)
+    monkeypatch.setattr(command, "interrupt_once", lambda: None)
+    assert command.main(["--service", "true", "--no-remember"]) == 2
+    out, errors = capsys.readouterr()
+    assert "No fault could be judged" in out and "a longer --duration" in errors
