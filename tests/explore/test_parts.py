@@ -15,6 +15,7 @@ from rusd.control.calls import SeenCall
 from rusd.environment.system.sharing import is_self_contained
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
+from rusd.explore.runs.actor_state import Life, Reaction
 from rusd.explore.runs.faults import CLASSES, Target, faults_for
 from rusd.explore.runs.judge import Episode
 from rusd.explore.runs.outcome import Outcome
@@ -29,9 +30,13 @@ CALL = Move("a.put.1", "a")
 
 
 def actor(**changes):
-    flags = "is_service is_blocked was_crashed gave_up expects_retry has_repeated is_routine has_new_call"
-    usual = dict.fromkeys(flags.split(), False) | {"name": "a", "is_live": True, "last_move": "put"}
-    usual |= {"offers": [], "orphans": [], "awaited": [], "is_in_sleep": lambda: False}
+    life, reaction = Life(is_live=True), Reaction(last_move="put")
+    for part in (life, reaction):
+        for name in changes.keys() & attrs.fields_dict(type(part)).keys():
+            setattr(part, name, changes.pop(name))
+    usual = dict.fromkeys(("is_service", "is_routine", "has_new_call"), False)
+    usual |= {"name": "a", "life": life, "reaction": reaction}
+    usual |= {"offers": [], "awaited": [], "is_in_sleep": lambda: False}
     return SimpleNamespace(**usual | changes)
 
 
@@ -67,6 +72,22 @@ def awake_for(seconds):
 )
 def test_the_others_wait_for_an_actor_as_long_as_it_may_still_come(party, evidence, has_settled):
     assert Waiting([party], LIMITS, LearnedTimings(), {}).has_settled(evidence, lambda: False) == has_settled
+
+
+def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
+    waiting = Waiting([actor(is_service=True)], LIMITS, LearnedTimings(), {})
+    waiting.hurries = True
+    waiting.note_move(CALL, "expire", 0)
+    assert not waiting.has_settled(asleep_for(0), lambda: False)
+    waiting.note_move(Move("a.leasekeepalive.1", "a", Kind.RENEWAL), "", 0)
+    assert waiting.has_settled(asleep_for(0), lambda: False)
+
+
+@pytest.mark.parametrize(("has_faults_left", "state"), [(True, State.IDLE), (False, State.BLOCKED)])
+def test_a_replay_waits_long_only_after_its_last_fault(has_faults_left, state):
+    waiting = Waiting([actor(is_service=True)], attrs.evolve(LIMITS, idle=12), LearnedTimings(), {})
+    waiting.hurries, waiting.has_faults_left = True, has_faults_left
+    assert waiting.decide(asleep_for(1), [], 0, is_missing=False) is state
 
 
 def test_a_wait_that_was_in_vain_is_not_repeated():

@@ -89,26 +89,28 @@ class Arrivals:
             return name in timings.senders
         first_call = min(self._connected_at.values(), default=math.inf)
         since = max(first_call, self._ended_at.get(name, self._began))
-        is_alive = party.is_live or (since < math.inf and party.actor.has_daemons())
+        is_alive = party.life.is_live or (since < math.inf and party.actor.has_daemons())
         is_done = not is_alive and party.actor.ending is not None and party.actor.ending.error is None
         if (
             since < math.inf
             and (is_done or (is_alive and self._has_waited(party, since)))
             and not self._rejection(party)
         ):
-            timings.senders[name] = party.is_live
+            timings.senders[name] = party.life.is_live
         return name in timings.senders
 
     def may_come(self, party: ActorCalls, *, is_pending: bool) -> bool:
         """Return whether to wait for the first call of a service, which ``is_pending`` between two lives."""
         if trio.current_time() - self._began >= self._limits.connect or self._is_rejected(party):
             return False
-        if party.is_live or party.actor.has_daemons():
+        if party.life.is_live or party.actor.has_daemons():
             return True
         if is_pending:
             return not self._is_hopeless(party)
         is_done = party.actor.ending is not None and party.actor.ending.error is None
-        return is_done and any(each.is_service and each.is_live for each in self._parties)  # a sender, maybe
+        return is_done and any(
+            each.is_service and each.life.is_live for each in self._parties
+        )  # a sender, maybe
 
     def describe_wait(self, party: ActorCalls) -> str:
         """Return a note about the wait for the first call of a service."""
@@ -128,14 +130,14 @@ class Arrivals:
         failed = [
             (party, ending)
             for party in self._parties
-            if (ending := party.actor.ending) and ending.error is not None and not party.has_called
+            if (ending := party.actor.ending) and ending.error is not None and not party.usage.has_called
         ]
         for party, ending in failed:
             if not ending.has_started:
                 raise ProgramError(f"{party.name} has failed: {ending.summary}", _output(party))
         if unconnected is not None:
             raise self._explain(unconnected, f"the service {unconnected.name} has never connected")
-        if any(party.has_called for party in self._parties):
+        if any(party.usage.has_called for party in self._parties):
             return
         # An actor may have failed so early that the others had no time for a call.
         if failed and has_failed:
@@ -192,7 +194,10 @@ class Arrivals:
         return now - self._began >= patience / 3 and all(
             self._false_starts[each.name] >= _MOST_FALSE_STARTS
             or (
-                each is not party and not each.is_live and each.name in self._ended_at and not each.is_service
+                each is not party
+                and not each.life.is_live
+                and each.name in self._ended_at
+                and not each.is_service
             )
             or now - self._connected_at.get(each.name, now) >= patience
             for each in self._parties

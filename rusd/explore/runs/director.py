@@ -23,6 +23,7 @@ from rusd.explore.runs.arrivals import Arrivals
 from rusd.explore.runs.judge import Judge
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.runs.party import ActorCalls, Offer
+from rusd.explore.runs.places import FaultPlaces
 from rusd.explore.runs.quiet import Quiet
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.runs.supervisor import Supervisor
@@ -30,7 +31,7 @@ from rusd.explore.runs.waiting import LearnedTimings, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import EVERYTHING, Step, Trace, actor_span
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, stem
-from rusd.explore.waits import LINGER_SECONDS, LISTENING_SECONDS, TIMER_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, LISTENING_SECONDS, TIMER_SECONDS
 
 
 @attrs.frozen
@@ -99,6 +100,7 @@ class Director:
         self._waiting = Waiting(
             parties, script.limits, script.timings, timers, is_real_etcd=is_real_etcd, periodic=self._periodic
         )
+        self.places = FaultPlaces(script.plan.places, self._periodic)
         self._lease_timers = LeaseTimers(steps.history)
         self._began = trio.current_time()
         self._made_at: dict[str, float] = {}  # the last time of each periodic move
@@ -126,8 +128,6 @@ class Director:
     async def run(self) -> None:
         """Start the actors, and make moves until they have ended or something has gone wrong."""
         actors = [name for name, party in self._parties.items() if not party.is_service]
-        for party in self._parties.values():
-            party.is_live = False
         await self._start_services(has_actors=bool(actors))
         for group in [[name] for name in self._script.turns] or [actors]:
             for name in group if not self._is_over else ():
@@ -165,7 +165,7 @@ class Director:
             if self._waiting.has_settled(self._quiet, self._pass_renewals):
                 break
         for party in self._parties.values():
-            party.is_blocked = True
+            party.reaction.is_blocked = True
 
     async def _next_moves(self) -> tuple[Move, ...]:
         """Return the possible moves as soon as there are any, or none at the end of the run."""
@@ -176,9 +176,9 @@ class Director:
             if doing.has_changed_keys:
                 self._quiet.note_progress()
         while (moves := await self._decide()) is None:
-            await self._quiet.look()
+            await self._quiet.look(is_lazy=self._waiting.state is State.IDLE and self._quiet.is_served)
             self._pass_renewals()
-            if not all(party.is_blocked for party in self._parties.values()):
+            if not all(party.reaction.is_blocked for party in self._parties.values()):
                 await self._settle()
         if self._expected_now not in (None, {move.name for move in moves}):
             self._expected = ()  # the program does not repeat itself, so later moves would not come either
@@ -205,7 +205,10 @@ class Director:
         if self._is_over:
             return ()
         waiting.hurries = limits.may_hurry and all(each.is_at_rest for each in self._scheduler.left[:1])
+        waiting.has_faults_left = bool(self._scheduler.left)
         state = waiting.decide(self._quiet, moves, now, is_missing=self._misses(moves))
+        if state is State.READY and waiting.is_fault_due and any(map(self.places.counts, moves)):
+            state = State.IDLE  # so that the fault comes first
         who = names(party.name for party in waiting.actors or self._parties.values())
         if state in (State.IDLE, State.STUCK, State.STALLED) and (self._waits_for_start() or is_suspended):
             state = State.BLOCKED
@@ -262,14 +265,14 @@ class Director:
             return ()
         if must_wait and judge.waits_for is not None and (failure := judge.waits_for.failure) is not None:
             self._script.note(f"waiting for {failure.actor} to recover")
-        if must_wait or self._is_still_starting() or self._awaits_planned_call():
+        if must_wait or self._is_still_starting() or self._awaits_planned_call() or self._awaits_place():
             self._waiting.forgive_steps()
             self._quiet.extend()
             return moves or None
         services = [
             self._parties[name] for name in self._supervisors if name not in self._script.timings.senders
         ]
-        idle = [party for party in services if party.is_live and party.name not in self._rested]
+        idle = [party for party in services if party.life.is_live and party.name not in self._rested]
         if not idle or judge.has_new_roles or self._script.turns:
             return ()
         return (idle[0].idle(self._faults_for(idle[0], None, Kind.IDLE)),)
@@ -296,18 +299,24 @@ class Director:
         since = max(self._made_at.get(name, self._began), strikes[-1].at if strikes else self._began)
         return trio.current_time() < since + 1.5 * self._periodic[name] + LINGER_SECONDS
 
+    def _awaits_place(self) -> bool:
+        """Return whether the story has a call before the next fault which has not come yet, and still may."""
+        if not (strikes := self._steps.history.strikes) or not self.places.is_early(self._scheduler.left):
+            return False
+        return trio.current_time() < strikes[-1].at + self._script.limits.fault + BUSY_SECONDS
+
     def _running_leases(self, party: ActorCalls) -> list[int]:
         """Return the leases of a party whose time passes now."""
         if not self._script.limits.hurries_leases:
             return self._steps.ledger.leases_of(party.name)
         is_held = party.offers or party.events.pending
-        return self._steps.leases(party) if party.is_live and not is_held else []
+        return self._steps.leases(party) if party.life.is_live and not is_held else []
 
     async def _end_due_leases(self) -> bool:
         """End the leases that were not renewed in time, and return whether there were any."""
         for party in self._parties.values():
             if due := self._lease_timers.due(self._steps.ledger.leases_of(party.name)):
-                party.orphans = [lease for lease in party.orphans if lease not in due]
+                party.life.orphans = [lease for lease in party.life.orphans if lease not in due]
                 doing = CurrentStep(party.leases_end(), "", party, None, trio.current_time(), "")
                 await self._steps.end_leases(doing, due, "lets a lease run out")
                 if self._doing is not None:
@@ -320,7 +329,7 @@ class Director:
         """Let the leases run out that a real etcd would end next, or else judge the hang."""
         actors = [self._parties[party.name] for party in self._waiting.actors]
         if leases := await self._blocking_leases(actors):
-            actors[0].orphans = leases
+            actors[0].life.orphans = leases
             return (*moves, actors[0].leases_end())
         for party in actors:
             accesses = [offer.held.call.access for offer in party.offers]
@@ -346,7 +355,7 @@ class Director:
         polled = [offer.held.call.access for party in actors for offer in party.offers]
         keys = [keys for access in polled for keys in (*access.reads, *access.writes)]
         found = await self._steps.ledger.read([*keys, *(keys for party in actors for keys in party.awaited)])
-        live = [party for party in self._parties.values() if party.is_live]
+        live = [party for party in self._parties.values() if party.life.is_live]
         ended = self._parties.keys() - {party.name for party in live}
         renewed = {
             entry.call.request.ID
@@ -391,9 +400,11 @@ class Director:
             with contextlib.suppress(trio.RunFinishedError):
                 token.run_sync_soon(timeline.notify)
 
-        party.is_live, party.was_crashed = True, False
+        party.life.is_live, party.life.was_crashed = True, False
         party.wake("")
-        party.is_blocked = party.name in self._script.timings.senders  # no call of it is to be waited for
+        party.reaction.is_blocked = (
+            party.name in self._script.timings.senders
+        )  # no call of it is to be waited for
         party.stop_observing()
         self._steps.later(Start(party.name, trio.current_time()))
         party.actor.start(party.address, notify)
@@ -405,27 +416,27 @@ class Director:
         self._lease_timers.tick(trio.current_time(), running)
         for party in self._parties.values():
             self._absorb_answers(party)
-            was_waiting = party.is_blocked and not party.offers
+            was_waiting = party.reaction.is_blocked and not party.offers
             new, passed = party.take_calls()
             if doing is not None:  # what a call outside the prefix does is not followed
                 doing.writes |= {span(keys) for call in passed for keys in call.access.writes}
                 doing.reads |= {span(keys) for call in passed for keys in call.access.reads}
             if any(call.startswith("KV/") for call in passed):
                 self._quiet.note_progress()
-            ending = party.actor.ending if party.is_live else None
+            ending = party.actor.ending if party.life.is_live else None
             if ending is not None or any(offer.held.call != RENEWAL for offer in new):
                 if was_waiting and party.awaited and not party.gets_unheld_events:
                     self._note_timer(party)
                 if new and self._waiting.state is not State.SETTLING and party.name in self._passed_over:
                     self.seen.sleepers.add(party.name)
                 self._passed_over.discard(party.name)
-                party.is_blocked = False
+                party.reaction.is_blocked = False
             if ending is not None:
                 self._note_end(party, ending)
                 is_busy = True  # its connections may still be open
             supervisor = self._supervisors.get(party.name)
             if supervisor and supervisor.take_start(
-                trio.current_time(), has_former_leases=bool(party.orphans)
+                trio.current_time(), has_former_leases=bool(party.life.orphans)
             ):
                 self._start(party)
             is_busy |= any(
@@ -437,23 +448,25 @@ class Director:
     def _absorb_answers(self, party: ActorCalls) -> None:
         doing = self._doing
         for entry in self._steps.take_answers(party, doing.entry if doing else None):
-            if entry.gave_up and party.is_live and not party.was_crashed:
+            if entry.gave_up and party.life.is_live and not party.life.was_crashed:
                 self._note_timer(party)
             party.wake()
             party.note_progress()
             if doing is not None and entry.call is not None:
                 doing.writes |= {actor_span(party.name), *map(span, entry.call.access.writes)}
         for offer in party.take_withdrawn():
-            is_timeout = party.is_blocked or trio.current_time() - offer.since > TIMER_SECONDS
+            is_timeout = party.reaction.is_blocked or trio.current_time() - offer.since > TIMER_SECONDS
             self.seen.is_disturbed |= is_timeout and offer.held.call != RENEWAL
             party.wake()
 
     def _note_timer(self, party: ActorCalls) -> None:
         """Note that an actor which seemed to wait for an event has gone on without one."""
-        seconds = trio.current_time() - party.woken_at
+        seconds = trio.current_time() - party.reaction.woken_at
         if seconds > TIMER_SECONDS:
-            others = [each for each in self._parties.values() if each.is_live and each is not party]
-            could_move = party.events.pending or any(each.offers or not each.is_blocked for each in others)
+            others = [each for each in self._parties.values() if each.life.is_live and each is not party]
+            could_move = party.events.pending or any(
+                each.offers or not each.reaction.is_blocked for each in others
+            )
             self.seen.is_disturbed |= bool(could_move) and not party.is_service
         elif party.name not in self.seen.timers and not any(
             each.is_slow for each in self._script.plan.departures
@@ -464,11 +477,11 @@ class Director:
         now, has_failed = trio.current_time(), ending.error is not None
         if has_failed:  # it may have stopped waiting without withdrawing its call
             self.seen.is_disturbed |= any(now - each.since > TIMER_SECONDS for each in party.offers)
-        party.is_live = False
-        party.orphans = self._steps.ledger.leases_of(party.name)
+        party.life.is_live = False
+        party.life.orphans = self._steps.ledger.leases_of(party.name)
         self._quiet.note_progress()
         strikes, supervisor = len(self._steps.history.strikes), self._supervisors.get(party.name)
-        is_fatal = not party.was_crashed and (
+        is_fatal = not party.life.was_crashed and (
             ending.is_assertion or (not strikes and (ending.bug or not ending.has_started))
         )
         is_restarted = (
@@ -479,14 +492,14 @@ class Director:
             )
         )
         self._arrivals.note_end(party, ending, is_restarted=is_restarted)
-        party.gave_up |= bool(strikes) and (has_failed or is_restarted)
+        party.life.gave_up |= bool(strikes) and (has_failed or is_restarted)
         self._steps.later(party)
         self._steps.later(
             End(
                 party.name,
                 now,
                 "killed"
-                if party.was_crashed
+                if party.life.was_crashed
                 else "asserted"
                 if ending.is_assertion
                 else "failed"
@@ -507,9 +520,9 @@ class Director:
         target = faults.Target(
             kind,
             offer.held.call if offer else None,
-            party.is_live,
+            party.life.is_live,
             is_first=not self._rested if kind is Kind.IDLE else offer is not None and offer.number == 1,
-            is_opening=not party.has_steps,
+            is_opening=not party.usage.has_steps,
             can_crash=party.actor.can_crash,
             has_leases=bool(self._steps.leases(party)),
             has_watches=kind is Kind.IDLE and bool(self._steps.server.faults.watches(party.name)),
@@ -523,10 +536,12 @@ class Director:
 
     async def _make(self, move: Move, fault: str) -> None:
         party, now = self._parties[move.actor], trio.current_time()
+        self.places.note_move(move, fault)
+        self._waiting.is_fault_due = not self._waiting.actors and self.places.is_due(self._scheduler.left)
         if self._waiting.note_move(move, fault, now):
             self._quiet.note_progress()
         for each in self._parties.values() if move.kind <= Kind.POLL else ():
-            if each.is_live and not (each.is_service or each.offers or each.awaited or each is party):
+            if each.life.is_live and not (each.is_service or each.offers or each.awaited or each is party):
                 (self.seen.sleepers if each.is_in_sleep() else self._passed_over).add(each.name)
         has_source = self._script.tells and len(party.offers) == 1 and move.kind is not Kind.LATE
         source = party.actor.line() if has_source else ""

@@ -22,7 +22,8 @@ from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import Call, Rewind, Unanswered
 from rusd.explore.rules.retries import FAST_REPEATS
-from rusd.explore.runs.party import OBSERVE, ActorCalls, needs_log
+from rusd.explore.runs.lasting import needs_log
+from rusd.explore.runs.party import OBSERVE, ActorCalls
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
@@ -240,7 +241,7 @@ class Crash(Fault):
         party, offer = doing.party, doing.offer
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
         steps.tell(doing, f"is killed before {before}")
-        party.was_crashed = True
+        party.life.was_crashed = True
         await trio.to_thread.run_sync(party.actor.kill)  # it waits until the processes are gone
         for each in list(party.offers):
             party.drop(each)
@@ -367,11 +368,11 @@ class BreakRenewals(Fault):
         if steps.server.faults.break_streams(RENEWAL, errors.NO_LEADER(), client=party.name):
             steps.tell(doing, 'the stream that renews its leases ends with "no leader"')
         else:
-            party.loses_renewal, doing.label = True, ""
+            party.lasting.loses_renewal, doing.label = True, ""
         await steps.make(doing)
 
     def end(self, party: ActorCalls) -> None:
-        party.loses_renewal = False
+        party.lasting.loses_renewal = False
 
 
 class Token(Fault):
@@ -384,7 +385,7 @@ class Token(Fault):
     async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         await steps.server.control.expire_logins(doing.party.name)
         steps.tell(doing, "its login expires")
-        doing.party.expects_retry = doing.offer is not None
+        doing.party.reaction.expects_retry = doing.offer is not None
         await steps.make(doing)
 
 
@@ -399,7 +400,7 @@ class BadMember(Fault):
         party, offer = doing.party, doing.offer
         endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(doing, f"the member at its address {endpoint + 1} has no leader from now on")
-        outage = party.bad_member = steps.server.faults.begin_outage(
+        outage = party.lasting.bad_member = steps.server.faults.begin_outage(
             outages.CUT_OFF, party.name, endpoint=endpoint
         )
         # Events still arrive, as from a member that reaches the others now and then.  Otherwise each wait for
@@ -414,7 +415,7 @@ class BadMember(Fault):
             await steps.make(doing)
 
     def end(self, party: ActorCalls) -> None:
-        party.end_bad_member()
+        party.lasting.end_bad_member()
 
 
 class StuckMember(BadMember):
@@ -426,8 +427,10 @@ class StuckMember(BadMember):
     async def begin(self, doing: CurrentStep, steps: Steps, patience: float) -> None:
         party, offer = doing.party, doing.offer
         assert offer is not None
-        party.stuck_endpoint = offer.held.entry.endpoint
-        steps.tell(doing, f"the member at its address {party.stuck_endpoint + 1} is stuck from now on")
+        party.lasting.stuck_endpoint = offer.held.entry.endpoint
+        steps.tell(
+            doing, f"the member at its address {party.lasting.stuck_endpoint + 1} is stuck from now on"
+        )
         party.offers.remove(offer)
         party.refuse(offer.held, leaderless.as_told(offer.held.call, errors.TIMEOUT()), "bad-member")
 

@@ -18,6 +18,7 @@ from rusd.explore.runs.judge import Episode, Reference, Waits
 from rusd.explore.runs.waiting import Limits
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.keys import Masks
+from rusd.explore.schedules.schedule import Departure
 from rusd.explore.waits import CONFIRMATION as CONFIRMATION  # noqa: PLC0414 - its earlier path
 from rusd.explore.waits import (
     GIVING_UP,
@@ -160,6 +161,10 @@ class Outcome:
     cpu_seconds: float = 0.0
     cutoff: Cutoff | None = None
     """The reason that ``overrun`` gives in words."""
+    places: tuple[tuple[str, str], ...] = ()
+    """The places of its faults, for a :class:`~rusd.explore.schedules.schedule.Plan` that repeats the run."""
+    misplaced: Departure | None = None
+    """The first fault that has come after another call than the plan says."""
 
     @property
     def is_out_of_time(self) -> bool:

@@ -12,13 +12,13 @@ from rusd.api.services import errors
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.leaderless import as_told, is_local, requires_leader
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
-from rusd.control.outages import Outage
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
+from rusd.explore.runs.actor_state import Life, Reaction, Usage
+from rusd.explore.runs.lasting import LastingFaults
 from rusd.explore.runs.naming import MoveNames, Repetitions
 from rusd.explore.schedules import keys
 from rusd.explore.schedules.schedule import Kind, Move
@@ -64,31 +64,23 @@ class UnheldCall(NamedTuple):
     is_explored: bool = False
 
 
-@attrs.define
-class Usage:
-    """How an actor uses etcd, as far as its calls have shown.  This says which faults can strike it."""
+class CallFilter:
+    """Says which calls of an actor are moves.  The others go on at once."""
 
-    has_endpoints: bool
-    """Whether it has several addresses."""
-    has_connected: bool = False
-    """Whether it has made any call."""
-    has_logged_in: bool = False
-    requires_leader: bool = False
-    """Whether its watches have asked to be ended if their member has no leader."""
-    endpoint: int = 0
-    """The number of the address at which its last call came in."""
+    def __init__(self, options: Options, *, is_service: bool) -> None:
+        self.prefix = options.prefix.encode() if isinstance(options.prefix, str) else options.prefix
+        self.keys = KeyRange.of_prefix(self.prefix)
+        self.renewals = _EXPLORED_RENEWALS if "expire" in options.faults else 0
+        """So many renewals of an episode can be moves."""
+        # An actor whose login fails gives up as after any other call.
+        self._has_logins = is_service and "lost" in options.faults
 
-    def note(self, held: HeldCall) -> None:
-        """Learn from a call that has come."""
-        self.has_connected, self.endpoint = True, held.entry.endpoint
-        self.has_logged_in |= held.call == LOGIN
-        if held.call == WATCH:
-            self.requires_leader = requires_leader(held.entry.source)
-
-
-def needs_log(call: SeenCall) -> bool:
-    """Return whether a member must apply its log before it can answer ``call``."""
-    return call.startswith(("KV/", "Lock/", "Lease/LeaseGrant", "Lease/LeaseRevoke")) and not is_local(call)
+    def is_explored(self, call: SeenCall) -> bool:
+        """Return whether ``call`` is held until the scheduler chooses it."""
+        if call == LOGIN:
+            return self._has_logins
+        ranges = (*call.access.reads, *call.access.writes)
+        return any(map(self.keys.overlaps, ranges)) if ranges else call.startswith(_EXPLORED_SERVICES)
 
 
 class ActorCalls:
@@ -101,45 +93,21 @@ class ActorCalls:
         self.actor = actor
         self.address = address
         self.is_service = is_service
-        self.is_live = True
-        """False once the end of the actor has been noticed."""
-        self.was_crashed = False
-        self.gave_up = False
-        self.orphans: list[int] = []
-        """Leases that the actor has left behind."""
-        self.is_blocked = False
-        """Whether the actor was found quiet, and has got nothing from the server since."""
-        self.woken_at = trio.current_time()
-        self.last_move = ""
-        self.expects_retry = False
-        """Whether the last move has failed, so that the actor may sleep before it tries again."""
-        self.has_repeated = False
-        """Whether the last move was a call of its routine, without a fault."""
+        self.life = Life()
+        self.reaction = Reaction()
+        self.lasting = LastingFaults(faults)
         self.usage = Usage(has_endpoints="," in address.env["ETCDCTL_ENDPOINTS"])
         self.repetitions = Repetitions()
         self.offers: list[Offer] = []
         self.late: list[Offer] = []
         self.unanswered: list[Entry] = []
         """Calls that were released and are not done."""
-        self.has_called = False
-        """Whether it has made a call that is explored."""
-        self.has_steps = False
-        """Whether any move of this actor was made."""
-        self.bad_member: Outage | None = None
-        """The outage at one of its addresses."""
-        self.stuck_endpoint: int | None = None
-        """The address at which all calls time out that need the member's log."""
-        self.loses_renewal = False
-        """Whether its next renewal fails."""
         self.background: dict[Entry, UnheldCall] = {}
         """Those of :attr:`unanswered` that were no move."""
-        prefix = options.prefix.encode() if isinstance(options.prefix, str) else options.prefix
-        self.events = faults.hold_events(prefix=prefix, client=self.name)
+        self._filter = CallFilter(options, is_service=is_service)
+        self.events = faults.hold_events(prefix=self._filter.prefix, client=self.name)
         self._hold = faults.hold("*", times=None, client=self.name)
         self._faults = faults
-        self._allowed = options.faults
-        self._explored_keys = KeyRange.of_prefix(prefix)
-        self._has_prefix = bool(prefix)
         self._observed: list[KeyRange] = []
         self._names = MoveNames(self.name)
 
@@ -153,7 +121,7 @@ class ActorCalls:
     @property
     def awaited(self) -> list[KeyRange]:
         """The keys that the actor watches, and the queues of locks and elections in which it waits."""
-        return [*self._faults.watches(self.name), *self._observed, *self.queues] if self.is_live else []
+        return [*self._faults.watches(self.name), *self._observed, *self.queues] if self.life.is_live else []
 
     @property
     def queues(self) -> list[KeyRange]:
@@ -164,12 +132,12 @@ class ActorCalls:
     @property
     def gets_unheld_events(self) -> bool:
         """Whether events may reach the actor without a move."""
-        return bool(self._observed) or (self._has_prefix and bool(self._faults.watches(self.name)))
+        return bool(self._observed) or bool(self._filter.prefix and self._faults.watches(self.name))
 
     @property
     def is_routine(self) -> bool:
         """Whether the actor only makes calls that it has made several times, as for a heartbeat."""
-        has_news = self.late or (self.is_live and self.events.pending)
+        has_news = self.late or (self.life.is_live and self.events.pending)
         return not has_news and all(self.repetitions.is_usual(each.signature) for each in self.offers)
 
     @property
@@ -180,7 +148,7 @@ class ActorCalls:
     @property
     def explored_waits(self) -> tuple[KeyRange, ...]:
         """Those of :attr:`awaited` that have the prefix."""
-        return tuple(filter(self._explored_keys.overlaps, self.awaited))
+        return tuple(filter(self._filter.keys.overlaps, self.awaited))
 
     @property
     def held_requests(self) -> list[Entry]:
@@ -205,21 +173,16 @@ class ActorCalls:
             if held in known:
                 continue
             self.usage.note(held)
-            if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
-                self.refuse(held, refusal[0], "bad-member")
-            elif held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
-                self.refuse(held, as_told(held.call, errors.TIMEOUT()), "bad-member")
-            elif held.call == RENEWAL and self.loses_renewal:
-                self.loses_renewal = False
-                self.refuse(held, errors.NO_LEADER(), "break-renewals")
-            elif self._is_explored(held.call):
+            if refusal := self.lasting.take_refusal(held):
+                self.refuse(held, *refusal)
+            elif self._filter.is_explored(held.call):
                 new.append(Offer(held, trio.current_time()))
             else:
                 passed.append(held.call)
                 self.background[held.entry] = UnheldCall()
                 self.release(held)
         self.offers += new
-        self.has_called |= any(offer.held.call != LOGIN for offer in new)
+        self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
 
     def meet_outage(self, error_of: Callable[[HeldCall], StatusError | None]) -> None:
@@ -233,14 +196,8 @@ class ActorCalls:
             if (error := error_of(held)) is not None:
                 self.refuse(held, error, "outage")
             else:
-                self.background[held.entry] = UnheldCall(is_explored=self._is_explored(held.call))
+                self.background[held.entry] = UnheldCall(is_explored=self._filter.is_explored(held.call))
                 self.release(held)
-
-    def end_bad_member(self) -> None:
-        """Let the member that has kept failing work again."""
-        if self.bad_member is not None:
-            self._faults.lift_outage(self.bad_member)
-        self.bad_member = self.stuck_endpoint = None
 
     def hold_calls(self) -> None:
         """Keep all calls standing still.  Forget those whose clients have given up meanwhile."""
@@ -279,10 +236,10 @@ class ActorCalls:
         for offer in list(self.offers):
             if offer.held.call == RENEWAL and not offer.name:
                 count = self._names.next_number(label := keys.label(offer.held.call))
-                is_alone = self.is_live and len(self.offers) == 1 and not self.awaited
+                is_alone = self.life.is_live and len(self.offers) == 1 and not self.awaited
                 is_alone &= trio.current_time() - offer.since < HELD_RENEWAL_SECONDS
                 is_wanted = wanted is None or self._names.next(label) in wanted
-                if not (is_alone and is_wanted and count <= _EXPLORED_RENEWALS and "expire" in self._allowed):
+                if not (is_alone and is_wanted and count <= self._filter.renewals):
                     self.offers.remove(offer)
                     self.background[offer.held.entry] = UnheldCall()
                     self.release(offer.held)
@@ -299,7 +256,7 @@ class ActorCalls:
             for each in self.offers
         ]
         moves += [Move(each.name, self.name, Kind.LATE) for each in self.late]
-        if self.is_live and self.events.pending:
+        if self.life.is_live and self.events.pending:
             faults = faults_for(self, None, Kind.EVENT)
             moves.append(Move(self._names.next("event"), self.name, Kind.EVENT, faults, "an event"))
         return moves
@@ -322,8 +279,10 @@ class ActorCalls:
     def begin(self, move: Move, fault: str) -> Offer | None:
         """Note that ``move`` is made, and return its call."""
         offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
-        self.has_steps |= offer is None or offer.held.call != LOGIN
-        self.has_repeated = offer is not None and not fault and self.repetitions.is_usual(offer.signature)
+        self.usage.has_steps |= offer is None or offer.held.call != LOGIN
+        self.reaction.has_repeated = (
+            offer is not None and not fault and self.repetitions.is_usual(offer.signature)
+        )
         if fault or move.kind is Kind.EVENT:
             self.note_progress()
         if fault == "expire" or (move.kind is Kind.IDLE and not fault):  # the actor notices nothing
@@ -343,9 +302,9 @@ class ActorCalls:
 
     def wake(self, move: str | None = None, *, expects_retry: bool = False) -> None:
         """Note that the server gives the actor something to react to, perhaps by its own ``move``."""
-        self.is_blocked, self.woken_at = False, trio.current_time()
+        self.reaction.is_blocked, self.reaction.woken_at = False, trio.current_time()
         if move is not None:
-            self.last_move, self.expects_retry = move, expects_retry
+            self.reaction.last_move, self.reaction.expects_retry = move, expects_retry
 
     def note_progress(self) -> None:
         """Note that the actor has a reason to repeat its calls."""
@@ -367,17 +326,9 @@ class ActorCalls:
 
     def let_go(self) -> None:
         """Hold nothing any more."""
-        self.end_bad_member()
+        self.lasting.end_bad_member()
         self._hold.release()
         self.events.release()
-
-    def _is_explored(self, call: SeenCall) -> bool:
-        if call == LOGIN:  # an actor whose login fails gives up as after any other call
-            return self.is_service and "lost" in self._allowed
-        ranges = (*call.access.reads, *call.access.writes)
-        return (
-            any(map(self._explored_keys.overlaps, ranges)) if ranges else call.startswith(_EXPLORED_SERVICES)
-        )
 
     def _name(self, offer: Offer) -> None:
         call, label = offer.held.call, keys.label(offer.held.call)

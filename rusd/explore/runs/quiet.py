@@ -70,12 +70,19 @@ class Quiet:
         pairs = zip(self._actors, self._sleeps or (), strict=False)
         return any(then is not None and then == actor.timed_sleep() for actor, then in pairs)
 
-    async def look(self) -> None:
-        """Look once more, after a pause unless the last look has only to be confirmed."""
+    async def look(self, *, is_lazy: bool = False) -> None:
+        """Look once more, after a pause unless the last look has only to be confirmed.
+
+        With ``is_lazy``, the run waits for a call or for the clock, and not for the threads to rest.
+        """
         longest = min(max(self.elapsed / 25, LOOK_SECONDS), LAZY_LOOK_SECONDS)
-        if not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
-            pause = min(max(self.elapsed / 8, QUICK_LOOK_SECONDS), longest)
-            with trio.move_on_after(pause if sleep.HAS_EXACT_EVIDENCE else LOOK_SECONDS):
+        pause = min(max(self.elapsed / 8, QUICK_LOOK_SECONDS), longest)
+        if is_lazy:
+            pause = longest = LAZY_LOOK_SECONDS
+        elif not sleep.HAS_EXACT_EVIDENCE:
+            pause = LOOK_SECONDS
+        if is_lazy or not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
+            with trio.move_on_after(pause):
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()  # the server has read all bytes, and has answered
         self.is_served = not self._absorb()

@@ -82,7 +82,7 @@ class Steps:
 
     def leases(self, party: ActorCalls) -> list[int]:
         """Return the leases of the present life of an actor."""
-        return [lease for lease in self.ledger.leases_of(party.name) if lease not in party.orphans]
+        return [lease for lease in self.ledger.leases_of(party.name) if lease not in party.life.orphans]
 
     def last_read(self, party: ActorCalls) -> bytes:
         """Return the first key that an actor has got with its last call, if that was a read."""
@@ -99,8 +99,8 @@ class Steps:
         elif doing.move.kind is Kind.EVENT:
             party.events.deliver(1)
         elif doing.move.kind is Kind.LEASES_END:
-            leases, party.orphans = party.orphans, []
-            is_own = party.gave_up or not party.is_live
+            leases, party.life.orphans = party.life.orphans, []
+            is_own = party.life.gave_up or not party.life.is_live
             text = (
                 "the leases that it has left behind" if is_own else "waits until leases that are not renewed"
             )
@@ -163,8 +163,8 @@ class Steps:
             )
             doing.label = ""
             self._note_changes(doing, changes)
-        if not party.is_live:  # the server may have granted a lease in this step, for a lock
-            party.orphans = self.ledger.leases_of(party.name)
+        if not party.life.is_live:  # the server may have granted a lease in this step, for a lock
+            party.life.orphans = self.ledger.leases_of(party.name)
         self.flush(doing)
 
     def _note_changes(self, doing: CurrentStep, changes: Sequence[Change]) -> None:

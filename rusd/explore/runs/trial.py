@@ -349,11 +349,13 @@ class Trial:
             is_disturbed=seen.is_disturbed,
             overrun=seen.overrun,
             cutoff=cutoff,
+            places=tuple(director.places.found) if history.services else (),
+            misplaced=director.places.misplaced,
             services=history.services,
             has_check=cast.has_check,
             on_etcd=stage.freeze is None,
             sleepers=seen.sleepers,
-            silent=[party.name for party in parties if not party.has_called],
+            silent=[party.name for party in parties if not party.usage.has_called],
             commands={party.name: party.actor.text for party in parties},
             is_suspicion=judge.is_suspicion,
             longest_wait=judge.longest_wait,
@@ -391,7 +393,7 @@ def _is_command(program: object) -> bool:
 
 def _run_of(parties: Sequence[ActorCalls], faults: list[str]) -> Run:
     endings = {
-        party.name: party.actor.ending for party in parties if not party.is_live and party.actor.ending
+        party.name: party.actor.ending for party in parties if not party.life.is_live and party.actor.ending
     }
     return Run(
         gave_up=[name for name, ending in endings.items() if ending.error is not None],

@@ -14,6 +14,9 @@ from typing import Protocol
 
 import attrs
 
+from rusd.control.methods import RENEWAL
+from rusd.explore.runs.actor_state import Life, Reaction
+from rusd.explore.schedules.keys import label_of
 from rusd.explore.schedules.schedule import Kind, Move, stem
 from rusd.explore.waits import (
     BUSY_SECONDS,
@@ -29,6 +32,8 @@ _BUSY_FROM, _BUSY_SHARE = 3, 0.05
 
 _CROWD = 8
 """With so many held calls, a service is not waited for.  On a busy machine, the last would time out."""
+
+_RENEWAL = label_of(RENEWAL, None)
 
 _HURRIED_STEPS = 2
 _CHATTER_TIMES = 5
@@ -83,19 +88,11 @@ class Subject(Protocol):
 
     name: str
     is_service: bool
-    is_live: bool
-    is_blocked: bool
-    was_crashed: bool
-    gave_up: bool
-    expects_retry: bool
-    has_repeated: bool
-    last_move: str
+    life: Life
+    reaction: Reaction
 
     @property
     def offers(self) -> Sequence[object]: ...
-
-    @property
-    def orphans(self) -> Sequence[int]: ...
 
     @property
     def awaited(self) -> Sequence[object]: ...
@@ -181,6 +178,10 @@ class Waiting:
         """Whether the services were found to do nothing but repeat their calls."""
         self.hurries = False
         """Whether services are idle after two routine calls, because no later fault needs a call."""
+        self.has_faults_left = False
+        """Whether the plan has further departures."""
+        self.is_fault_due = False
+        """Whether the story that is replayed has a fault before the next call."""
         self.is_observing = False
         """Whether the services are only watched, so that none of them waits for another."""
         self._parties = parties
@@ -211,19 +212,28 @@ class Waiting:
         """The parties whose former leases run out when nothing else can happen."""
         may_hurry = self._limits.hurries_leases or self._has_struck
         return [
-            each for each in self._parties if may_hurry and each.orphans and (self.actors or each.gave_up)
+            each
+            for each in self._parties
+            if may_hurry and each.life.orphans and (self.actors or each.life.gave_up)
         ]
 
     @property
     def _live(self) -> list[Subject]:
-        return [party for party in self._parties if party.is_live]
+        return [party for party in self._parties if party.life.is_live]
+
+    @property
+    def _idle_seconds(self) -> float:
+        """The long wait is for the end of a replay.  Before a fault, it would change the story."""
+        return 0.0 if self.hurries and self.has_faults_left else self._limits.idle
 
     def note_move(self, move: Move, fault: str, now: float) -> bool:
         """Note that ``move`` is made, and return whether it is progress."""
         is_alone = not self.actors
         self._has_struck |= bool(fault)
         is_periodic = not fault and stem(move.name) in self._periodic
-        (self._repeating.add if is_periodic else self._repeating.discard)(move.actor)
+        # The rules know what must follow a renewal after a fault, so it needs no further wait.
+        is_renewal = self._has_struck and not fault and stem(move.name) == f"{move.actor}.{_RENEWAL}"
+        (self._repeating.add if is_periodic or is_renewal else self._repeating.discard)(move.actor)
         is_routine = is_periodic or all(each.is_routine for each in self._parties)
         if is_alone and move.kind is not Kind.LEASES_END and is_routine:
             self._routine_steps += 1
@@ -261,12 +271,12 @@ class Waiting:
         timings, elapsed = self._timings, evidence.elapsed
         if elapsed > TIMER_SECONDS:
             release_renewals()
-        if any(party.was_crashed for party in self._live) and elapsed < self._limits.stall:
+        if any(party.life.was_crashed for party in self._live) and elapsed < self._limits.stall:
             return False
         is_crowded = not self.actors and any(len(each.offers) >= _CROWD for each in self._live)
         if (is_crowded or self.is_observing) and evidence.is_served:
             return True
-        running = [each for each in self._live if not each.is_blocked and not each.offers]
+        running = [each for each in self._live if not each.reaction.is_blocked and not each.offers]
         longest = BUSY_SECONDS if running else TIMER_SECONDS
         if timings.busy_streak >= _BUSY_FROM:
             longest *= _BUSY_SHARE
@@ -280,7 +290,7 @@ class Waiting:
             return False
         timings.busy_streak = 0 if evidence.is_still else timings.busy_streak + 1
         if evidence.silence >= LINGER_SECONDS:
-            timings.waits_elsewhere |= {(party.name, party.last_move) for party in running}
+            timings.waits_elsewhere |= {(party.name, party.reaction.last_move) for party in running}
         return True
 
     def decide(self, evidence: Evidence, moves: Sequence[Move], now: float, *, is_missing: bool) -> State:
@@ -313,13 +323,15 @@ class Waiting:
 
     def _linger(self, party: Subject) -> float:
         """Return how long an actor must have slept to count as waiting for another one."""
-        is_known = (party.name, party.last_move) in self._timings.waits_elsewhere
-        has_repeated = party.has_repeated or party.name in self._repeating
+        is_known = (party.name, party.reaction.last_move) in self._timings.waits_elsewhere
+        has_repeated = party.reaction.has_repeated or party.name in self._repeating
         if self.hurries and (has_repeated or self._delays_recovery(party)):
             return 0.0  # its next heartbeat would come first, so that the others would never get a turn
-        if is_known or (party.awaited and not party.expects_retry):
+        if self.is_fault_due and party.reaction.expects_retry:
+            return 0.0
+        if is_known or (party.awaited and not party.reaction.expects_retry):
             return self._timers.get(party.name, 0.0)
-        will_come = not party.last_move or (not party.is_service and party.is_in_sleep())
+        will_come = not party.reaction.last_move or (not party.is_service and party.is_in_sleep())
         return BUSY_SECONDS if will_come and not party.awaited else LINGER_SECONDS
 
     def _delays_recovery(self, party: Subject) -> bool:
@@ -334,12 +346,12 @@ class Waiting:
         # On a busy machine, the few steps of a recovery can take as long.
         if is_chatter and (not moves or self._alone_steps > limits.routine_steps):
             return True
-        is_long = self._routine_since is None or now - self._routine_since >= limits.idle
+        is_long = self._routine_since is None or now - self._routine_since >= self._idle_seconds
         return is_long and self._routine_steps >= (_HURRIED_STEPS if self.hurries else limits.routine_steps)
 
     def _are_idle(self, evidence: Evidence) -> bool:
         """Return whether the services have slept for long enough that the check may run."""
-        idle, live = self._limits.idle, self._live
+        idle, live = self._idle_seconds, self._live
         if not live or evidence.stall >= max(idle, self._limits.quiet):
             return True
         if self._limits.quiet and evidence.stall < self._limits.quiet:

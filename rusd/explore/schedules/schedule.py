@@ -21,6 +21,7 @@ import attrs
 from rusd.explore.fault_kinds import FAULTS as FAULTS  # noqa: PLC0414 - its path in earlier releases
 from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS
 
+_AFTER = ":after:"
 _ON = ".on"
 _MORE_POLLS = 12
 """The departure to ``MOVE.on`` lets an actor poll so often in a row, so that it can run out of tries."""
@@ -109,17 +110,23 @@ class Plan:
     seemed to wait for an event.
 
     ``observed`` is the length of the control run in seconds, if the usual one is too short for this schedule.
+
+    ``places`` has the moves of some faults, each with the move that must come before it.
     """
 
     departures: tuple[Departure, ...] = ()
     expected: Sequence[frozenset[str]] = attrs.field(default=(), eq=False)
     timers: tuple[tuple[str, float], ...] = ()
     observed: float = attrs.field(default=0.0, eq=False)
+    places: tuple[tuple[str, str], ...] = attrs.field(default=(), eq=False)
 
     @property
     def token(self) -> str:
         """The plan as one word that needs no quoting in a shell."""
-        parts = [f"{each.at}={each.to}" for each in self.departures]
+        places = {at: f"{_AFTER}{place}" for at, place in self.places}
+        parts = [
+            f"{each.at}={each.to}{places.get(each.at, '') if each.fault else ''}" for each in self.departures
+        ]
         parts += [f"{actor}={round(seconds * 1000)}ms" for actor, seconds in self.timers]
         parts += [f"observe={math.ceil(self.observed)}s"] if self.observed else []
         return ",".join(parts) or "default"
@@ -127,9 +134,13 @@ class Plan:
     @classmethod
     def from_token(cls, token: str) -> Plan:
         """Return the plan with this :attr:`token`.  Raises :class:`ValueError`."""
-        departures, timers, observed = [], [], 0
+        departures, timers, places, observed = [], [], [], 0
         for part in [] if token == "default" else token.split(","):  # noqa: S105 - no secret
             at, _, to = part.partition("=")
+            fault, _, place = to.partition(_AFTER)
+            if fault in FORMS and _MOVE_NAME.fullmatch(place):
+                to = fault
+                places.append((at, place))
             if timer := re.fullmatch(r"([a-z]+)=(\d{1,4})ms", part):
                 timers.append((at, int(timer[2]) / 1000))
             elif seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
@@ -141,7 +152,7 @@ class Plan:
                     f"{token!r} is no schedule to replay; copy it from the last line of a finding, "
                     "for example a.txn.3f2.1=applied"
                 )
-        return cls(tuple(departures), timers=tuple(timers), observed=observed)
+        return cls(tuple(departures), timers=tuple(timers), observed=observed, places=tuple(places))
 
 
 class Scheduler:

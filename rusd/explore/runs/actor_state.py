@@ -1,0 +1,62 @@
+"""What a run knows about one actor, besides the calls that it holds.  Sans-IO."""
+
+from __future__ import annotations
+
+import attrs
+
+from rusd.control.holds import HeldCall
+from rusd.control.leaderless import requires_leader
+from rusd.control.methods import LOGIN, WATCH
+
+
+@attrs.define
+class Life:
+    """Whether an actor runs, and what its ends have left behind."""
+
+    is_live: bool = False
+    """True from its start until its end has been noticed."""
+    was_crashed: bool = False
+    gave_up: bool = False
+    """Whether it has failed or was started again after a fault."""
+    orphans: list[int] = attrs.Factory(list)
+    """Leases that the actor has left behind."""
+
+
+@attrs.define
+class Reaction:
+    """What an actor has last got from the server, which says how long its next call may take."""
+
+    is_blocked: bool = False
+    """Whether the actor was found quiet, and has got nothing from the server since."""
+    woken_at: float = 0.0
+    last_move: str = ""
+    expects_retry: bool = False
+    """Whether the last move has failed, so that the actor may sleep before it tries again."""
+    has_repeated: bool = False
+    """Whether the last move was a call of its routine, without a fault."""
+
+
+@attrs.define
+class Usage:
+    """How an actor uses etcd, as far as its calls have shown.  This says which faults can strike it."""
+
+    has_endpoints: bool
+    """Whether it has several addresses."""
+    has_connected: bool = False
+    """Whether it has made any call."""
+    has_called: bool = False
+    """Whether it has made a call that is explored."""
+    has_steps: bool = False
+    """Whether any move of this actor was made."""
+    has_logged_in: bool = False
+    requires_leader: bool = False
+    """Whether its watches have asked to be ended if their member has no leader."""
+    endpoint: int = 0
+    """The number of the address at which its last call came in."""
+
+    def note(self, held: HeldCall) -> None:
+        """Learn from a call that has come."""
+        self.has_connected, self.endpoint = True, held.entry.endpoint
+        self.has_logged_in |= held.call == LOGIN
+        if held.call == WATCH:
+            self.requires_leader = requires_leader(held.entry.source)

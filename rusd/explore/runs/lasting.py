@@ -1,0 +1,47 @@
+"""The faults that go on failing the calls of one actor after their move."""
+
+from __future__ import annotations
+
+from rusd.api.services import errors
+from rusd.control.calls import SeenCall
+from rusd.control.faults import Faults
+from rusd.control.holds import HeldCall
+from rusd.control.leaderless import as_told, is_local
+from rusd.control.methods import RENEWAL
+from rusd.control.outages import Outage
+from rusd.rpc.grpc import StatusError
+
+
+def needs_log(call: SeenCall) -> bool:
+    """Return whether a member must apply its log before it can answer ``call``."""
+    return call.startswith(("KV/", "Lock/", "Lease/LeaseGrant", "Lease/LeaseRevoke")) and not is_local(call)
+
+
+class LastingFaults:
+    """The lasting faults of one actor."""
+
+    def __init__(self, faults: Faults) -> None:
+        self.bad_member: Outage | None = None
+        """The outage at one of its addresses."""
+        self.stuck_endpoint: int | None = None
+        """The address at which all calls time out that need the member's log."""
+        self.loses_renewal = False
+        """Whether its next renewal fails."""
+        self._faults = faults
+
+    def take_refusal(self, held: HeldCall) -> tuple[StatusError, str] | None:
+        """Return the error for a new call and the name of its fault, or None if the call may go on."""
+        if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
+            return refusal[0], "bad-member"
+        if held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
+            return as_told(held.call, errors.TIMEOUT()), "bad-member"
+        if held.call == RENEWAL and self.loses_renewal:
+            self.loses_renewal = False
+            return errors.NO_LEADER(), "break-renewals"
+        return None
+
+    def end_bad_member(self) -> None:
+        """Let the member that has kept failing work again."""
+        if self.bad_member is not None:
+            self._faults.lift_outage(self.bad_member)
+        self.bad_member = self.stuck_endpoint = None
