@@ -10,9 +10,12 @@ from contextlib import ExitStack
 
 import grpc
 import pytest
+import trio
 
+from chaos.disks import syscalls
 from etcdpb import rpc_pb2
 from rusd.control.methods import path_of, request_type, response_type
+from rusd.explore import run_test
 from rusd.testing import Etcd
 from tests.support.client import eventually
 from tests.support.members import member_processes
@@ -175,6 +178,60 @@ def test_a_member_that_is_paused(cluster, imitation, callers):
     for caller, responses in zip(callers, watches, strict=True):
         eventually(lambda c=caller: c.sees("KV/Put", {"key": b"k", "value": b"new"})[0] == "OK", "a leader")
         assert outcome(responses) == ("OK", [b"new"])
+
+
+def sees_all(caller, calls):
+    with ThreadPoolExecutor(len(calls)) as pool:
+        return dict(zip(map(repr, calls), pool.map(lambda call: caller.sees(*call), calls), strict=True))
+
+
+def seen_at_a_hanging_disk(folder, calls):
+    """Return what a client sees at a follower of a real etcd whose syncs never end."""
+    gate, flags = syscalls.DiskGate(), ("--heartbeat-interval=50", "--election-timeout=500")
+
+    def ask():
+        members["c"].wait_until_ready()
+        other, follower = (Caller(members[name].target, stack) for name in "ac")
+        assert follower.sees("Lease/LeaseGrant", {"ID": LEASE, "TTL": 600})[0] == "OK"
+        assert follower.sees("KV/Put", {"key": b"k", "value": b"old"})[0] == "OK"
+        # A sync of the database would also block local reads, so let that one pass first.
+        assert follower.sees("Maintenance/Hash", {})[0] == "OK"
+        gate.is_stuck = True
+        assert other.sees("KV/Put", {"key": b"p"})[0] == "OK"
+        eventually(lambda: gate.held, "a sync hangs")
+        return sees_all(follower, calls)
+
+    async def serve_gate():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(gate.serve)
+            seen = await trio.to_thread.run_sync(ask)
+            gate.close()
+        return seen
+
+    with member_processes(folder, "abc", *flags) as members, ExitStack() as stack:
+        members.start(a="etcd", b="etcd")  # one of these leads
+        members.launch(gate.prepare(), c="etcd")
+        return trio.run(serve_gate)
+
+
+def test_a_member_that_is_stuck(tmp_path):
+    if not syscalls.available():
+        pytest.skip("syncs can't be held up here")
+    calls = [call for call in CALLS if "Hash" not in call[0]]  # a hash syncs the database, and would hang
+    seen = {}
+
+    def actor(address):
+        with ExitStack() as stack:
+            caller = Caller(address.endpoints[0], stack)
+            caller.sees("Lease/LeaseGrant", {"ID": LEASE, "TTL": 600})
+            caller.sees("KV/Put", {"key": b"k", "value": b"old"})
+            caller.sees("KV/Range", GET)  # the fault strikes this call
+            seen.update({repr(call): caller.sees(*call) for call in calls})
+
+    run_test(
+        lambda etcd: etcd.explore(actor, endpoints=3), replay="a.range.75d.1=bad-member.stuck", remember=False
+    )
+    assert seen == seen_at_a_hanging_disk(tmp_path, calls)
 
 
 def test_a_watch_whose_history_is_compacted(imitation, callers):

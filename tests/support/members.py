@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -26,10 +26,10 @@ class Members:
     def __getitem__(self, name: str) -> Server:
         return self.servers[name]
 
-    def launch(self, **kinds: str) -> None:
+    def launch(self, prepare: Callable[[], None] | None = None, /, **kinds: str) -> None:
         """Start these members without waiting, each with its ``kind`` of :class:`Server`.
 
-        A member that runs is stopped first, and keeps its data.
+        A member that runs is stopped first, and keeps its data.  Each process calls ``prepare`` first.
         """
         for name, kind in kinds.items():
             if name in self.servers and self.servers[name].running:
@@ -44,7 +44,7 @@ class Members:
                 *self.flags,
             ]
             self.servers[name] = Server(kind, folder, flags)
-            self.servers[name].launch()
+            self.servers[name].launch(prepare=prepare)
 
     def start(self, **kinds: str) -> None:
         """Do the same as :meth:`launch`, and wait until these members serve."""

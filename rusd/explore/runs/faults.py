@@ -22,7 +22,7 @@ from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import Call, Rewind, Unanswered
 from rusd.explore.rules.retries import FAST_REPEATS
-from rusd.explore.runs.lasting import needs_log
+from rusd.explore.runs.lasting import needs_log, stuck_error
 from rusd.explore.runs.party import OBSERVE, ActorCalls
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
@@ -432,7 +432,7 @@ class StuckMember(BadMember):
             doing, f"the member at its address {party.lasting.stuck_endpoint + 1} is stuck from now on"
         )
         party.offers.remove(offer)
-        party.refuse(offer.held, leaderless.as_told(offer.held.call, errors.TIMEOUT()), "bad-member")
+        party.refuse(offer.held, stuck_error(offer.held.call), "bad-member")
 
 
 class Bystander(Fault):

@@ -6,7 +6,7 @@ from rusd.api.services import errors
 from rusd.control.calls import SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.leaderless import as_told, is_local
+from rusd.control.leaderless import as_told, is_local, timeout_of
 from rusd.control.methods import RENEWAL
 from rusd.control.outages import Outage
 from rusd.rpc.grpc import StatusError
@@ -14,7 +14,12 @@ from rusd.rpc.grpc import StatusError
 
 def needs_log(call: SeenCall) -> bool:
     """Return whether a member must apply its log before it can answer ``call``."""
-    return call.startswith(("KV/", "Lock/", "Lease/LeaseGrant", "Lease/LeaseRevoke")) and not is_local(call)
+    return not is_local(call) and call not in (RENEWAL, "Lease/LeaseTimeToLive")  # the leader answers these
+
+
+def stuck_error(call: SeenCall) -> StatusError:
+    """Return how a call that needs the log ends at a member whose disk hangs."""
+    return timeout_of(call) if call == "Election/Observe" else as_told(call, errors.TIMEOUT())
 
 
 class LastingFaults:
@@ -34,7 +39,7 @@ class LastingFaults:
         if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
             return refusal[0], "bad-member"
         if held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
-            return as_told(held.call, errors.TIMEOUT()), "bad-member"
+            return stuck_error(held.call), "bad-member"
         if held.call == RENEWAL and self.loses_renewal:
             self.loses_renewal = False
             return errors.NO_LEADER(), "break-renewals"
