@@ -16,7 +16,8 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.findings.story import Line
 from rusd.explore.history import Call, End, Event, History, Incident, Output, Record, Wait
-from rusd.explore.rules.mistakes import find_mistakes
+from rusd.explore.rules.mistakes import Mistake, find_mistakes
+from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.routines import Routine
 
@@ -33,6 +34,10 @@ def narrate(history: History, routines: Mapping[str, Routine] = {}) -> list[Line
     hints = defaultdict(list)
     for mistake in find_mistakes(history, routines):
         hints[mistake.index].append(mistake)
+    for index, race in jobs_done_twice(history, routines):
+        hints[index].append(
+            Mistake(race.kind, race.actor, race.headline, (), index, history.records[index].at)
+        )
     leases = _lease_names(history)
     ids = re.compile("|".join(sorted(leases, key=len, reverse=True)) or "(?!)")
 
@@ -42,14 +47,16 @@ def narrate(history: History, routines: Mapping[str, Routine] = {}) -> list[Line
     lines = []
     for index, record in enumerate(history.records):
         hint = "; ".join(mistake.text for mistake in hints[index])
-        rule = hints[index][-1].rule if hint else ""
+        rule, advice = (hints[index][-1].rule, hints[index][-1].advice) if hint else ("", None)
         for line in _lines(record, history):
             text, outcome = clean(line.text), clean(line.outcome)
             if not line.is_output:
                 text, outcome = _with_short_values(text), _with_short_values(outcome)
             fault = line.fault and FORMS[line.fault].name
             lines.append(
-                attrs.evolve(line, text=text, outcome=outcome, fault=fault, hint=clean(hint), rule=rule)
+                attrs.evolve(
+                    line, text=text, outcome=outcome, fault=fault, hint=clean(hint), rule=rule, advice=advice
+                )
             )
     return lines
 

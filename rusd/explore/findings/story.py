@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import itertools
 import re
+import shlex
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 
 import attrs
 
 from rusd.base.printable import printable
-from rusd.explore.rules.failure import RULES
+from rusd.explore.rules.failure import RULES, Advice
 from rusd.explore.rules.failure import Failure as Failure  # noqa: PLC0414 - its earlier path
 from rusd.explore.schedules.coverage import count
 
@@ -19,6 +20,10 @@ OWN_WORDS = ("check", "assertion", "error", "hang")
 _REQUEST_WIDTH = 40
 _ROW_WIDTH = 128
 _LONGEST_CYCLE = 6
+_TINY_STORY = 12
+_FEWEST_REPEATS = 4
+_LINES_BEFORE_MISTAKE = 3
+"""These are never folded, because they have the values that the mistake is about."""
 _SHORT_STORY = 30
 _CONTEXT_LINES = 6
 """Of a longer story, so many lines are shown around each fault and mistake, and at the end."""
@@ -31,6 +36,7 @@ _SHORT_LINE = 100
 _LOG_LINE = re.compile(
     r"\s|\{|.*\d\d:\d\d:\d\d|.*\b(DEBUG|INFO|WARN(ING)?|ERROR|SLF4J|level=|Traceback)|.{100}"
 )
+_NUMBER = re.compile(r"[\da-f-]{8,}|\d+")
 _COUNTER = re.compile(r"\b(watch|revision) \d+")
 
 
@@ -39,7 +45,7 @@ class Line:
     """One line of a story: what an actor has asked for and got, or what has happened to it.
 
     ``source`` is the line of the program that made the call.  ``hint`` points out a mistake, which breaks
-    ``rule``.  With ``is_output``, the actor has printed ``text``.
+    ``rule`` and may have its own ``advice``.  With ``is_output``, the actor has printed ``text``.
     """
 
     actor: str
@@ -50,6 +56,7 @@ class Line:
     hint: str = ""
     is_output: bool = False
     rule: str = ""
+    advice: Advice | None = None
 
 
 class Finding(AssertionError):  # noqa: N818 - it is what the search is for
@@ -96,12 +103,16 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         from an earlier search.
         """
         self.origin = f"{origin}; {count(len(self.faults), 'fault') if self.faults else 'no fault'}"
+        if failure.check and failure.is_warning:
+            check = f"--check {shlex.quote(failure.check)}"
+            notes = (*notes, f"Only a check can tell whether that does harm. Begin with:  {check}")
         self.notes = tuple(map(printable, notes))
         self.on_etcd = on_etcd
         """Whether the program also fails on a real etcd, or None if that was not tried."""
         self.others: list[Finding] = []
         """The other findings, if the search went on after this one."""
         self.verbose = verbose
+        self._advice = failure.advice or RULES[failure.kind]
         super().__init__("\n".join(self._text()))
 
     @property
@@ -117,10 +128,11 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
     @property
     def advice(self) -> str:
         """The name of the rule, and one sentence that says how to repair the program."""
-        mistake = next((line.rule for line in self.lines if line.rule in RULES), "")
+        mistake = next((line for line in self.lines if line.rule in RULES), None)
         if mistake and self.kind in OWN_WORDS:
-            return f"Rule {self.kind}. The likely cause is {mistake}: {RULES[mistake]}"
-        return f"Rule {self.kind}: {RULES[self.kind]}"
+            advice = mistake.advice or RULES[mistake.rule]
+            return f"Rule {self.kind}. The likely cause is {mistake.rule}: {advice}"
+        return f"Rule {self.kind}: {self._advice}"
 
     def _text(self) -> Iterator[str]:
         yield f"{self.title} ({self.origin})"
@@ -187,7 +199,8 @@ def without_logs(lines: Sequence[Line]) -> list[Line]:
 
 def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
     """Return a story without repetitions.  Of a long one, only the faults, mistakes and end are shown."""
-    kept = _without_cycles(lines)
+    folded = _without_cycles(lines)
+    kept = [line for line, _ in folded] if verbose or len(folded) <= _TINY_STORY else _without_repeats(folded)
     if len(kept) <= (_MOST_LINES if verbose else _SHORT_STORY):
         return kept
     context = _MOST_LINES // 2 // _MOST_MARKS if verbose else _CONTEXT_LINES
@@ -201,19 +214,46 @@ def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
     return story
 
 
-def _without_cycles(lines: Sequence[Line]) -> list[Line]:
-    shapes = list(map(_shape, lines))
+def _without_repeats(folded: Sequence[tuple[Line, int]]) -> list[Line]:
+    """Fold the calls that were shown since the last fault, also in another order or with other numbers."""
+    shown: set[Hashable] = set()
+    repeats: list[bool] = []
+    for line, size in folded:
+        shape = line.actor, _NUMBER.sub("", f"{line.text} {line.outcome}"), line.rule
+        if line.fault or not (line.outcome or line.is_output or size > 1):
+            shown.clear()
+        if line.hint and shape not in shown:
+            repeats[-_LINES_BEFORE_MISTAKE:] = [False] * len(repeats[-_LINES_BEFORE_MISTAKE:])
+        if size > 1:  # the note of a loop goes or stays with the lines that it refers to
+            loop = repeats[-_LONGEST_CYCLE:]
+            repeats[-_LONGEST_CYCLE:] = [all(loop)] * (len(loop) + 1)
+        else:
+            repeats.append(shape in shown)
+        shown.add(shape)
     kept: list[Line] = []
+    for is_repeat, group in itertools.groupby(zip(repeats, folded, strict=True), lambda pair: pair[0]):
+        block = [each for _, each in group]
+        if is_repeat and len(block) >= _FEWEST_REPEATS:
+            kept.append(Line("", f"… {sum(size for _, size in block)} more lines like those above"))
+        else:
+            kept += [line for line, _ in block]
+    return kept
+
+
+def _without_cycles(lines: Sequence[Line]) -> list[tuple[Line, int]]:
+    """Fold each loop.  Return the lines, each with the number of lines that it stands for."""
+    shapes = list(map(_shape, lines))
+    kept: list[tuple[Line, int]] = []
     index = 0
     while index < len(lines):
         cycles = {size: _repeats(shapes, index, size) for size in range(1, _LONGEST_CYCLE + 1)}
         size, times = max(cycles.items(), key=lambda cycle: cycle[1])
-        if times < 4:
+        if times < _FEWEST_REPEATS:
             size = times = 1
-        kept += lines[index : index + size]
+        kept += [(line, 1) for line in lines[index : index + size]]
         if times > 1:
             what = "the same" if size == 1 else f"the same {size} lines"
-            kept.append(Line("", f"… {what} {times - 1} more times"))
+            kept.append((Line("", f"… {what} {times - 1} more times"), size * (times - 1)))
         index += size * times
     return kept
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from enum import StrEnum
 from typing import Literal
 
 import attrs
@@ -22,11 +23,13 @@ RULES = {
     "two-leaders": "Lead only while no older candidate is left, and stop the work when the lease has ended.",
     "applied-twice": "A write that has timed out may have been applied, so check before repeating it.",
     "lost-update": "Write in a transaction that compares the mod revision which was read.",
+    "done-twice": "Take a job in a transaction that compares its key, and do it only if that has succeeded.",
     "unfenced-write": "Write in a transaction that compares the key which the lease holds.",
     "no-backoff": "Sleep between the attempts, and longer after each failure.",
     "no-timeout": "Give each call a timeout, and try again after it.",
     "events-twice": "Resume the watch at the revision of the last event plus one.",
     "leak": "Cancel the old watch, or stop renewing the old lease, before setting up a new one.",
+    "late-renewal": "Renew a lease after a third of its time, and independently of other work.",
     "endless-writes": "Write only what has changed: keep timestamps, sort lists, give each field one owner.",
     "surplus": "Give children fixed names, or count them at the API server before creating one.",
     "wrong-delete": "Before deleting, ask the API server whether the reason still holds.",
@@ -34,6 +37,23 @@ RULES = {
     "unfinished": "Derive all work from the current objects in every pass, and return each error.",
 }
 """The name of each rule, with one sentence of advice."""
+
+
+class Advice(StrEnum):
+    """The repairs for the rules that have several causes."""
+
+    COMPACTED = "After a compaction, read the keys again, and go on from the revision of that read."
+    RESTORED = "When the revision of etcd goes back, read the keys again, and watch from there."
+    PAGES = "Make all reads at the revision of the first one, and watch from that revision plus one."
+    MEMBER = "After an error, go on to another member, even if the status of this one looks healthy."
+    LOGIN = "When the login has expired, log in again, and use the new token for streams too."
+    LEASE = "When the lease is gone, grant a new one, and write its keys again."
+    RENEWALS = "Keep renewing after an error. If the lease is gone, grant a new one and write its keys again."
+    LATE_WRITE = "A put that has timed out may still arrive with its old lease, so retry with the same lease."
+    WATCH = "When a watch ends or can't be opened, read the keys and watch again, or exit and be restarted."
+    WORK = "Keep the periodic work going after an error, or exit and be restarted."
+    REGISTER = "Repeat the grant and the write until both have succeeded, or exit and be restarted."
+    RESTART = "At the start, expect the keys that an earlier process has left behind."
 
 
 @attrs.frozen
@@ -70,6 +90,10 @@ class Failure:
     """For how many seconds the run had lasted at the verdict, if that rests on a wait."""
     keeps_exiting: bool = False
     """Whether this is a service that ends after each start."""
+    advice: Advice | None = None
+    """The repair, if the history shows a more exact one than that of the rule."""
+    check: str = ""
+    """A command that would show the harm, if only the user can judge it."""
 
     @property
     def signature(self) -> tuple[str, str]:

@@ -50,7 +50,16 @@ def judge_data(mistake: Mistake, data: Data, references: Sequence[Data], *, is_c
         details = (f"In the end, {mistake.place} is {_text(got)}. It is {usual} {when}.",)
     brief = mistake.text.removeprefix(f"{mistake.actor} ")
     is_warning = not details or not is_complete
-    return Failure(mistake.rule, mistake.text, details, mistake.place, mistake.actor, brief, is_warning)
+    return Failure(
+        mistake.rule,
+        mistake.text,
+        details,
+        mistake.place,
+        mistake.actor,
+        brief,
+        is_warning,
+        check=mistake.check,
+    )
 
 
 def _name(key: bytes) -> str:

@@ -18,7 +18,8 @@ from etcdpb import rpc_pb2
 from rusd.control.calls import KeyRange, inner_call, show
 from rusd.control.methods import WATCH
 from rusd.explore.history import Call, Change, End, Event, History, Incident, Rewind, Start
-from rusd.explore.rules.failure import Claim, Failure, Suspicion
+from rusd.explore.rules.failure import Advice, Claim, Failure, Suspicion
+from rusd.explore.rules.races import check_of_one_write, check_of_value
 from rusd.explore.rules.routines import Routine, name_of
 from rusd.explore.schedules.keys import pattern, without_ids
 
@@ -31,6 +32,7 @@ class Mistake:
 
     ``unseen`` are the changes that fell into the gap before a watch, and that the actor has never read.
     ``victim`` is the actor whose update is lost.  An idempotent repetition writes the same values again.
+    ``advice`` and ``check`` are those of its :class:`Failure`.
     """
 
     rule: str
@@ -42,6 +44,8 @@ class Mistake:
     unseen: tuple[Change, ...] = ()
     victim: str = ""
     is_idempotent: bool = False
+    advice: Advice | None = None
+    check: str = ""
 
     @property
     def place(self) -> str:
@@ -61,14 +65,11 @@ def missed_events(mistakes: Iterable[Mistake], routines: Mapping[str, Routine] =
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
             brief = f"never learns of a change of {key} between its read and its watch"
             place, keys = f"{name} {mistake.place}", KeyRange(mistake.unseen[0].key)
+            failure = Failure(mistake.rule, f"{name} {brief}", (), place, name, brief, advice=mistake.advice)
             if name not in routines:
-                yield Suspicion(
-                    Failure("missed-events", f"{name} {brief}", (), place, name, brief), mistake.at
-                )
-            elif not reread_pause(routines[name], keys):  # else its next read makes up for the gap
-                claims = (Claim("trust", keys),)
-                failure = Failure("missed-events", f"{name} {brief}", (), place, name, brief, claims=claims)
                 yield Suspicion(failure, mistake.at)
+            elif not reread_pause(routines[name], keys):  # else its next read makes up for the gap
+                yield Suspicion(attrs.evolve(failure, claims=(Claim("trust", keys),)), mistake.at)
 
 
 def reread_pause(routine: Routine, keys: KeyRange) -> float:
@@ -146,6 +147,9 @@ class _Actor:
     writes: dict[Hashable, tuple[Call, int]] = attrs.Factory(dict)  # the last one of each kind of keys
     failed_at: dict[int, int] = attrs.Factory(dict)  # the index for each call that is late, by its id
     lost_keys: set[bytes] = attrs.Factory(set)  # with leases that have expired, until it has a new one
+    compacted: set[KeyRange] = attrs.Factory(set)  # its watches that have ended so, until it reads their keys
+    absent: set[bytes] = attrs.Factory(set)  # the keys that its last read of them has not found
+    last_read: int = 0  # the revision
     has_given_up: bool = False
 
 
@@ -158,6 +162,7 @@ class _Gap:
     record: Call
     start: int
     changes: list[Change]
+    advice: Advice | None
 
 
 class MistakeReader:
@@ -211,13 +216,20 @@ class MistakeReader:
         self._note(record.changes)
         if call == "Lease/LeaseGrant":
             life.lost_keys.clear()
+        if record.is_answered and call == "KV/Range":
+            is_found = record.entry.cut_bytes or record.entry.response.count
+            (life.absent.discard if is_found else life.absent.add)(call.request.key)
         if record.is_answered and not (call == "KV/Range" and call.request.count_only):
             for keys in call.access.reads:
                 life.events.pop(keys, None)  # it starts over, so it expects old events
-                life.known.add(keys, (call == "KV/Range" and call.request.revision) or record.revision)
+                life.last_read = (call == "KV/Range" and call.request.revision) or record.revision
+                life.known.add(keys, life.last_read)
+                life.compacted = {each for each in life.compacted if not each.overlaps(keys)}
 
     def _read_event(self, index: int, record: Event) -> None:
         life, call = self._actors[record.actor], record.entry.call
+        if call is not None and record.entry.response.compact_revision:
+            life.compacted.update(call.access.reads)
         if call is None or not (events := record.entry.response.events):
             return
         for event in events:
@@ -259,7 +271,9 @@ class MistakeReader:
             if self._last.get(change.key, change).actor != name
         )
         watched = (gap.record.call.access.reads[0].key,)
-        return Mistake("missed-events", name, text, watched, gap.index, gap.record.at, unseen)
+        return Mistake(
+            "missed-events", name, text, watched, gap.index, gap.record.at, unseen, advice=gap.advice
+        )
 
     def _note(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -273,7 +287,7 @@ class MistakeReader:
     def _read_watch(self, index: int, record: Call, life: _Actor) -> None:
         (watched,) = record.call.access.reads
         start = record.call.request.create_request.start_revision or record.revision + 1
-        gap = _Gap(life, index, record, start, [])
+        gap = _Gap(life, index, record, start, [], self._advice_for_gap(record, life))
         life.resumed[id(record.call)] = life.events.get(watched, 0)
         if watched in life.starts:
             first = bisect_left(self._changes, life.starts[watched], key=_revision)
@@ -289,6 +303,15 @@ class MistakeReader:
             self._ahead = [*self._ahead[-_MOST_AHEAD:], gap]
         life.starts[watched] = start = min(start, record.revision + 1)
         life.followed.add(watched, start - 1)
+
+    def _advice_for_gap(self, watch: Call, life: _Actor) -> Advice | None:
+        """Return the repair if it is not enough to start the watch after the last read or event."""
+        (watched,), start = watch.call.access.reads, watch.call.request.create_request.start_revision
+        if watched in life.compacted:
+            return Advice.COMPACTED
+        if start > watch.revision + 1 and any(each.fault == "restore" for each in self._history.strikes):
+            return Advice.RESTORED
+        return Advice.PAGES if 0 < start <= life.last_read + 1 and watched not in life.starts else None
 
     def _is_missed(self, gap: _Gap, change: Change) -> bool:
         request = gap.record.call.request.create_request
@@ -336,7 +359,9 @@ class MistakeReader:
             is_unread = other and other.actor not in (name, "") and 0 < life.known.of(key) < other.revision
             if other and is_unread and not any(each.contains(key) for each in compared):
                 text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"
-                note("lost-update", text, (key,), victim=other.actor)
+                is_claim = key in life.absent and not any(value.isdigit() for value in _values(record))
+                check = check_of_one_write(key) if is_claim else check_of_value(key)
+                note("lost-update", text, (key,), victim=other.actor, check=check)
                 return
 
     def _is_new_work(self, last: Call, record: Call) -> bool:

@@ -8,7 +8,7 @@ from itertools import pairwise
 from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL
 from rusd.explore.history import Call, End, FaultBegan, History, Holding, Incident, Start
-from rusd.explore.rules.failure import Claim, Failure, Suspicion
+from rusd.explore.rules.failure import Advice, Claim, Failure, Suspicion
 from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.routines import (
     Activity,
@@ -30,6 +30,12 @@ EXITS = " exits"
 _FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member")
 """These have nothing to hit before the first renewal, so a run waits for it."""
 
+_ADVICE_BY_FAULT = {
+    "compact": Advice.COMPACTED,
+    "bad-member": Advice.MEMBER,
+    "token": Advice.LOGIN,
+}
+
 _SUSPICIOUS_EXITS = 3
 _POLLS = 3
 
@@ -47,8 +53,16 @@ def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
                 last = ends[-1]
                 brief = f"keeps exiting: {last.summary or 'exit status 0'}"
                 details = (f"It was started again {len(ends)} times.", *last.details)
+                advice = _ADVICE_BY_FAULT.get(history.strikes[-1].kind.name, Advice.RESTART)
                 failure = Failure(
-                    "no-recovery", f"{name} {brief}", details, name + EXITS, name, brief, keeps_exiting=True
+                    "no-recovery",
+                    f"{name} {brief}",
+                    details,
+                    name + EXITS,
+                    name,
+                    brief,
+                    keeps_exiting=True,
+                    advice=advice,
                 )
                 yield Suspicion(failure, ends[0].at, last=last.at)
 
@@ -267,8 +281,32 @@ class _Service:
         name = self._name
         claims = tuple(Claim(each.verb, each.keys, each.pause, each.may_expire) for each in missing)
         return Failure(
-            "no-recovery", f"{name} {brief}", (), f"{name} {place}", name, brief, not is_proven, claims
+            "no-recovery",
+            f"{name} {brief}",
+            (),
+            f"{name} {place}",
+            name,
+            brief,
+            not is_proven,
+            claims,
+            advice=self._advice(missing[0]),
         )
+
+    def _advice(self, missing: Activity) -> Advice:
+        fault = self._strikes[-1].kind
+        met = [call for call in self._calls if call.met and call.at >= self._strikes[-1].at]
+        # A service that gives up at the first error of its member needs a retry before another address.
+        if fault.name in _ADVICE_BY_FAULT and (fault.name != "bad-member" or met[1:]):
+            return _ADVICE_BY_FAULT[fault.name]
+        if missing.verb != "keep":
+            return Advice.WATCH if missing.verb == "watch" else Advice.WORK
+        key = pattern(missing.keys.key)
+        writes = [call for call in self._calls if any(pattern(each.key) == key for each in call.changes)]
+        if writes[1:] and writes[-1].is_late:
+            return Advice.LATE_WRITE
+        if fault.times_out:
+            return Advice.REGISTER
+        return Advice.LEASE if fault.name == "expire" else Advice.RENEWALS
 
 
 def _names(calls: Iterable[Call]) -> set[Name]:

@@ -13,7 +13,7 @@ import attrs
 from rusd.api.services import errors
 from rusd.control.methods import RENEWAL, WATCH
 from rusd.explore.history import Call, Event, History, Record, Unanswered
-from rusd.explore.rules.failure import Failure, Suspicion
+from rusd.explore.rules.failure import Advice, Failure, Suspicion
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
@@ -37,6 +37,7 @@ class _Hopeless(NamedTuple):
     subject: Hashable
     place: str
     text: str
+    advice: Advice
 
 
 @attrs.define
@@ -46,6 +47,7 @@ class _Streak:
     actor: str
     place: str
     text: str
+    advice: Advice
     leases: tuple[int, ...]
     times: list[float] = attrs.Factory(list)
 
@@ -63,7 +65,9 @@ def endless_retries(history: History, now: float) -> list[Suspicion]:
         of_call = streaks[record.actor, label(call)]
         if hopeless := _hopeless(record):
             leases = call.access.leases if hopeless.place == "lease" else ()
-            streak = _Streak(record.actor, hopeless.place or label(call), hopeless.text, leases)
+            streak = _Streak(
+                record.actor, hopeless.place or label(call), hopeless.text, hopeless.advice, leases
+            )
             of_call.setdefault(hopeless.subject, streak).times.append(record.at)
         elif _has_succeeded(record):
             # A watch is opened before it turns out to be compacted, and another lease says nothing.
@@ -112,22 +116,26 @@ def _hopeless(record: Call | Event) -> _Hopeless | None:
         error = entry.response.cancel_reason
     if record.met == "bad-member":
         place = f"member for {call}" if call in (WATCH, RENEWAL) else "member"  # as for logins, below
-        return _Hopeless("member", place, f"sends {describe(call)} to the member that fails")
+        return _Hopeless("member", place, f"sends {describe(call)} to the member that fails", Advice.MEMBER)
     if any(text in error for text in _OLD_LOGIN):
         # Libraries log in again in one place for all requests, but for each kind of stream in another.
         place = f"login for {call}" if call in (WATCH, RENEWAL) else "login"
-        return _Hopeless("login", place, f"sends {describe(call)} with a login that has expired")
+        return _Hopeless(
+            "login", place, f"sends {describe(call)} with a login that has expired", Advice.LOGIN
+        )
     if error == errors.COMPACTED.text and call == "KV/Range":
         return _compacted(call.request.revision)
     if error == errors.LEASE_NOT_FOUND.text:
-        return _Hopeless(call.access.leases, "lease", f"sends {describe(call)} with a lease that is gone")
+        return _Hopeless(
+            call.access.leases, "lease", f"sends {describe(call)} with a lease that is gone", Advice.LEASE
+        )
     if call == RENEWAL and entry.applied and entry.response.TTL <= 0:
-        return _Hopeless(call.request.ID, "lease", "renews a lease that is gone")
+        return _Hopeless(call.request.ID, "lease", "renews a lease that is gone", Advice.LEASE)
     return None
 
 
 def _compacted(revision: int) -> _Hopeless:
-    return _Hopeless(revision, "", f"asks for the compacted revision {revision}")
+    return _Hopeless(revision, "", f"asks for the compacted revision {revision}", Advice.COMPACTED)
 
 
 def _has_succeeded(record: Call | Event) -> bool:
@@ -139,7 +147,15 @@ def _failure(streak: _Streak) -> Failure:
     brief = f"{streak.text} again and again"
     detail = f"It has failed in the same way {len(streak.times)} times in {seconds:.1f} s."
     place = f"{streak.actor} {streak.place}"
-    return Failure("endless-retry", f"{streak.actor} {brief}", (detail,), place, streak.actor, brief)
+    return Failure(
+        "endless-retry",
+        f"{streak.actor} {brief}",
+        (detail,),
+        place,
+        streak.actor,
+        brief,
+        advice=streak.advice,
+    )
 
 
 def missing_backoff(history: History) -> list[Failure]:

@@ -12,7 +12,7 @@ import attrs
 
 from rusd.control.calls import KeyRange
 from rusd.control.methods import QUEUEING, RENEWAL
-from rusd.explore.history import Call, End, Event, History, Holding, Incident, Record, Start
+from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Start
 from rusd.explore.schedules.keys import first_key, label_of, pattern, without_ids
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
@@ -75,6 +75,8 @@ class Routine:
     most_watches: Mapping[KeyRange, int] = attrs.Factory(dict)
     event_pause: float | None = None
     """The longest time between its events, if they keep coming."""
+    lapsed: frozenset[KeyRange] = frozenset()
+    """The keys whose leases it has let run out."""
 
     def of(self, *verbs: Verb) -> list[Activity]:
         """Return the activities with these verbs."""
@@ -102,6 +104,10 @@ class Routine:
         return moves if self.event_pause is None else moves | {"event": self.event_pause}
 
     def __str__(self) -> str:
+        lapses = f". It lets the lease of {listed(self.lapsed)} run out while it keeps running"
+        return self._describe_activities() + (lapses if self.lapsed else "")
+
+    def _describe_activities(self) -> str:
         parts = [f"watches {listed(self.awaits)}"] if self.awaits else []
         parts += [f"keeps {listed(map(KeyRange, self.keys))} with a lease"] if self.keys else []
         for verb in ("read", "write"):
@@ -162,6 +168,7 @@ class _Life:
             max(map(len, live_leases(self._records)), default=0),
             dict(most_watches),
             self._pause([each.at for each in self._records if isinstance(each, Event)]),
+            frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
         )
 
     def _pause(self, times: Sequence[float]) -> float | None:
@@ -264,6 +271,14 @@ def live_leases(records: Iterable[Record]) -> Iterator[frozenset[int]]:
             yield (live := live - {record.call.request.ID})
         elif isinstance(record, Incident) and record.leases:
             yield (live := live - {*record.leases})
+
+
+def lapses_of(records: Sequence[Record]) -> Iterator[tuple[float, Change]]:
+    """Yield the time and the deletion of each key whose lease was granted in ``records`` and has run out."""
+    granted = ttls_of(each for each in records if isinstance(each, Call))
+    for record in records:
+        if isinstance(record, Incident) and not record.fault:
+            yield from ((record.at, change) for change in record.changes if change.lease in granted)
 
 
 def ttls_of(calls: Iterable[Call]) -> dict[int, int]:

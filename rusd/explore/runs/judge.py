@@ -11,6 +11,7 @@ from rusd.explore.history import Call, End, Event, FaultBegan, History, Holding,
 from rusd.explore.rules.endings import judge_end
 from rusd.explore.rules.failure import Failure, Suspicion
 from rusd.explore.rules.hangs import judge_hang
+from rusd.explore.rules.lapses import late_renewals
 from rusd.explore.rules.leaders import two_leaders
 from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import (
@@ -20,6 +21,7 @@ from rusd.explore.rules.mistakes import (
     repeated_events,
     unfenced_writes,
 )
+from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
 from rusd.explore.rules.routines import Routine, done_by, have_own_routines, name_of, routines_of
@@ -84,7 +86,13 @@ class Judge:
     """The verdict on ``history`` so far.  The run goes on if an actor dies by an ``allowed`` rule."""
 
     def __init__(
-        self, history: History, reference: Reference, waits: Waits, allowed: Collection[str] = ()
+        self,
+        history: History,
+        reference: Reference,
+        waits: Waits,
+        allowed: Collection[str] = (),
+        *,
+        has_check: bool = False,
     ) -> None:
         self.failure: Failure | None = None
         self.is_suspicion = False
@@ -103,6 +111,7 @@ class Judge:
         self._reference = reference
         self._waits = waits
         self._allowed = allowed
+        self._has_check = has_check
         self._warnings: dict[tuple[str, str], Failure] = {}
         self._read = 0  # so many records
         self._has_loops = False  # whether a call was hopeless or a service has ended in this episode
@@ -162,6 +171,11 @@ class Judge:
         self.failure = judge_hang(self._history, patience, self._reference.temporary)
         self.is_suspicion = True
 
+    def note_control_run(self) -> None:
+        """Judge a run in which the services were only observed."""
+        for warning in late_renewals(self._history):
+            self._note(warning)
+
     def note_long_run(self, now: float) -> None:
         """Judge a run without faults that has lasted for long enough to show what keeps growing."""
         for warning in leaks_without_faults(self._history, now):
@@ -182,6 +196,11 @@ class Judge:
             *missing_timeouts(history),
         ):
             self._note(warning)
+        if self._has_check:  # it judges the races on data
+            self.mistakes = [attrs.evolve(each, check="") for each in self.mistakes]
+        else:
+            for index, warning in jobs_done_twice(history, self._reference.routines):
+                self._note(warning if index >= history.episode else None)
         hits = [each.fault for each in records if isinstance(each, Call | Event | Incident) and each.fault]
         over = max((each.at for each in records if isinstance(each, FaultBegan | Incident)), default=None)
         back = max((each.at for each in records if isinstance(each, Holding)), default=None)

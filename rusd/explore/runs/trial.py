@@ -291,7 +291,11 @@ class Trial:
         )
         reference = mode.reference or Reference()
         judge = Judge(
-            history, reference, mode.waits(options.patience, has_check=cast.has_check), options.allow
+            history,
+            reference,
+            mode.waits(options.patience, has_check=cast.has_check),
+            options.allow,
+            has_check=cast.has_check,
         )
         limits = mode.limits(
             options.patience,
@@ -335,6 +339,8 @@ class Trial:
         elif not history.strikes and not mode.turns:
             arrivals.check(options.prefix, seen.unconnected, has_failed=judge.failure is not None)
         now = trio.current_time()
+        if mode.observes:
+            judge.note_control_run()
         if mode.observes >= OBSERVATION * options.patience:
             judge.note_long_run(now)
         judge.close_episode()

@@ -1,0 +1,28 @@
+"""The rule ``late-renewal``: without a fault, a service must renew its lease before it runs out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rusd.control.calls import KeyRange
+from rusd.control.methods import RENEWAL
+from rusd.explore.history import Call, History
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.routines import lapses_of, listed, ttls_of
+
+
+def late_renewals(history: History) -> Iterator[Failure]:
+    """Yield a warning for each service that has lost keys with a lease, and has then tried to renew it.
+
+    That attempt shows that the keys were not meant to expire.
+    """
+    for name in history.services:
+        own = [record for record in history.records if record.actor == name]
+        calls = [record for record in own if isinstance(record, Call)]
+        renewed_at = {call.call.request.ID: call.at for call in calls if call.call == RENEWAL}
+        if lost := [change for at, change in lapses_of(own) if renewed_at.get(change.lease, at) > at]:
+            brief = (
+                f"renews the lease of {listed(KeyRange(each.key) for each in lost)} only after it has run out"
+            )
+            detail = f"The lease lasts {ttls_of(calls)[lost[0].lease]} s."
+            yield Failure("late-renewal", f"{name} {brief}", (detail,), name, name, brief, is_warning=True)

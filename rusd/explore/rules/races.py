@@ -1,0 +1,164 @@
+"""The rule ``done-twice``, and the checks that a user can begin with when no rule can judge a race.
+
+The explorer doesn't know what a job is.  It sees two programs that find the same key, try to delete it, and
+write the same result.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from itertools import product
+
+import attrs
+
+from rusd.control.calls import KeyRange, inner_call, show
+from rusd.explore.history import Call, Change, History, Start
+from rusd.explore.rules.failure import Failure
+from rusd.explore.rules.routines import Routine, name_of
+from rusd.explore.schedules.keys import pattern, without_ids
+
+_WORD = re.compile(rb"[^/:]+")
+
+
+@attrs.define
+class _Attempt:
+    """The call at ``index``, in which ``actor`` tries to delete a ``key`` that it has read.
+
+    ``before`` are its writes since that read, and ``after`` those until it turns to the next job.
+    """
+
+    actor: str
+    key: bytes
+    index: int
+    before: list[Change]
+    after: list[Change] = attrs.Factory(list)
+
+
+@attrs.define
+class _Worker:
+    """What one life of an actor has done so far."""
+
+    read: dict[KeyRange, int] = attrs.Factory(dict)  # the index of its last read or watch of each range
+    writes: list[tuple[int, Change]] = attrs.Factory(list)  # since its last attempt
+    attempt: _Attempt | None = None
+
+    def note_read(self, keys: KeyRange, index: int) -> None:
+        self.read[keys] = index
+        if self.attempt is not None and keys.contains(self.attempt.key):
+            self.attempt = None
+
+    def try_to_delete(self, call: Call, key: bytes, index: int) -> int:
+        """Begin an attempt.  Return the index of the read that has led to it, or -1."""
+        read_at = max((at for keys, at in self.read.items() if keys.contains(key)), default=-1)
+        # In a batch, the writes between two deletes may belong to either job.
+        is_clear = self.attempt is None and not getattr(call.call.request, "compare", ())
+        before = [change for at, change in self.writes if at > read_at and is_clear]
+        self.attempt, self.writes = _Attempt(call.actor, key, index, before), []
+        return read_at
+
+
+def jobs_done_twice(history: History, routines: Mapping[str, Routine] = {}) -> Iterator[tuple[int, Failure]]:
+    """Yield a warning for each job that two actors have done, with the index of the second delete."""
+    usual = {
+        each.name for routine in routines.values() for each in routine.of("write") if not each.has_new_keys
+    }
+    for winner, loser in _contests(history):
+        # A worker that deletes its job last has chosen to do it at least once, so the same result is fine.
+        early = [
+            pair for pair in product(winner.before, loser.before) if not any(c.is_same_value for c in pair)
+        ]
+        for one, other in (*product(winner.after, loser.after), *early):
+            if name_of("write", KeyRange(one.key)) not in usual and _is_same_work(loser.key, one, other):
+                job, result = without_ids(show(loser.key)), without_ids(show(other.key))
+                brief = f"takes {job} and writes {result}, although {winner.actor} has taken it too"
+                place = show(name_of("write", KeyRange(loser.key))[1])
+                check = _check_of_work(one.key, other.key)
+                headline = f"{loser.actor} {brief}"
+                yield (
+                    loser.index,
+                    Failure("done-twice", headline, (), place, loser.actor, brief, True, check=check),
+                )
+                break
+
+
+def _contests(history: History) -> list[tuple[_Attempt, _Attempt]]:
+    """Return each delete that has come too late, after the one of another actor that has removed the key."""
+    workers: defaultdict[str, _Worker] = defaultdict(_Worker)
+    winners: dict[bytes, _Attempt] = {}
+    contests = []
+    for index, record in enumerate(history.records):
+        worker = workers[record.actor]
+        if isinstance(record, Start):
+            del workers[record.actor]
+        if not isinstance(record, Call) or not record.is_answered:
+            continue
+        if (key := _deleted_key(record)) is not None:
+            read_at = worker.try_to_delete(record, key, index)
+            assert worker.attempt is not None
+            if any(each.key == key and each.is_deletion for each in record.changes):
+                winners[key] = worker.attempt
+            elif (
+                (winner := winners.get(key)) and winner.actor != record.actor and 0 <= read_at < winner.index
+            ):
+                contests.append((winner, worker.attempt))
+        elif record.call.access.kind != "write":
+            for keys in record.call.access.reads:
+                worker.note_read(keys, index)
+        for change in record.changes:
+            if not change.is_deletion and not change.lease:
+                worker.writes.append((index, change))
+                if worker.attempt is not None:
+                    worker.attempt.after.append(change)
+    return contests
+
+
+def _deleted_key(record: Call) -> bytes | None:
+    """Return the first single key that a call wants to delete."""
+    call = record.call
+    operations = map(inner_call, call.request.success) if call == "KV/Txn" else [(call, call.request)]
+    return next(
+        (each.key for name, each in operations if name == "KV/DeleteRange" and not each.range_end), None
+    )
+
+
+def _is_same_work(job: bytes, one: Change, other: Change) -> bool:
+    """Return whether two writes have the same key, or are in one folder and name the job."""
+    ours, theirs = _WORD.findall(one.key), _WORD.findall(other.key)
+    names_job = ours[:1] == theirs[:1] and any(
+        name in ours and name in theirs for name in _WORD.findall(job)[-1:]
+    )
+    is_sibling = (
+        ours[:-1] != theirs[:-1] and ours[-1:] == theirs[-1:]
+    )  # such as jobs/done/1 and jobs/skipped/1
+    return one.key == other.key or (names_job and not is_sibling)
+
+
+def _check_of_work(one: bytes, other: bytes) -> str:
+    if one == other:
+        return check_of_one_write(one)
+    prefix = os.path.commonprefix([one, other]) or b""  # noqa: RUF071 - these are no paths
+    return f"test $(etcdctl get --prefix {_quoted(prefix)} --keys-only | grep -c .) -le 1"
+
+
+def check_of_one_write(key: bytes) -> str:
+    """Return a command that fails if ``key`` was written more than once."""
+    return f'! etcdctl get {_selected(key)} -w fields | grep -E "^.Version. : ([2-9]|1.)"'
+
+
+def check_of_value(key: bytes) -> str:
+    """Return a command that compares the value of ``key`` with one that the user fills in."""
+    return f'test "$(etcdctl get {_selected(key)} --print-value-only)" = EXPECTED'
+
+
+def _selected(key: bytes) -> str:
+    return "--prefix " * (pattern(key) != key) + _quoted(key)
+
+
+def _quoted(key: bytes) -> str:
+    """Return a key for a shell, up to its first id."""
+    fixed = key if pattern(key) == key else pattern(key).partition(b"*")[0]
+    return shlex.quote(fixed.decode(errors="backslashreplace"))
