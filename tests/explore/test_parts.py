@@ -90,6 +90,18 @@ def test_a_replay_waits_long_only_after_its_last_fault(has_faults_left, state):
     assert waiting.decide(asleep_for(1), [], 0, is_missing=False) is state
 
 
+def test_a_run_does_not_end_while_work_waits_that_a_poll_has_found():
+    poll = Move("a.range.1", "a")
+    waiting = Waiting([actor(is_service=True)], LIMITS, LearnedTimings(), {}, periodic=["a.range"])
+    waiting.hurries = True
+    for _ in range(2):
+        waiting.note_move(poll, "", 0)
+    assert waiting.decide(asleep_for(0), [poll], 0, is_missing=False) is State.IDLE
+    assert waiting.decide(asleep_for(0), [CALL], 0, is_missing=False) is State.READY
+    waiting.note_departure()
+    assert waiting.decide(asleep_for(0), [poll], 0, is_missing=False) is State.READY
+
+
 def test_a_wait_that_was_in_vain_is_not_repeated():
     habits = LearnedTimings()
     assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(1), lambda: False)

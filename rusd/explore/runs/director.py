@@ -133,7 +133,10 @@ class Director:
             for name in group if not self._is_over else ():
                 self._start(self._parties[name])
             while moves := await self._next_moves():
+                left = len(self._scheduler.left)
                 await self._make(*self._scheduler.choose(moves))
+                if len(self._scheduler.left) < left:
+                    self._waiting.note_departure()
         self._steps.flush()
         self._judge.review(trio.current_time(), is_at_rest=False)
 

@@ -255,6 +255,10 @@ class Waiting:
             self._spins, self._pollers = 0, set()
         return move.kind is not Kind.RENEWAL
 
+    def note_departure(self) -> None:
+        """Count the routine calls from here, because those that follow a departure show its effect."""
+        self._routine_steps = 0
+
     def forgive_steps(self) -> None:
         """Do not count the steps so far, because a rule is waiting to see whether they go on."""
         self._steps = 0
@@ -347,7 +351,13 @@ class Waiting:
         if is_chatter and (not moves or self._alone_steps > limits.routine_steps):
             return True
         is_long = self._routine_since is None or now - self._routine_since >= self._idle_seconds
-        return is_long and self._routine_steps >= (_HURRIED_STEPS if self.hurries else limits.routine_steps)
+        hurries = self.hurries and not any(map(self._is_new_work, moves))
+        return is_long and self._routine_steps >= (_HURRIED_STEPS if hurries else limits.routine_steps)
+
+    def _is_new_work(self, move: Move) -> bool:
+        """Return whether ``move`` is outside the routine, as when a poll has found a job."""
+        is_unusual = Kind.CALL <= move.kind <= Kind.LATE and stem(move.name) not in self._periodic
+        return is_unusual and any(each.name == move.actor and not each.is_routine for each in self._parties)
 
     def _are_idle(self, evidence: Evidence) -> bool:
         """Return whether the services have slept for long enough that the check may run."""
