@@ -51,7 +51,7 @@ class Case(NamedTuple):
     def pinned(self) -> Plan:
         """The plan, with all the moves of its run as expected ones."""
         if any(each.is_slow for each in self.plan.departures):  # how many calls come by the clock differs
-            return self.plan
+            return attrs.evolve(self.plan, places=self.outcome.places)
         return attrs.evolve(self.plan, expected=self.outcome.trace.follow(self.plan.departures).offered)
 
 

@@ -497,6 +497,7 @@ class Examiner:
         shown = attrs.evolve(failure, is_warning=is_warning)
         run = self._result.coverage.runs + 1 if origin is Origin.SEARCH else 0
         plan = attrs.evolve(plan, observed=plan.observed or self.control.needed_seconds)
+        plan = plan if origin is Origin.REPLAY else attrs.evolve(plan, places=outcome.places)
         finding = Finding(
             shown,
             outcome.lines,

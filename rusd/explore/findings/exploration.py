@@ -22,6 +22,7 @@ from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.surveyor import NewStartError, Surveyor
 from rusd.explore.options import ExploreError
+from rusd.explore.programs.remarks import remark
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.runs.trial import Trial
 from rusd.explore.runs.waiting import LearnedTimings
@@ -34,12 +35,18 @@ from rusd.explore.waits import SURVEY_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
+_OTHER_ORDER = "the calls came in another order than in the story"
+
 
 @attrs.define
 class Replayed(Coverage):
     """The coverage of a single schedule that was replayed."""
 
+    is_in_other_order: bool = False
+
     def __str__(self) -> str:
+        if self.is_in_other_order:
+            return f"{count(self.runs, 'run')} with the replayed faults, but {_OTHER_ORDER}"
         return "1 run with the replayed schedule"
 
 
@@ -114,18 +121,25 @@ class Exploration:
     def _finish_replay(self, case: Case, play: Play, examiner: Examiner) -> None:
         plan, outcome = examiner.complete(case)
         for _ in range(TRIES - 1):
-            if outcome.fails or (outcome.has_departed and not outcome.is_disturbed):
+            is_faithful = outcome.has_departed and outcome.misplaced is None
+            if outcome.fails or (is_faithful and not outcome.is_disturbed):
                 break
+            if not is_faithful:
+                remark(f"Trying again, because {_OTHER_ORDER}.")
             again = partial(play, plan, examiner.confirmation.informed(CAREFUL))
             outcome = examiner.confirmation.controlled(again(), again)
-        if not outcome.fails and not outcome.has_departed:
+        # A repair may add calls before a fault at a call.  But for an idle service, only the place says when.
+        misplaced = None if outcome.fails else outcome.misplaced
+        if (not outcome.fails and not outcome.has_departed) or (misplaced and misplaced.is_at_rest):
             raise ExploreError(
                 "the schedule to replay does not fit the calls of the program. If the program has changed, "
                 "explore it again without the token"
             )
         if not outcome.fails and outcome.doubt:
             raise ExploreError(outcome.doubt)
-        self.result.coverage = Replayed(len(plan.departures), runs=1)
+        self.result.coverage = Replayed(
+            len(plan.departures), runs=TRIES if misplaced else 1, is_in_other_order=bool(misplaced)
+        )
         self.result.replayed = outcome.lines if outcome.options.verbose else ()
         examiner.report_known(Case(plan, outcome), Origin.REPLAY, REPEATS)
 

@@ -25,8 +25,6 @@ from rusd.explore.rules.routines import (
 from rusd.explore.schedules.keys import label, label_of, pattern
 from rusd.explore.waits import LATE_READ_SECONDS, LONGEST_NOTICE_SECONDS
 
-EXITS = " exits"
-
 _FAULTS_OF_RENEWALS = ("break-renewals", "token", "bad-member")
 """These have nothing to hit before the first renewal, so a run waits for it."""
 
@@ -58,7 +56,7 @@ def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
                     "no-recovery",
                     f"{name} {brief}",
                     details,
-                    name + EXITS,
+                    f"{name} exits",
                     name,
                     brief,
                     keeps_exiting=True,
