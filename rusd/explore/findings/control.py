@@ -211,7 +211,8 @@ class Control:
         with contextlib.suppress(ExploreError):
             outcome = running.outcome()
             self.is_in_doubt = outcome.failure is not None and not _has_lasted(outcome)
-            self._learn(outcome)
+            if _has_lasted(outcome) and not self.seconds:  # or random names would look like a disturbance
+                self._learn(outcome)
             later = outcome.reference.routines if outcome.reference else {}
             if _has_lasted(outcome) and all(
                 name in later and later[name].has_tried(routine)
