@@ -33,7 +33,7 @@ _LOAD = 0.75
 _MOST_PER_CORE = 4
 _MOST_JOBS = 32
 _MOST_UNASKED = 6
-_LEAST_URGENT = 2
+_LEAST_URGENT = 3
 """So many of the first runs are made at once even on a busy machine, because they mostly wait."""
 _READY_PER_CORE = 2
 """Further ones begin while no more threads than this are ready to run."""

@@ -67,6 +67,8 @@ class _Schedule:
 
 class _Queued(NamedTuple):
     rank: Rank
+    is_outage: bool  # it takes longest
+    is_ordinary: bool  # and not a single promising fault, whose failure needs no shrinking
     needs_start: bool
     size: int
     length: int
@@ -140,8 +142,8 @@ class Survey:
     def put_back(self, plan: Plan) -> None:
         """Queue a schedule or a tour again, because its run can't count.  Promising new ones go first."""
         self._needs_first_run |= not plan.departures
-        for each in self._tours.pop(plan, [plan]):
-            self._requeue(each, Rank.NEW_FAULT)
+        for each in self._tours.pop(plan, [plan] if plan.departures else []):
+            self._requeue(each, Rank.NEW_FAULT if each.departures[0].is_at_rest else Rank.PROMISING)
 
     def renew(self) -> None:
         """Strike the idle services again after a new first run, because they have further activities."""
@@ -227,6 +229,8 @@ class Survey:
             is_slow = any(FORMS[each.fault].ends_leases for each in departures if each.fault)
             queued = _Queued(
                 self._rank(schedule),
+                _is_outage(last),
+                first is not last or all(rank is not Rank.PROMISING for rank, _ in schedule.novelties),
                 not first.is_at_rest,
                 len(departures),
                 _SLOW_EPISODE if is_slow else 1,
@@ -289,7 +293,7 @@ def _weigh(plan: Plan, target: Target) -> _Schedule:
         return _Schedule(plan, target, ((Rank.NEW_FAULT, target),) if is_race else (), Rank.RARE)
     new_fault = (Rank.NEW_FAULT, (actor, fault))
     if last.is_at_rest:  # an outage takes long, and mostly shows what a broken watch or a lost lease shows
-        rank = Rank.NEW_FAULT if FORMS[fault].name == "outage" else Rank.AT_REST
+        rank = Rank.NEW_FAULT if _is_outage(last) else Rank.AT_REST
         return _Schedule(plan, target, (new_fault,), rank)
     if before and not before[0].is_at_rest:  # only for the calls that no simpler schedule reaches
         return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
@@ -306,6 +310,10 @@ def _weigh(plan: Plan, target: Target) -> _Schedule:
     elif method in _PROMISING.get(fault, ()) or fault == "token":  # each method may log in again by itself
         novelties.append((Rank.PROMISING, (actor, fault, method)))
     return _Schedule(plan, target, tuple(novelties), Rank.RARE if last.is_slow else Rank.REPETITION)
+
+
+def _is_outage(departure: Departure) -> bool:
+    return bool(departure.fault) and FORMS[departure.fault].name == "outage"
 
 
 def _shifted_step(step: Step, episodes: int) -> Step:
