@@ -39,8 +39,8 @@ _NOT_FOUND = (126, 127)
 _LAST_LINES = 6
 
 _INEXACT = (
-    "Left out, because this system has no /proc: seeing that a command sleeps, unless it runs the program "
-    "sleep. A longer pause than the patience counts as a hang."
+    "Left out, because this system has no schedstat in /proc: seeing that a command sleeps, "
+    "unless it runs the program sleep. A longer pause than the patience counts as a hang."
 )
 _FORK_CRASH = (
     "macOS has ended the child process, which may be no bug: it forbids many of its libraries after a fork. "
