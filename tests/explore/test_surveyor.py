@@ -147,6 +147,7 @@ def test_a_bug_of_two_copies_is_one_finding_and_the_line_of_either_accepts_it(kn
         ("./node", "./node", "x y", False),
         ("./node -p", "./node -s", "k k", False),
         ("./node publish", "./node subscribe", "k k", False),
+        ("python -m stage1", "python -m stage2", "k k", False),
         ("python v1.py", "python v2.py", "k k", False),
     ],
 )

@@ -43,15 +43,15 @@ class Backlog:
         self._most = most
         self._suspects: dict[_Key, _Suspect] = {}
         self._postponed: list[Job] = []
-        self._lonely: list[Job] = []  # another copy may have caused these failures
-        self._laborious: list[Job] = []  # these warnings may take many runs, which hold up all else
+        self._to_run_alone: list[Job] = []  # another copy may have caused these failures
+        self._slow_warnings: list[Job] = []  # these warnings may take many runs, which hold up all else
         self._was_provisional = False
 
     @property
     def cases(self) -> list[Case]:
         """The schedules that wait for their verdict, with their runs."""
         jobs = [job for suspect in self._suspects.values() for job in suspect.jobs]
-        return [case for case, _ in (*jobs, *self._postponed, *self._lonely, *self._laborious)]
+        return [case for case, _ in (*jobs, *self._postponed, *self._to_run_alone, *self._slow_warnings)]
 
     @property
     def running(self) -> list[Running]:
@@ -59,9 +59,9 @@ class Backlog:
         return [suspect.running for suspect in self._suspects.values()]
 
     @property
-    def needs_solitude(self) -> bool:
+    def must_run_alone(self) -> bool:
         """Whether only the runs of the search keep a failure from being examined alone."""
-        return bool(self._lonely) and not self._suspects and not self._examiner.control.is_pending()
+        return bool(self._to_run_alone) and not self._suspects and not self._examiner.control.is_pending()
 
     def stop_overlapping(self) -> None:
         """Begin no further run in the background."""
@@ -75,12 +75,12 @@ class Backlog:
             is_early = examiner.control.is_provisional
             self._was_provisional |= is_early
             failure = examiner.to_confirm(case)
-            if failure is None or examiner.confirmation.is_too_late(case.plan, failure):
+            if failure is not None and case.outcome.failure is not None and not may_overlap(failure):
+                self._to_run_alone.append(job)
+            elif failure is None or examiner.confirmation.is_too_late(case.plan, failure):
                 yield job
-            elif case.outcome.failure is not None and not may_overlap(failure):
-                self._lonely.append(job)
             elif failure.kind in RULES_WITH_MEMORY:
-                self._laborious.append(job)
+                self._slow_warnings.append(job)
             elif (key := self._key(case, failure)) in self._suspects:
                 self._suspects[key].jobs.append(job)
             elif is_early and (failure.claims or self._start is None):  # that takes the long run anyway
@@ -99,22 +99,26 @@ class Backlog:
         if self._examiner.control.is_provisional:
             return
         for key in ready:
-            first, *others = self._suspects.pop(key).jobs
+            suspect = self._suspects.pop(key)
+            first, *others = suspect.jobs
             self._postponed += others  # if the first is refuted, the next may be real
-            yield first
+            if _may_have_clashed(suspect.running):
+                self._to_run_alone.append(first)
+            else:
+                yield first
         if ready or self._was_provisional:
             self._was_provisional = False
             for _ in range(len(self._postponed)):
                 yield from self.pass_on([self._postponed.pop(0)])
 
-    def take_laborious(self) -> Iterator[Job]:
+    def take_slow_warnings(self) -> Iterator[Job]:
         """Yield the warnings that take many runs, unless that would delay the verdict on a suspicion."""
-        while self._laborious and not self._suspects and not self._examiner.control.is_provisional:
-            yield self._laborious.pop(0)
+        while self._slow_warnings and not self._suspects and not self._examiner.control.is_provisional:
+            yield self._slow_warnings.pop(0)
 
     def take_alone(self) -> Iterator[Job]:
         """Yield the schedules that are to be examined while nothing else runs."""
-        jobs = self._lonely or self._postponed or self._laborious
+        jobs = self._to_run_alone or self._postponed or self._slow_warnings
         while jobs:
             yield jobs.pop(0)
 
@@ -136,7 +140,7 @@ class Backlog:
         for running in self.running:
             running.cancel()
         self._examiner.confirmation.cancel()
-        self._suspects, self._postponed, self._lonely = {}, [], []
+        self._suspects, self._postponed, self._to_run_alone, self._slow_warnings = {}, [], [], []
 
     def _key(self, case: Case, failure: Failure) -> _Key:
         """Return what is equal for the schedules that share one long wait.
@@ -164,3 +168,12 @@ class Backlog:
             if any(each and each.claims for each in (outcome.failure, *outcome.warnings)):
                 return not self._examiner.control.is_pending()
         return True
+
+
+def _may_have_clashed(running: Running) -> bool:
+    """Return whether a run has ended in a way that another copy of the program can cause."""
+    try:
+        failure = running.outcome().failure
+    except ExploreError:
+        return True
+    return failure is not None and not may_overlap(failure)

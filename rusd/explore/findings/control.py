@@ -58,7 +58,7 @@ class Workers(Protocol):
         """How many runs it makes at once."""
 
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
-        """Return whether a run may begin now beside so many others.  The table needs an urgent one."""
+        """Return whether a run may begin now beside so many others.  Urgent runs get more room."""
 
     def play_many(self, plans: Sequence[Plan], mode: Mode) -> Sequence[Outcome]:
         """Make one run for each plan."""

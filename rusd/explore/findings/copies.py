@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping
+from itertools import pairwise
 
 from rusd.explore.rules.failure import Failure
 
 _ARGUMENT = re.compile(r"[^\s=:'\"]+")
 _INDEX = re.compile(r"\d+|(?<![^\W_])(?<!^-)[a-z]$")
+_BEFORE_PROGRAMS = ("-m", "run", "exec", "--bin")
 _FILE = re.compile(r"/|\.[a-z]")
 
 
@@ -21,7 +23,10 @@ class Copies:
         for name, command in commands.items():
             if "<lambda>" not in command:
                 words = _ARGUMENT.findall(command)
-                shape = [word if _FILE.search(word) else _INDEX.sub("*", word) for word in words[1:]]
+                shape = [
+                    word if _FILE.search(word) or before in _BEFORE_PROGRAMS else _INDEX.sub("*", word)
+                    for before, word in pairwise(words)
+                ]
                 groups[*words[:1], *shape][name] = words
         self._groups: dict[str, tuple[str, re.Pattern[str]]] = {}  # the first copy, and the names of all
         for group in (each for each in groups.values() if len(each) > 1):

@@ -274,9 +274,7 @@ class Examiner:
 
     def _record(self, plan: Plan, verdict: _Verdict, search: Search | Survey) -> None:
         outcome, trace = verdict.outcome, verdict.outcome.trace
-        is_real = outcome.failure is not None and not verdict.doubt
-        if not (verdict.is_too_late or verdict.is_unsettled):
-            self.settle(plan, "" if is_real else verdict.doubt or "it has passed with a longer wait")
+        self._settle_by(plan, verdict)
         if isinstance(search, Survey):
             trace = search.alone(plan, trace)
         has_departed = search.record(
@@ -304,7 +302,7 @@ class Examiner:
         is_new = key not in suspicions
         if is_new:
             suspicions[key] = OpenSuspicion(failure, time.monotonic(), *self._wait_for(failure, outcome))
-        token = attrs.evolve(plan, observed=self.control.needed_seconds).token
+        token = attrs.evolve(plan, observed=self.control.needed_seconds, places=outcome.places).token
         suspicions[key].commands[plan] = self._command(token)
         if is_new:
             self._listener.suspected(suspicions[key])
@@ -331,6 +329,11 @@ class Examiner:
                     del self._result.suspicions[key]
                     if not suspicion.is_confirmed:
                         self._listener.withdrawn(suspicion, refutation)
+
+    def _settle_by(self, plan: Plan, verdict: _Verdict) -> None:
+        is_real = verdict.outcome.failure is not None and not verdict.doubt
+        if not (verdict.is_too_late or verdict.is_unsettled):
+            self.settle(plan, "" if is_real else verdict.doubt or "it has passed with a longer wait")
 
     def abandon(self, case: Case) -> None:
         """Note that the search has ended before the verdict on a run."""
@@ -435,7 +438,9 @@ class Examiner:
                     again = self.confirmation.simplified(case, warning)
                     again = Case(again.plan, self.confirmation.rerun(again, warning))
                 if again.outcome.fails and again is not case and warning.kind != "no-timeout":
-                    return self._examine_failure(again, None, origin)
+                    verdict = self._examine_failure(again, None, origin)
+                    self._settle_by(again.plan, verdict)
+                    return verdict
                 if not shows(again.outcome, warning) and warning.kind in RULES_WITH_MEMORY:
                     again = self._with_earlier_faults(tour, warning) or again
                 if same := [each for each in again.outcome.warnings if each.signature == warning.signature]:

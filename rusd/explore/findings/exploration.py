@@ -20,7 +20,7 @@ from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.examiner import Examiner, Listener, Origin, StopSearchError
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.result import Result
-from rusd.explore.findings.surveyor import NewStartError, Surveyor
+from rusd.explore.findings.surveyor import CopiesClashError, NewStartError, Surveyor
 from rusd.explore.options import ExploreError
 from rusd.explore.programs.remarks import remark
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
@@ -183,7 +183,8 @@ class Exploration:
             control.start(workers.start, examiner.first_control_seconds)
             try:
                 return survey(first)
-            except NewStartError:
+            except NewStartError as error:
+                workers = None if isinstance(error, CopiesClashError) else workers
                 control.cancel()
         first = self._observe(first, play, examiner)
         if workers is not None and first.failure is None:

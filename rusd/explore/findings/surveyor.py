@@ -30,7 +30,11 @@ _EARLY_SHARE = 2 / 3
 
 
 class NewStartError(Exception):
-    """The survey must begin again, because the names of its moves have changed, or copies disturb it."""
+    """The survey must begin again, because the names of its moves have changed."""
+
+
+class CopiesClashError(NewStartError):
+    """It must begin again with one run at a time, because copies of the program disturb each other."""
 
 
 class _Begun(NamedTuple):
@@ -78,10 +82,10 @@ class Surveyor:
             self._collect(each)
         self._assess(self._backlog.take_ready())
         if not self._survey.has_queued(Rank.NEW_CALL):
-            self._assess(self._backlog.take_laborious())
-        if self._backlog.needs_solitude and not self._begun:
+            self._assess(self._backlog.take_slow_warnings())
+        if self._backlog.must_run_alone and not self._begun:
             self._assess(self._backlog.take_alone())
-        if not self._backlog.needs_solitude and self._begin_run():
+        if not self._backlog.must_run_alone and self._begin_run():
             return True
         if waiting := [*(each.running for each in self._begun), *self._backlog.running]:
             if waiting[0].wait(LAZY_LOOK_SECONDS) and not self._begun:  # it needs the long control run
@@ -99,7 +103,7 @@ class Surveyor:
         control = self._control
         was_provisional, version = control.is_provisional, control.version
         if control.is_provisional and control.take_first() is False:
-            raise NewStartError
+            raise CopiesClashError
         if control.is_provisional:
             return
         if was_provisional and control.masks != self._masks:
@@ -108,6 +112,7 @@ class Surveyor:
         self._examiner.review_control()
         if control.take_news():
             self._survey.renew()
+            self._examiner.confirmation.forget_passed()
         if not was_provisional:
             return
         early, self._early = self._early, []
@@ -148,6 +153,9 @@ class Surveyor:
         try:
             outcome = begun.running.outcome()
         except ExploreError:  # the program may refuse to start beside its other copy
+            if self._control.is_provisional:
+                raise CopiesClashError from None
+            self._control.cancel()
             self._workers = None
             self._backlog.stop_overlapping()
             self._survey.put_back(begun.plan)
@@ -223,7 +231,7 @@ def _parts(survey: Survey, plan: Plan, outcome: Outcome) -> list[Job]:
         return [(Case(parts[0][0], outcome), None)]
     cases: list[Job] = []
     for number, ((own, trace), episode) in enumerate(zip(parts, outcome.episodes[1:], strict=True)):
-        part = attrs.evolve(outcome, trace=trace, episodes=[episode], data=None)
+        part = attrs.evolve(outcome, trace=trace, episodes=[episode], data=None, places=())
         if number < len(parts) - 1:
             part = attrs.evolve(
                 part, failure=None, overrun="", cutoff=None, is_suspicion=False, is_disturbed=False

@@ -102,7 +102,7 @@ class Jobs:
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
-        """Return whether a run may begin now beside so many others.  The table needs an urgent one."""
+        """Return whether a run may begin now beside so many others.  Urgent runs get more room."""
         if self._count is not None:
             return begun < self.count
         if begun < (_LEAST_URGENT if is_urgent else 1):

@@ -121,7 +121,7 @@ class Actor:
 
     def wait(self, seconds: float) -> Ending | None:
         """Wait until the program has ended, and return how.  Return None if it takes longer."""
-        if self._thread is not None:
+        if self._thread is not None and self._thread.is_alive():  # a signal may come before its start
             self._thread.join(seconds)
         return self.ending
 

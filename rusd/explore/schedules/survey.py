@@ -146,11 +146,13 @@ class Survey:
             self._requeue(each, Rank.NEW_FAULT if each.departures[0].is_at_rest else Rank.PROMISING)
 
     def renew(self) -> None:
-        """Strike the idle services again after a new first run, because they have further activities."""
+        """Try all faults again after a new first run, because the services have further activities."""
         self._needs_first_run = self.coverage.depth > 0
-        for plan in [each for each in self._done if each.departures and each.departures[0].is_at_rest]:
-            self._done.remove(plan)
-            self.targets.reopen(plan.departures[0])
+        for plan in self._done:
+            self.targets.reopen(plan.departures[-1])
+        if self._done:
+            self._done.clear()
+            self._tried.clear()
 
     def split(self, plan: Plan, trace: Trace) -> list[tuple[Plan, Trace]]:
         """Return the schedules that a run has begun, each with its part of the trace.

@@ -17,7 +17,7 @@ _NUMBER = re.compile(rb"\d+")
 class CallKind(NamedTuple):
     """The calls of an actor with one method, and with keys that differ only in numbers and ids.
 
-    Its events are one more kind, and so is its rest.
+    Its events are one more kind, and so is the time in which it is idle.
     """
 
     actor: str
