@@ -25,7 +25,7 @@ from rusd.explore.findings.story import Finding
 from rusd.explore.findings.summary import routine_lines, row_line
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.schedules import schedule
-from rusd.explore.schedules.coverage import count
+from rusd.explore.schedules.coverage import Stop, count
 
 _MOST_SUSPICIONS = 3  # of one sort in a run, which are followed up
 _ATTEMPTS = 2
@@ -241,7 +241,7 @@ class Search:
             with trio.move_on_at(self._deadline):
                 tests = await self._play(subject, plan)
             if tests is None:
-                self._result.coverage.stopped_by = "the time"
+                self._result.coverage.stopped_by = Stop.TIME
                 return
             settled = await self._judge(subject, plan, tests)
             self._count_hits(plan, [test for test in tests.values() if not test.report.has_failed])
@@ -375,7 +375,7 @@ class Search:
         if (finding := self._told[failure.signature]) not in tally.findings:
             tally.findings.append(finding)
         if settings.first and result.failures:
-            result.coverage.stopped_by = "the first failure"
+            result.coverage.stopped_by = Stop.FIRST_FAILURE
             self._scope.cancel()
 
 

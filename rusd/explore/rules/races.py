@@ -76,7 +76,7 @@ def jobs_done_twice(history: History, routines: Mapping[str, Routine] = {}) -> I
                 job, result = without_ids(show(loser.key)), without_ids(show(other.key))
                 brief = f"takes {job} and writes {result}, although {winner.actor} has taken it too"
                 place = show(name_of("write", KeyRange(loser.key))[1])
-                check = _check_of_work(one.key, other.key)
+                check = _check_of_work(loser.key, one.key, other.key)
                 headline = f"{loser.actor} {brief}"
                 yield (
                     loser.index,
@@ -137,11 +137,13 @@ def _is_same_work(job: bytes, one: Change, other: Change) -> bool:
     return one.key == other.key or (names_job and not is_sibling)
 
 
-def _check_of_work(one: bytes, other: bytes) -> str:
+def _check_of_work(job: bytes, one: bytes, other: bytes) -> str:
     if one == other:
         return check_of_one_write(one)
     prefix = os.path.commonprefix([one, other]) or b""  # noqa: RUF071 - these are no paths
-    return f"test $(etcdctl get --prefix {_quoted(prefix)} --keys-only | grep -c .) -le 1"
+    name = _WORD.findall(job)[-1] if pattern(job) == job else b""
+    counter = f"grep -cw {_quoted(name)}" if name else "grep -c ."
+    return f"test $(etcdctl get --prefix {_quoted(prefix)} --keys-only | {counter}) -le 1"
 
 
 def check_of_one_write(key: bytes) -> str:

@@ -34,6 +34,9 @@ _ADVICE_BY_FAULT = {
     "token": Advice.LOGIN,
 }
 
+EXITS = " exits"
+"""The end of the place of a service that keeps exiting."""
+
 _SUSPICIOUS_EXITS = 3
 _POLLS = 3
 
@@ -56,7 +59,7 @@ def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
                     "no-recovery",
                     f"{name} {brief}",
                     details,
-                    f"{name} exits",
+                    name + EXITS,
                     name,
                     brief,
                     keeps_exiting=True,

@@ -405,9 +405,8 @@ class Director:
 
         party.life.is_live, party.life.was_crashed = True, False
         party.wake("")
-        party.reaction.is_blocked = (
-            party.name in self._script.timings.senders
-        )  # no call of it is to be waited for
+        # No call of a sender is to be waited for.
+        party.reaction.is_blocked = party.name in self._script.timings.senders
         party.stop_observing()
         self._steps.later(Start(party.name, trio.current_time()))
         party.actor.start(party.address, notify)

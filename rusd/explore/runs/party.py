@@ -18,7 +18,7 @@ from rusd.explore.fault_kinds import FORMS
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
 from rusd.explore.runs.actor_state import Life, Reaction, Usage
-from rusd.explore.runs.lasting import LastingFaults
+from rusd.explore.runs.lasting import LastingFaults, needs_log  # noqa: F401 - earlier releases had it here
 from rusd.explore.runs.naming import MoveNames, Repetitions
 from rusd.explore.schedules import keys
 from rusd.explore.schedules.schedule import Kind, Move

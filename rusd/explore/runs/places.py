@@ -39,7 +39,7 @@ class FaultPlaces:
                 self.found.append((move.name, self._last))
         if fault:
             self._last_struck = move.name
-        if fault or self.counts(move):
+        if fault or self.counts(move) or move.name in self._planned.values():
             self._last = move.name
         self._made.add(move.name)
 
