@@ -1,6 +1,6 @@
 """Bugs that a model wrote without sight of the scenarios.
 
-``docs/chaos.md`` says how many of them the scenarios of that time found.
+``docs/evidence.md`` says how many of them the scenarios of that time found.
 """
 
 # mypy: disable-error-code="method-assign"
