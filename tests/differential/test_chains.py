@@ -22,7 +22,7 @@ SECONDS = 120
 CHAINS_PER_SERVER = 50
 
 DOCUMENTED_REFUSALS = {"maps a required policy"}
-"""The oddities for which rusd may refuse a chain that etcd accepts.  docs/tls.md lists them."""
+"""The oddities for which rusd may refuse a chain that etcd accepts.  compatibility.md lists them."""
 
 
 @pytest.mark.parametrize("count", [50, pytest.param(1500, marks=pytest.mark.long)])

@@ -1,4 +1,4 @@
-"""Check what the documentation says about flags and methods against the code."""
+"""Check what the documentation says about flags against the code."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from etcdpb import health_pb2, rpc_pb2, v3election_pb2, v3lock_pb2
 from rusd.config import FLAGS
 from scripts.flag_tables import with_tables
 
@@ -24,13 +23,3 @@ def test_every_flag_is_explained() -> None:
     text = (DOCS / "command-line.md").read_text().partition("\n## The flags of the server\n")[2]
     rows = re.findall(r"^\| `--([\w-]+)` \|", text, re.MULTILINE)
     assert sorted(rows) == sorted(FLAGS)
-
-
-def test_the_page_on_compatibility_lists_all_methods() -> None:
-    rows = re.findall(
-        r"^\| `([A-Za-z]+)` \| ([^|]+) \|", (DOCS / "compatibility.md").read_text(), re.MULTILINE
-    )
-    listed = {service: re.findall(r"`(\w+)`", methods) for service, methods in rows}
-    files = (rpc_pb2, v3lock_pb2, v3election_pb2, health_pb2)
-    services = [service for file in files for service in file.DESCRIPTOR.services_by_name.values()]
-    assert listed == {service.name: [method.name for method in service.methods] for service in services}

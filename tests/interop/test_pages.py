@@ -31,7 +31,7 @@ PAGES = {
     "docs/chaos/checks.md": "",
     "docs/chaos/faults.md": "",
     "docs/course.md": "",
-    "docs/http.md": "",
+    "docs/http.md": "scripts/serve",
     "docs/reference/metrics.md": "scripts/serve",
     "docs/migration.md": "etcd\netcdctl put greeting hello",
     "docs/raft.md": "",

@@ -12,6 +12,13 @@ events         Role, and Events: the callbacks of a connection
 frames         constants and builders of the frame layer
 errors         error codes and exceptions
 =============  =====================================================================
+
+PRIORITY frames are checked, but have no effect.  PUSH_PROMISE is an error.  Unknown types and flags are
+ignored, and padding counts towards the window.
+
+The peer may change its settings at any time.  A lower initial window shrinks the windows of open streams,
+even below zero.  A smaller HPACK table is confirmed in the next headers.  Our own settings apply once the
+peer has acknowledged them.
 """
 
 from rusd.rpc.http2.connection import Connection

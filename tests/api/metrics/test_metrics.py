@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
@@ -73,7 +74,9 @@ async def scrape_url(environment: Environment, url: str) -> Scrape:
 
 @needs_psutil
 async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
-    left_out = set(re.findall(r"^\| `(\w+)` \| [^|]+ \|$", PAGE.read_text(), re.MULTILINE))
+    page = PAGE.read_text()
+    first_column = "".join(re.findall(r"^\| ([^|]+) \| [^|]+ \|$", page, re.MULTILINE))
+    left_out = set(re.findall(r"`([\w*]+)`", first_column))
     rows = [line.split(" | ") for line in NAMES.read_text().splitlines() if not line.startswith("#")]
     assert len(rows) == 131
     if not system.HAS_PROC:
@@ -82,8 +85,9 @@ async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
         await etcd.put(b"k", b"v")
         found = await scrape(etcd)
     for name, kind, labels in rows:
-        assert (name in found.types) != (name in left_out or name.startswith("go_")), name
+        assert (name in found.types) != any(fnmatchcase(name, pattern) for pattern in left_out), name
         if name in found.types:
+            assert f"`{name}`" in page
             assert found.types[name] == kind, name
             assert found.labels[name] == set(labels.split(",")) - {"-"}, name
 
