@@ -20,6 +20,14 @@ from rusd.config.old_flags import WITHOUT_SUCCESSOR
 
 DOCS = Path(__file__).resolve().parent.parent / "docs" / "reference"
 
+COMMON = """
+    data-dir heartbeat-interval election-timeout snapshot-count quota-backend-bytes max-request-bytes
+    max-txn-ops auto-compaction-mode auto-compaction-retention watch-progress-notify-interval
+    initial-cluster-state force-new-cluster max-learners corrupt-check-time auth-token-ttl listen-metrics-urls
+    log-outputs log-format unsafe-no-fsync
+"""
+"""The flags of etcd that the page explains.  For the others, it leaves that to ``rusd --help``."""
+
 _TABLE = re.compile(r"(?P<comment><!-- flags: (?P<name>.+) -->)(?:\n\n\|.*(?:\n\|.*)*)?")
 _CODE = re.compile(r"--[a-z][\w-]+|:memory:|127[\d.]+:\d+|\w+=\w+(?:,\w+=\w+)+")
 
@@ -65,6 +73,17 @@ def flag_rows(flags: list[Flag]) -> list[list[str]]:
     return rows
 
 
+def default_rows() -> list[list[str]]:
+    """Return a row for each section of etcd's flags, with their defaults."""
+    rows = [[name, ", ".join(map(_with_default, flags))] for name, flags in sections().items()]
+    return [["topic", "flags"], *(row for row in rows if row[0] != "Only in rusd")]
+
+
+def _with_default(flag: Flag) -> str:
+    default = flag.kind.show(flag.default)
+    return f"`--{flag.name}={default}`" if default else f"`--{flag.name}`"
+
+
 def rows_without_effect() -> list[list[str]]:
     """Return a row for each reason why flags of etcd do nothing in rusd."""
     return _rows_by_reason({flag.name: flag.no_effect for flag in FLAGS.values() if flag.no_effect})
@@ -93,6 +112,8 @@ def gate_rows() -> list[list[str]]:
 
 
 TABLES: Mapping[str, Callable[[], list[list[str]]]] = {
+    "common": lambda: flag_rows([FLAGS[name] for name in COMMON.split()]),
+    "defaults": default_rows,
     "without effect": rows_without_effect,
     "old": old_rows,
     "feature gates": gate_rows,

@@ -6,7 +6,7 @@ usage: python -m scripts.reference
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +27,9 @@ PUBLIC: dict[str, tuple[str, ...] | None] = {
 }
 """The public modules and their public names.  None stands for the module's ``__all__``."""
 
+DESCRIBED = ("rusd", "rusd.testing", "rusd.explore")
+"""The modules whose names get a description and their parameters.  Those of the others are only listed."""
+
 INTRODUCTION = """\
 <!-- Generated from the docstrings by `python -m scripts.reference`. -->
 
@@ -41,34 +44,26 @@ with rusd.testing.Etcd() as etcd:
 
 The names on this page are rusd's public interface, and keep working in later releases. **Everything else is
 internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too. Each name
-links to its source, where the docstring has the details and the errors.
+links to its source, where docstrings explain it and its members. So does `help(rusd.testing.Etcd)`.
+What the attribute `components` of a server contains can change in any release.
 """
 
 PREFACES = {
-    "rusd.testing": """\
-Under pytest, you get the servers from [fixtures](../testing.md). `etcd` is an `Etcd` for one test,
-`etcd_session` is an `Etcd` that all tests share, and `etcd_cluster` is a `Cluster` of three members.
-
-`Etcd` and `Cluster` take the same [options](../testing.md#settings). With `frozen_time=True`, leases get
-older only when the test calls `advance`. `tls=True` makes the server use TLS, and `auth=True` enables access
-control. `settings` are fields of `rusd.Config`, for example `max_request_bytes=1000`.
-""",
-    "rusd.raft": """\
-The package does no I/O, and has no clock. *The caller* is the code that uses a `Node`: it passes in messages
-and clock ticks, and does the writing and sending that each `Ready` asks for. An *append* is an AppendEntries
-message, with which a leader sends log entries to a peer. Data is *durable* once it is synced to disk.
-
-"§5.1" and "figure 2" refer to the [Raft paper](https://raft.github.io/raft.pdf). "Thesis 6.4" refers to a
-section of [Ongaro's dissertation](https://github.com/ongardie/dissertation). For an introduction, read
-[Learning Raft from this code](../raft.md).
-""",
+    "rusd": "`async with rusd.serve(rusd.Config()) as server` runs one inside your own program.\n",
+    "rusd.testing": "[The fixtures](../testing.md) are `etcd`, `etcd_session` and `etcd_cluster`.\n",
+    "rusd.explore": "[The guide](../explore/details.md) explains its options.\n",
+    "rusd.raft": "[The guide](../raft.md) explains how the parts work together.\n",
+    "rusd.rpc.net": "Only its gRPC client is public.\n",
 }
 """Text that follows the summary of a module."""
 
 FIRST = ("Etcd", "Member", "Cluster")
-"""The classes that come first in their module, because most readers look for them."""
+"""The classes that most readers look for.  They come first in their module, with a line for each method."""
 
-MADE_BY_RUSD = "Address Client ClientStream Held Logger Member Outage Server Timeline"
+EXPLAINED = ("Run", "Finding")
+"""The classes whose members get a description, because no guide has one."""
+
+MADE_BY_RUSD = "Address Checkpoint Coverage Finding Held Member Outage Run Server Timeline"
 """The classes whose constructor is not shown, because a user gets their objects from rusd."""
 
 USED_BY_RUSD = {
@@ -80,17 +75,13 @@ USED_BY_RUSD = {
     "MemoryTransport": "forget",
     "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
 }
-"""By class, the methods and attributes that are only named, because a user does not need them."""
-
-ONLY_NAMED = "Further members:"
-"""The words before the members that have no docstring."""
+"""By class, the methods and attributes that are set apart, because a user does not need them."""
 
 ETCDPB = """\
 ## `etcdpb`
 
-etcd's messages, generated from its `.proto` files. For each `*_pb2` module that defines services,
-the matching `*_grpc` module has the classes for the gRPC library purerpc. For example, `rpc_grpc` has
-`KVStub` for clients, and `KVServicer` for servers.
+etcd's messages are in {modules}.
+For each service, a module such as `rpc_grpc` has classes for purerpc, such as `KVStub` and `KVServicer`.
 """
 
 
@@ -113,87 +104,69 @@ def page() -> str:
     lines = [INTRODUCTION]
     listed = [name for path, names in PUBLIC.items() for name in public_names(modules[path], names)]
     shown: dict[str, str] = {}
-    described: dict[str, str] = {}
     for path, names in PUBLIC.items():
         module = modules[path]
-        lines += [f"## `{path}`\n", f"{summary(module)}\n", PREFACES.get(path, "")]
-        classes = []
+        lines += [f"## `{path}`\n", summary(module), PREFACES.get(path, "")]
         own = public_names(module, names)
         for name in sorted(own, key=lambda name: FIRST.index(name) if name in FIRST else len(FIRST)):
             member = module[name].final_target if module[name].is_alias else module[name]
             if member.path in shown:
-                lines.append(f"- `{name}`: the same as `{shown[member.path]}`.")
-            elif member.is_class and (members := list(member_lines(member, listed, described))):
-                if len(members) == 1 and members[0].startswith(f"\n{ONLY_NAMED}"):  # too little for a heading
-                    lines.append(f"{item(name, member)} {members[0].strip()}")
-                else:
-                    classes += ["", f"### `{path}.{name}`\n", f"{item(name, member)[2:]}\n", *members]
+                lines.append(f"- `{name}` is `{shown[member.path]}`.")
             else:
-                lines.append(item(name, member))
-            shown.setdefault(member.path, f"{path}.{name}")
-        lines += [*classes, ""]
-    rows = re.findall(r"^``(\w+)`` +(\S+) +(.+)$", modules["etcdpb"].docstring.value, re.MULTILINE)
-    table = ["| module | protobuf package | content |", "|---|---|---|"]
-    table += [f"| `{name}` | `{package}` | {text} |" for name, package, text in rows if name != "rusd_pb2"]
-    return re.sub(r"\n{3,}", "\n\n", "\n".join([*lines, ETCDPB, *table, ""]))
+                lines.append(item(name, member, listed, described=path in DESCRIBED))
+                shown[member.path] = f"{path}.{name}"
+        lines.append("")
+    messages = re.findall(r"^``(\w+_pb2)`` ", modules["etcdpb"].docstring.value, re.MULTILINE)
+    lines.append(ETCDPB.format(modules=as_code(name for name in messages if name != "rusd_pb2")))
+    return "\n".join(lines)
 
 
-def member_lines(owner: Any, listed: list[str], described: dict[str, str]) -> Iterator[str]:
-    """Yield a line for each public method, property and attribute of a class.
+def item(name: str, member: Any, listed: list[str], *, described: bool) -> str:
+    """Return the entry of a public name, with a link to its source."""
+    line = f"- [`{name}`](../../{member.filepath.relative_to(CHECKOUT)})"
+    if described and (parameters := signature(member)):
+        line += f" `{parameters}`"
+    if described and member.docstring:
+        line += f": {summary(member)}"
+    members = list(member_lines(member, listed, described=described)) if member.is_class else []
+    if described or not members:
+        return "\n    - ".join([line, *members])
+    return f"{line}: {'; '.join(members)}"
 
-    Inherited ones are left out if their class is ``listed`` on the page.  If two classes inherit one from
-    a class that is not listed, only the first describes it.  ``described`` maps its path to that first class.
-    Members without a docstring are only named, unless the constructor's parameters already show them.
+
+def member_lines(owner: Any, listed: list[str], *, described: bool) -> Iterator[str]:
+    """Yield the lines that name the public methods, properties and attributes of a class.
+
+    Those of a base class are left out if that class is ``listed`` on the page.
     """
     if owner.name == "Config":
-        yield "It has a field for each [flag](command-line.md): `--data-dir` is `data_dir`."
+        yield "a field for each [flag](command-line.md), such as `data_dir` for `--data-dir`"
         return
     base = next((base for base in owner.mro() if base.name in listed), None)
     if base:
-        yield f"A subclass of `{base.name}`.\n"
-    inherited = base.all_members.keys() - owner.members.keys() if base else set()
-    shared: dict[str, list[str]] = {}
-    unneeded, undescribed = [], []
-    for name, found in owner.all_members.items():
-        member = found.final_target if found.is_alias else found
-        if name.startswith("_") or name in inherited:
+        yield f"a subclass of `{base.name}`"
+    named, shared, unneeded = [], [], []
+    for name, member in owner.all_members.items():
+        if name.startswith("_") or (base and name in base.all_members):
             continue
         if name in USED_BY_RUSD.get(owner.name, "").split():
-            unneeded.append(f"`{name}`")
-            continue
-        member = documented(owner, member, listed)
-        if not member.docstring:
-            if name not in re.findall(r"(?:\(|, )(\w+)", signature(owner)):
-                undescribed.append(f"`{name}{signature(member)}`")
-            continue
-        first = described.setdefault(member.path, owner.name)
-        if first == owner.name:
-            yield f"- `{name}{signature(member)}`: {summary(member)}"
+            unneeded.append(name)
+        elif owner.name == "Cluster" and member.inherited:
+            shared.append(name)
+        elif owner.name in FIRST and member.is_function:
+            yield f"`{name}{signature(member)}`"
+        elif owner.name in EXPLAINED and member.docstring:
+            yield f"`{name}`: {summary(member)}"
         else:
-            shared.setdefault(first, []).append(f"`{name}`")
-    if undescribed:
-        yield f"\n{ONLY_NAMED} {', '.join(undescribed)}."
-    for first, names in shared.items():
-        yield f"\nIt also has these methods and attributes, which are described under `{first}`:"
-        yield f"{', '.join(names)}."
-    if unneeded:
-        yield f"\nUsed by rusd itself, and not needed in your code: {', '.join(unneeded)}."
+            named.append(name + signature(member) if described else name)
+    for label, names in (("", named), ("as in `Member`: ", shared), ("for rusd's own use: ", unneeded)):
+        if names:
+            yield label + as_code(names)
 
 
-def documented(owner: Any, member: Any, listed: list[str]) -> Any:
-    """Return ``member``, or if it has no docstring, the one that it overrides in a class not ``listed``."""
-    bases = [base for base in owner.mro() if base.name not in listed]
-    overridden = [base.members[member.name] for base in bases if member.name in base.members]
-    return next((each for each in (member, *overridden) if each.docstring), member)
-
-
-def item(name: str, member: Any) -> str:
-    """Return the line of a public name, with a link to its source."""
-    source = f"../../{member.filepath.relative_to(CHECKOUT)}"
-    parameters = f"`{text}`" if (text := signature(member)) else ""
-    return f"- [`{name}`]({source}) {parameters}".rstrip() + (
-        f": {text}" if (text := summary(member)) else ""
-    )
+def as_code(names: Iterable[str]) -> str:
+    """Return names as code, with commas between them."""
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def signature(member: Any) -> str:
@@ -220,10 +193,10 @@ def signature(member: Any) -> str:
 
 
 def summary(member: Any) -> str:
-    """Return the first paragraph of a docstring as Markdown."""
+    """Return the first sentence of a docstring as Markdown."""
     text = " ".join(member.docstring.value.partition("\n\n")[0].split()) if member.docstring else ""
     text = re.sub(r":\w+:`(?:~[\w.]*\.)?([^`<]+?)(?: <[^>]+>)?`", r"`\1`", text).replace("``", "`")
-    text = re.sub("::$", ".", text)
+    text = re.split(r"(?<=\.) ", re.sub("::$", ".", text))[0]
     text = re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
     return f"*(async)* {text}" if "async" in member.labels else text
 

@@ -94,7 +94,7 @@ class Faulty:
         """Return the :attr:`calls` that the arguments select.  For example, ``calls_matching("KV/Put",
         key="a")`` selects the Puts of the key a, and ``skip=2`` leaves out the first two of them.
         :meth:`fail`, :meth:`delay`, :meth:`drop_answer` and :meth:`hold` select calls with the same arguments
-        (docs/testing/details.md#selecting-calls).
+        (docs/testing.md#selecting-calls).
         """
         return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
 

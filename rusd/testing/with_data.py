@@ -63,7 +63,7 @@ class WithData(Faulty):
     ) -> int:
         """Reset the keys and leases to their state at ``checkpoint``.  Return how many of them had changed.
         If your program is still writing, ``until_quiet=0.3`` repeats the reset until nothing has changed for
-        0.3 seconds (docs/testing/details.md#checkpoints-and-restores).
+        0.3 seconds (docs/testing.md#a-reset-between-tests).
 
         All keys change in one new revision, so watchers and caches follow.  Leases get their full TTL, and
         :meth:`fill_quota` ends.  ``exclude`` and ``preset`` add to those of the checkpoint.  Calls that

@@ -19,7 +19,6 @@ def test_the_tables_of_flags_are_up_to_date(name: str) -> None:
     assert text == with_tables(text), "run `python -m scripts.flag_tables`"
 
 
-def test_every_flag_is_explained() -> None:
+def test_every_flag_is_listed() -> None:
     text = (DOCS / "command-line.md").read_text().partition("\n## The flags of the server\n")[2]
-    rows = re.findall(r"^\| `--([\w-]+)` \|", text, re.MULTILINE)
-    assert sorted(rows) == sorted(FLAGS)
+    assert set(FLAGS) <= set(re.findall(r"[|,] `--([\w-]+)[`=]", text))

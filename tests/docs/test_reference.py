@@ -16,5 +16,7 @@ from scripts import reference
     ],
 )
 def test_a_member_is_listed_under_its_class(owner, member):
-    section = reference.PAGE.read_text().partition(f"### `{owner}`\n")[2].partition("\n#")[0]
-    assert re.search(rf"`{member}\b", section)
+    module, _, name = owner.rpartition(".")
+    section = reference.PAGE.read_text().partition(f"## `{module}`\n")[2].partition("\n#")[0]
+    entry = section.partition(f"- [`{name}`]")[2].partition("\n- ")[0]
+    assert re.search(rf"`{member}\b", entry)

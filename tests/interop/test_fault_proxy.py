@@ -141,7 +141,8 @@ def test_everything_else_is_passed_on(etcdctl: Etcdctl, tmp_path: Path) -> None:
 
 def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) -> None:
     program("curl")
-    page = (ROOT / "docs" / "testing" / "proxy.md").read_text()
+    page = (ROOT / "docs" / "testing" / "other-languages.md").read_text()
+    page = page.partition("## In front of a real etcd")[2]
     script = "".join(re.findall(r"^    ((?:export|proxy=|curl|etcdctl).*\n)", page, re.MULTILINE))
     script = script.replace("http://127.0.0.1:2381", proxy.ready["client_urls"][0])
     script = script.replace("http://127.0.0.1:2390", proxy.ready["control_url"])
@@ -151,7 +152,4 @@ def test_the_commands_in_the_documentation_work(proxy: Running, tmp_path: Path) 
         ["sh", "-eu", "-c", script], capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path
     )
     assert done.returncode == 0, done
-    assert (
-        done.stdout.replace("{}", "")
-        == "greeting\nhello\ngreeting\nbye\n" + "OK\nnews\nold\n" * 2 + "news\nnew\n"
-    )
+    assert done.stdout.replace("{}", "") == "greeting\nhello\n" + "OK\nnews\nold\n" * 2

@@ -32,7 +32,7 @@ from rusd.testing.remote_backend import RemoteBackend
 
 DESCRIPTION = (
     "Run a proxy in front of a real etcd. Through an HTTP API, a test can make calls fail, wait or get no"
-    " answer. See docs/testing/proxy.md."
+    " answer. See docs/testing/other-languages.md."
 )
 
 
