@@ -2,6 +2,10 @@
 
 A bug is recognised by its signs in the history, and not by the scenario.  So another failure in the same
 scenario stays unknown.
+
+``OLD_TIMERS`` is a race.  Since 3.5.13, etcd checks its leadership before it revokes a lease, unless its Raft
+loop has ticked in the last three heartbeat intervals (``ensureLeadership`` in ``etcdserver/server.go``).
+After a pause, a tick and the search for expired leases are due at once, so the tick can come first.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,12 +17,10 @@ FOLDER = ROOT / "examples" / "explore" / "found"
 PAGE = (ROOT / "docs" / "explore" / "found.md").read_text()
 REQUIREMENTS = (FOLDER / "python" / "requirements.txt").read_text().split()
 
-BUGS = re.findall(
-    r"^\*\*[^*]+ [\d.]+\*\*.*?\(`([a-z-]+)`\).*?\n\n(    rusd explore .*?)\n\n",
-    PAGE,
-    re.MULTILINE | re.DOTALL,
-)
-"""The rule and the command of each bug."""
+SCRIPT = (FOLDER / "run").read_text()
+COMMANDS = dict(re.findall(r"^([\w-]+)\)\n(.*?);;", SCRIPT, re.MULTILINE | re.DOTALL))
+BUGS = dict(re.findall(r"^\| `([\w-]+)`[^|]+\|[^|]+\| `([a-z-]+)` \|", PAGE, re.MULTILINE))
+"""The rule of each bug, by its name in the script."""
 
 GO_MODULES = {
     "go-kit": "github.com/go-kit/kit",
@@ -33,17 +32,17 @@ GO_MODULES = {
 
 
 def test_the_page_counts_its_bugs_and_repeats_each_on_a_real_etcd():
-    assert f"the {len(BUGS)} bugs on this page" in PAGE
-    assert [command for _, command in BUGS if "--etcd-binary etcd" not in command] == []
+    assert f"the {len(BUGS)} bugs below" in PAGE
+    assert {name for name, command in COMMANDS.items() if "--etcd-binary etcd" in command} == set(BUGS)
 
 
-def test_the_page_uses_all_programs_and_no_others():
+def test_the_script_uses_all_programs_and_no_others():
     in_go = re.findall(r'^\t"([\w-]+)":', (FOLDER / "go" / "main.go").read_text(), re.MULTILINE)
-    assert set(re.findall(r"bin/found ([\w-]+)", PAGE)) == set(in_go)
+    assert set(re.findall(r"bin/found ([\w-]+)", SCRIPT)) == set(in_go)
     in_zero = re.findall(r'case "(\w+)":', (FOLDER / "go" / "zero" / "main.go").read_text())
-    assert set(re.findall(r"bin/zero (\w+)", PAGE)) == set(in_zero)
+    assert set(re.findall(r"bin/zero (\w+)", SCRIPT)) == set(in_zero)
     files = {path for pattern in ("python/*.py", "java/*.java", "*.sh") for path in FOLDER.glob(pattern)}
-    assert {FOLDER / name for name in re.findall(r"[\w./-]+\.(?:py|java|sh)\b", PAGE)} == files
+    assert {FOLDER / name for name in re.findall(r"[\w./-]+\.(?:py|java|sh)\b", SCRIPT)} == files
 
 
 def test_the_page_names_the_versions_that_are_installed():
@@ -57,18 +56,18 @@ def test_the_page_names_the_versions_that_are_installed():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("program", ["bin/found kit-instancer", "with_etcd3gw.py lock"])
-def test_a_command_shows_its_bug_also_on_a_real_etcd(program, tmp_path):
-    ((rule, command),) = (bug for bug in BUGS if program in bug[1])
+@pytest.mark.parametrize("name", ["kit-instancer", "etcd3gw-lock"])
+def test_a_command_shows_its_bug_also_on_a_real_etcd(name, tmp_path):
+    shutil.copy(FOLDER / "run", tmp_path)
     (tmp_path / "bin").mkdir()
-    if program.startswith("bin/"):
+    if "bin/found" in COMMANDS[name]:
         (tmp_path / "bin" / "found").symlink_to(go_program(FOLDER / "go"))
     else:
         (tmp_path / "venv").symlink_to(python_with(REQUIREMENTS).parents[1])
         (tmp_path / "python").symlink_to(FOLDER / "python")
     path = f"{Path(sys.executable).parent}:{etcd_binary().parent}:{os.environ['PATH']}"
     done = subprocess.run(
-        ["sh", "-c", command],
+        ["./run", name],
         cwd=tmp_path,
         env=os.environ | {"PATH": path},
         capture_output=True,
@@ -77,5 +76,5 @@ def test_a_command_shows_its_bug_also_on_a_real_etcd(program, tmp_path):
         check=False,
     )
     assert done.returncode == 1, done.stdout + done.stderr
-    assert f"Rule {rule}:" in done.stdout
+    assert f"Rule {BUGS[name]}:" in done.stdout
     assert "The same happens on a real etcd, behind a proxy that " in done.stdout

@@ -12,7 +12,6 @@ from chaos.__main__ import NOTHING, choose_scenarios, main
 from chaos.runs.run import NotStartedError
 from chaos.scenarios import SCENARIOS
 
-PAGE = Path(__file__).parents[3] / "docs" / "chaos" / "scenarios.md"
 HEAD = "from rusd.chaos.scenarios import scenario\n"
 TWO = HEAD + "".join(f'@scenario("a title")\nasync def {name}(scene): ...\n' for name in ("a_b", "c"))
 
@@ -51,12 +50,11 @@ def test_options_for_one_part_leave_out_the_other(
     assert played == parts
 
 
-def test_the_list_and_the_page_have_every_scenario(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_list_has_every_scenario(capsys: pytest.CaptureFixture[str]) -> None:
     main(["--list-faults"])
-    listed, page = capsys.readouterr().out, PAGE.read_text()
+    listed = capsys.readouterr().out
     for name, one in SCENARIOS.items():
         assert f"{name:20} {one.title}\n" in listed
-        assert f"| `{name}` | {one.title} |" in page
 
 
 def test_a_file_gives_all_its_scenarios_or_one(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-// Small programs that use public libraries for etcd. docs/explore/found.md has the commands that explore them.
+// Small programs that use public libraries for etcd. The script ../run has the commands that explore them.
 package main
 
 import (
