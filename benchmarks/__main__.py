@@ -7,6 +7,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from benchmarks import summary
 from benchmarks.command import add_options, measure_and_show, parse, run_command
 from benchmarks.machine import revision
 from benchmarks.servers import Subject, compiled, etcd, rusd
@@ -33,7 +34,14 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         metavar="NAME",
         help="write the results to docs/benchmarks/NAME.* (default: results.*)",
     )
+    parser.add_argument(
+        "--summary", action="store_true", help="measure etcd and both builds briefly, and print one table"
+    )
+    if parser.parse_args(words).summary:
+        parser.set_defaults(**summary.OPTIONS)
     options = parse(parser, words)
+    if options.summary and (options.pure or options.servers != SERVERS):
+        parser.error("--summary measures all servers, so leave out --pure and --servers")
     if options.docs:
         options.json, options.markdown, options.plot = (
             DOCS / f"{options.docs}.{suffix}" for suffix in ("json", "md", "svg")
@@ -46,10 +54,14 @@ def main(words: Sequence[str]) -> int:
     options = arguments(words)
     if options.docs:
         DOCS.mkdir(parents=True, exist_ok=True)
-    return run_command(lambda: measure_and_show(options, "Benchmarks", _subjects(options)))
+    return run_command(
+        lambda: measure_and_show(options, "Benchmarks", _subjects(options), is_summary=options.summary)
+    )
 
 
 def _subjects(options: argparse.Namespace) -> list[Subject]:
+    if options.summary:
+        return [etcd(), rusd(compiled(ROOT), "compiled", revision(ROOT)), rusd(ROOT, "pure", revision(ROOT))]
     rusd_folder = ROOT if options.pure else compiled(ROOT)
     return [
         etcd() if name == "etcd" else rusd(rusd_folder, revision=revision(ROOT)) for name in options.servers

@@ -41,6 +41,7 @@ class Sizes:
     """How much work the benchmarks do."""
 
     calls: float = 1.0  # the number of calls, relative to a full run
+    minimal_calls: bool = True  # also measure calls without a deadline and a token
     listed: tuple[int, ...] = (1_000, 10_000)  # "list": keys per call
     counted: int = 100_000  # "count": keys
     watchers: int = 1_000  # "fan-out"

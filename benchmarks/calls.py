@@ -48,10 +48,11 @@ class CallOptions:
     flags: Mapping[str, Flag]
 
 
-def call_variants(deadline: str = "5s") -> tuple[CallOptions, ...]:
+def call_variants(bench: Bench, deadline: str = "5s") -> tuple[CallOptions, ...]:
     """Return the options of minimal calls, and of calls with a deadline and a token, as real clients make."""
     dressed: dict[str, Flag] = {"deadline": deadline, "header": f"token:{_TOKEN}"}
-    return CallOptions("", {}), CallOptions(REAL_CLIENTS, dressed)
+    real = CallOptions(REAL_CLIENTS, dressed)
+    return (CallOptions("", {}), real) if bench.sizes.minimal_calls else (real,)
 
 
 def measure_put(bench: Bench, subject: Subject) -> Iterator[Reading]:
@@ -92,7 +93,7 @@ def _one_key(
         if op == "get":
             bench.generator.fill(server, GET_KEYS, prefix="get/", value=VALUE_BYTES)
         for shape in bench.shapes:
-            for number, options in enumerate(call_variants()):
+            for number, options in enumerate(call_variants(bench)):
                 calls = bench.calls(full.get(shape, full[Shape(64, 1)]))
                 warmup = round(calls * WARMUP_SHARE)
                 keys = max(2 * shape.connections * shape.streams, round((calls + warmup) * key_share))
@@ -200,9 +201,9 @@ def measure_lease(bench: Bench, subject: Subject) -> Iterator[Reading]:
     with bench.server(subject) as server:
         bench.generator.start(server)
         for title, op, full, share, variants in (
-            ("lease grant", "lease-grant", WRITES, 0.5, call_variants()),
+            ("lease grant", "lease-grant", WRITES, 0.5, call_variants(bench)),
             # Renewals are faster than reads, and a stream's deadline has to last for all of them.
-            ("lease keep-alive", "lease-keepalive", READS, 3.0, call_variants(deadline="90s")),
+            ("lease keep-alive", "lease-keepalive", READS, 3.0, call_variants(bench, deadline="90s")),
         ):
             for shape, options in product(bench.shapes, variants):
                 calls = bench.calls(round(full.get(shape, full[Shape(64, 1)]) * share))

@@ -32,13 +32,13 @@ def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
         for shape in bench.shapes:
             calls = bench.calls(_WRITES.get(shape, _WRITES[READERS]))
             keys = max(2 * shape.connections * shape.streams, calls // 2)
-            for number, options in enumerate(call_variants()):
+            for number, options in enumerate(call_variants(bench)):
                 flags = {"keys": keys, "prefix": f"put/{shape}/{number}/", **options.flags}
                 outcome = _run(bench, through_leader, "put", shape, calls, **flags)
                 yield from readings(f"cluster: PUT {shape}{options.name}", outcome, TABLE)
         follower = cluster.through(cluster.followers()[0])
         for target, way in ((through_leader, "the leader"), (follower, "a follower")):
-            for options in call_variants():
+            for options in call_variants(bench):
                 flags = {"keys": GET_KEYS, "prefix": "get/", **options.flags}
                 outcome = _run(bench, target, "get", READERS, bench.calls(_READS), **flags)
                 yield from readings(f"cluster: GET {READERS} through {way}{options.name}", outcome, TABLE)

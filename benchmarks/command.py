@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from benchmarks import machine, plot, report
+from benchmarks import machine, plot, report, summary
 from benchmarks.bench import FULL, QUICK, SHAPES, Bench, Measurement, Part, Shape, run
 from benchmarks.generator import build
 from benchmarks.readings import Series
@@ -77,7 +77,9 @@ def alternation_counts(options: argparse.Namespace) -> tuple[int, int]:
     return alternations, options.heavy_alternations or min(alternations, HEAVY_ALTERNATIONS)
 
 
-def measure_and_show(options: argparse.Namespace, title: str, subjects: Sequence[Subject]) -> int:
+def measure_and_show(
+    options: argparse.Namespace, title: str, subjects: Sequence[Subject], *, is_summary: bool = False
+) -> int:
     """Run the selected parts, print the results, write the requested files, and return the exit status.
 
     If a part fails, the others are still measured.  The results name it, and the exit status is 1.
@@ -87,8 +89,9 @@ def measure_and_show(options: argparse.Namespace, title: str, subjects: Sequence
         plot.require()
     labels = [subject.label for subject in subjects]
     failures: list[str] = []
+    sizes = summary.SIZES if is_summary else FULL
     with working_folder(options.directory) as folder:
-        bench = Bench(build(folder), folder, QUICK if options.quick else FULL, options.clients)
+        bench = Bench(build(folder), folder, QUICK if options.quick else sizes, options.clients)
         alternations, heavy = alternation_counts(options)
         facts = {"command": options.command, **machine.facts(folder, subjects)}
         facts["alternations"] = f"{alternations}; {heavy} in the parts that take minutes"
@@ -104,12 +107,13 @@ def measure_and_show(options: argparse.Namespace, title: str, subjects: Sequence
             facts["duration"] = f"{(time.monotonic() - began) / 60:.1f} minutes"
             if options.json:
                 options.json.write_text(report.as_json(facts, labels, series))
-    page = report.page(title, facts, labels, series, failures, picture.name if picture else "")
+    shown = summary.select(series) if is_summary else series
+    page = report.page(title, facts, labels, shown, failures, picture.name if picture else "")
     print(page)
     if options.markdown:
         options.markdown.write_text(page)
     if picture:
-        plot.draw(picture, facts, (labels[0], labels[1]), series)
+        plot.draw(picture, facts, labels, series)
     return 1 if failures else 0
 
 

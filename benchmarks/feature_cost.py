@@ -2,6 +2,7 @@
 
 A server becomes slower while its data grows, and a virtual machine may change its speed by half within a
 second.  So each row is measured in many pairs of short runs, and only the runs of one pair are compared.
+The median of short runs hides the time of snapshots, so don't compare these rates with those of other parts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Benchmarks of one large database, from creating a million keys to a restart after their compaction."""
+"""Benchmarks of one large database, from creating a million keys to a restart after their compaction.
+
+A page of keys also says how many keys there are in total.  etcd visits each key to count them, and rusd does
+not.  A compaction mostly pauses: both servers wait 10 ms after every 1,000 revisions.  A restart finds its
+files in the operating system's cache, so it would take longer after a reboot.
+"""
 
 from __future__ import annotations
 

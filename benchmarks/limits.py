@@ -2,7 +2,8 @@
 
 A lone put can't be faster than one sync and one round trip.  Reads by many clients can hardly be faster, in
 one thread, than those of nghttpd: an HTTP/2 server in C, which sends a fixed answer here.  Each limit is
-measured directly before the server, because a virtual machine changes its speed.
+measured directly before the server, because a virtual machine changes its speed.  The second limit is not
+strict: rusd is sometimes faster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Benchmarks of a cluster of three members while one is down: failover, and catching up."""
+"""Benchmarks of a cluster of three members while one is down: failover, and catching up.
+
+A failover consists mostly of the random 1 to 2 s that both servers wait before an election.
+
+Both keep only 5,000 entries for a member that is down, so it catches up from a snapshot.  A faster cluster
+accepts more writes meanwhile, so compare the rates of these writes together with the times.
+"""
 
 from __future__ import annotations
 

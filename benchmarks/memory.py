@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from benchmarks.bench import ONLY, Bench, Part, megabytes, milliseconds
+from benchmarks.bench import ONLY, Bench, Part, megabytes, milliseconds, rate
 from benchmarks.growth import VALUE_BYTES
 from benchmarks.readings import Reading
 from benchmarks.servers import Subject
@@ -31,11 +31,12 @@ def measure_memory(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 
 def measure_one_key(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """Write one key again and again, without a compaction."""
+    """Write one key again and again, without a compaction.  The run is long enough to include snapshots."""
     writes = bench.sizes.rewrites
     with bench.server(subject) as server:
         bench.generator.start(server)
-        bench.generator.run(server, "put", connections=64, keys=1, calls=writes, value=VALUE_BYTES)
+        outcome = bench.generator.run(server, "put", connections=64, keys=1, calls=writes, value=VALUE_BYTES)
+        yield rate("A long run", f"{writes:,} writes to one key, 64x1", ONLY, outcome.rate)
         bench.settle()
         row = f"after {writes:,} writes of {VALUE_BYTES} bytes to one key"
         yield megabytes(MEMORY, row, ONLY, server.memory_bytes())
@@ -60,6 +61,6 @@ def measure_emptied(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 PARTS = (
     Part("memory", "start-up, and memory idle and with few keys", measure_memory),
-    Part("one-key", "memory after 144,000 writes to one key", measure_one_key),
+    Part("one-key", "144,000 writes to one key: their rate, and the memory afterwards", measure_one_key),
     Part("emptied", "memory with 150,000 keys, and after deleting, compacting and defrag", measure_emptied),
 )

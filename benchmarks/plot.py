@@ -16,11 +16,11 @@ from benchmarks.readings import Series
 from benchmarks.report import significant
 from benchmarks.servers import BenchmarkError
 
-COLOURS = ("#999999", "#0072b2")  # also distinct for colour-blind readers (palette of Okabe and Ito)
+COLOURS = ("#999999", "#0072b2", "#d55e00")  # distinct for colour-blind readers (palette of Okabe and Ito)
 OPERATIONS = ("PUT", "GET", "TXN compare-and-swap", "DELETE", "cluster: PUT", "cluster: GET")
 MEASURES = {RATE: "calls per second (more is better)", CPU: "µs of server CPU per call (less is better)"}
-WIDTH_INCHES = 10.0
-BAR_INCHES = 0.17
+WIDTH_INCHES = 8.5
+BAR_INCHES = 0.14
 PANEL_INCHES = 0.55
 _ROW = re.compile(r"(?P<operation>.+?) (?P<clients>\d+x\d+)(?P<how>.*)")
 
@@ -40,17 +40,19 @@ def require() -> Any:
     return pyplot
 
 
-def draw(path: Path, facts: Mapping[str, str], subjects: tuple[str, str], series: Sequence[Series]) -> None:
+def draw(path: Path, facts: Mapping[str, str], subjects: Sequence[str], series: Sequence[Series]) -> None:
     """Write the plot to ``path``, whose suffix selects the format.  ``facts`` are about the run."""
     pyplot = require()
     panels = select(series)
     if not panels:
         raise BenchmarkError(f"there is nothing to plot, only {', '.join(OPERATIONS)} are")
-    heights = [PANEL_INCHES + 2 * BAR_INCHES * len(rows) for rows in panels.values()]
+    heights = [PANEL_INCHES + len(subjects) * BAR_INCHES * len(rows) for rows in panels.values()]
     figure, axes = pyplot.subplots(
         len(panels),
         len(MEASURES),
         squeeze=False,
+        dpi=150,
+        sharey="row",
         figsize=(WIDTH_INCHES, sum(heights) + 1),
         gridspec_kw={"height_ratios": heights},
         layout="constrained",
@@ -60,7 +62,8 @@ def draw(path: Path, facts: Mapping[str, str], subjects: tuple[str, str], series
             _panel(axis, {clients: found[measure] for clients, found in rows.items()}, subjects)
             axis.set_title(f"{operation}: {explanation}", fontsize=7, loc="left")
     axes[0][1].legend(fontsize=7, loc="lower right")
-    versions = ", ".join(f"{subject} {facts[subject]}" for subject in subjects)
+    figure.supylabel("clients x calls in flight of each", fontsize=8)
+    versions = "; ".join(f"{subject}: {facts[subject]}" for subject in subjects)
     lines = (versions, f"{facts['processor']}, {facts['date']}", facts.get("command", ""))
     figure.suptitle("\n".join(filter(None, lines)), fontsize=8)
     figure.savefig(path)
@@ -84,16 +87,16 @@ def select(series: Sequence[Series]) -> dict[str, dict[str, dict[str, Series]]]:
     return found
 
 
-def _panel(axis: Any, rows: Mapping[str, Series], subjects: tuple[str, str]) -> None:
+def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:
     from matplotlib import patheffects
 
     height = 0.8 / len(subjects)
-    for number, (subject, colour) in enumerate(zip(subjects, COLOURS, strict=True)):
+    for number, (subject, colour) in enumerate(zip(subjects, COLOURS, strict=False)):
         for place, series in enumerate(rows.values()):
             values = [value for value in series.values.get(subject, ()) if value is not None]
             if not values:
                 continue
-            middle = place + (number - 0.5) * height
+            middle = place + (number - (len(subjects) - 1) / 2) * height
             median = series.median(subject) or 0
             label = subject if place == 0 else None
             axis.barh(middle, median, height=height, color=colour, label=label)
@@ -103,7 +106,8 @@ def _panel(axis: Any, rows: Mapping[str, Series], subjects: tuple[str, str]) -> 
             )
             # Also readable where it is longer than its bar.
             number_text.set_path_effects([patheffects.withStroke(linewidth=1.5, foreground=colour)])
-    axis.set_yticks(range(len(rows)), list(rows), fontsize=7)
+    labels = [row.replace(" through ", " through\n") for row in rows]
+    axis.set_yticks(range(len(rows)), labels, fontsize=7)
     axis.set_ylim(len(rows) - 0.5, -0.5)
     axis.set_xlim(left=0)
     axis.tick_params(axis="x", labelsize=7)

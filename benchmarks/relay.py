@@ -2,6 +2,9 @@
 
 All connections between two members share one link in each direction, and take turns on it.  The relay needs
 no privileges, but it can't lose packets as a full queue of a router does.
+
+:mod:`chaos.network.proxy` would give wrong times.  It waits out the delay of each piece before it reads the
+next one, so a delay also limits the rate, and it gives each connection the whole rate of the link.
 """
 
 from __future__ import annotations
@@ -65,9 +68,8 @@ class Relay:
                 begins = max(self._free_at[link], trio.current_time())
                 sent = self._free_at[link] = begins + len(piece) / self.bytes_per_second
                 cable.send_nowait((sent + self.delay, piece))
-                await trio.sleep_until(
-                    begins
-                )  # so each connection has at most two pieces in the link's queue
+                # So each connection has at most two pieces in the link's queue.
+                await trio.sleep_until(begins)
 
     async def _deliver(
         self,

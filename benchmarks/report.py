@@ -1,6 +1,6 @@
 """Write the results as a Markdown page for readers, and as JSON for programs.
 
-The page shows three columns for each measure: the median of each server, and the ratio.  The JSON
+The page shows for each measure the median of each server, and the ratios to the first one.  The JSON
 has the values of all alternations.
 """
 
@@ -13,7 +13,7 @@ from benchmarks.readings import Better, Ratio, Series, tables
 
 NOTHING = "-"
 _READING_HELP = """\
-Each number is the median of all alternations. An alternation measures both servers, one directly after
+Each number is the median of all alternations. An alternation measures the servers, one directly after
 the other. The ratio compares {1} with {0} in each alternation. The table shows the median of these ratios
 and, in brackets, the lowest and the highest. **A ratio of 1 or more means that {1} is as good or better.**"""
 
@@ -26,7 +26,7 @@ def page(
     failures: Sequence[str] = (),
     picture: str = "",
 ) -> str:
-    """Return the whole page, for one server or two.
+    """Return the whole page, for one server or several.
 
     ``facts`` are about the run: date, machine, versions.  ``failures`` describes what could not be
     measured.  ``picture`` is the name of a plot in the same folder.
@@ -34,7 +34,7 @@ def page(
     lines = [f"# {title}", "", "| | |", "|---|---|"]
     lines += [f"| {name} | {value} |" for name, value in facts.items()]
     if len(subjects) > 1:
-        lines += ["", _READING_HELP.format(*subjects)]
+        lines += ["", _READING_HELP.format(subjects[0], " or ".join(subjects[1:]))]
     if failures:
         lines += [
             "",
@@ -77,7 +77,7 @@ def _table(subjects: Sequence[str], series: Sequence[Series]) -> list[str]:
     columns = [""]
     for measure in measures:
         columns += [f"{measure}, {subject}" if measure else subject for subject in subjects]
-        columns += ["ratio"] * (len(subjects) - 1)
+        columns += [f"ratio, {other}" if len(subjects) > 2 else "ratio" for other in subjects[1:]]
     lines = [_line(columns), _line(["---", *["--:"] * (len(columns) - 1)])]
     for row in rows:
         line = [row]

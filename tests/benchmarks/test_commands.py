@@ -28,9 +28,11 @@ def test_all_parts_are_measured_by_default() -> None:
     assert alternation_counts(options) == (5, 3)
 
 
-def test_the_page_about_the_method_explains_every_part() -> None:
-    page = (command.DOCS / "method.md").read_text()
-    assert [part.name for part in PARTS if f"`{part.name}`" not in page] == []
+def test_a_summary_has_its_own_defaults_which_options_override() -> None:
+    options = command.arguments(["--alternations=7", "--summary"])
+    assert set(options.only) < set(PARTS)
+    assert options.clients == (Shape(1, 1), Shape(64, 1))
+    assert options.alternations == 7
 
 
 def test_parts_and_clients_can_be_chosen() -> None:
@@ -63,6 +65,7 @@ def test_heavy_parts_have_fewer_alternations(words: list[str], expected: tuple[i
         ["--clients", "0x1"],
         ["--alternations", "0"],
         ["--servers", "zookeeper"],
+        ["--summary", "--pure"],
         ["surplus"],
     ],
 )

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from benchmarks import summary
 from benchmarks.readings import Better, Ratio, Series
 from benchmarks.report import as_json, page, ratio_text, significant
 
@@ -42,6 +43,14 @@ def test_a_table_with_one_measure_does_not_name_it() -> None:
         ["---", "--:", "--:", "--:"],
         ["idle", "20.0 MB", "40.0 MB", "**0.50**"],
     ]
+
+
+def test_a_summary_compares_both_builds_with_etcd_in_its_own_rows() -> None:
+    values = {"etcd": [200.0], "compiled": [400.0], "pure": [100.0]}
+    puts = Series("Calls", "PUT 1x1, deadline and token", "calls", "/s", Better.HIGHER, values)
+    head, _, row = rows(page("Benchmarks", FACTS, list(values), summary.select([puts, P50])))[4:]
+    assert head == ["", "etcd", "compiled", "pure", "ratio, compiled", "ratio, pure"]
+    assert row == ["Put, 1 client", "200/s", "400/s", "100/s", "**2.00**", "**0.50**"]
 
 
 def test_a_number_without_a_unit_stands_alone() -> None:
