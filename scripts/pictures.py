@@ -29,7 +29,7 @@ LAB_WINDOW = {"width": 1300, "height": 850}
 COLOURS = 128  # keeps the files small
 CANDIDATES = "[...rusd.player.state.members.values()].filter(({ role }) => role.endsWith('candidate'))"
 
-MOMENTS = {"election": "vote", "log-repair": "rejected: ", "figure-8": "Now x is on a, b and c"}
+MOMENTS = {"election": "vote", "log-repair": "rejected: "}
 """For each lesson, how the text of a message on its way begins, or that of a paragraph."""
 
 

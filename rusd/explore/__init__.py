@@ -3,7 +3,7 @@ called *actors*.  The explorer runs them many times, each time with another *sch
 their calls together with some faults.
 
 A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repeats it for each schedule, and
-``rusd explore`` does the same for commands.  See docs/explore.md, and docs/internals/explorer.md.
+``rusd explore`` does the same for commands.  See docs/explore.md, and docs/internals/architecture.md.
 
 * :mod:`.schedules`: which orders and faults to try.  Start reading here
 * :mod:`.programs`: the threads and processes that are explored

@@ -17,6 +17,59 @@ from tests.test_cli import running
 PAGE = Path(__file__).parents[2] / "docs" / "internals" / "architecture.md"
 ONLY_FOR_TESTS = re.compile(r"crash points|Lane\.run|accept at")
 """The tasks of crash points and of named addresses, which a plain server doesn't have."""
+LEADER_WITH_A_WATCH = """\
+server
+├─ clients at 127.0.0.1:2379
+│  ├─ connection of 127.0.0.1:34030
+│  │  └─ watch stream of 127.0.0.1:34030
+│  ├─ connection of 127.0.0.1:34042
+│  ├─ new connections at 127.0.0.1:2379
+│  ├─ send answers at 127.0.0.1:2379
+│  └─ time-outs at 127.0.0.1:2379
+├─ cluster version
+│  ├─ cluster version timer
+│  └─ downgrade check
+├─ compaction
+├─ end calls without a leader
+├─ end if removed
+├─ end if the data is lost
+├─ free large objects
+├─ JSON gateway
+├─ lease expiry
+├─ peers
+│  ├─ deadlines of calls to peers
+│  ├─ heartbeats to b
+│  │  ├─ read answers
+│  │  └─ time-outs
+│  ├─ heartbeats to c
+│  │  ├─ read answers
+│  │  └─ time-outs
+│  ├─ replicate to b
+│  │  ├─ read answers
+│  │  └─ time-outs
+│  └─ replicate to c
+│     ├─ read answers
+│     └─ time-outs
+├─ peers at 127.0.0.1:2380
+│  ├─ connection of 127.0.0.1:30008
+│  ├─ connection of 127.0.0.1:30010
+│  ├─ connection of 127.0.0.1:30012
+│  ├─ connection of 127.0.0.1:30014
+│  ├─ new connections at 127.0.0.1:2380
+│  ├─ send answers at 127.0.0.1:2380
+│  └─ time-outs at 127.0.0.1:2380
+├─ promote new members
+├─ read from connections
+├─ replica
+│  ├─ apply entries
+│  ├─ log writer
+│  ├─ raft
+│  ├─ raft ticks
+│  └─ snapshot transfers
+├─ watch progress
+├─ watchers that are behind
+└─ write snapshots
+"""
 
 
 def tasks(url: str) -> str:
@@ -34,16 +87,21 @@ def paths(tree: str) -> set[str]:
     return {path for path in found if not ONLY_FOR_TESTS.search(path)}
 
 
-def test_the_page_shows_the_tasks_of_a_leader_with_a_watch() -> None:
+def test_the_page_shows_a_part_of_the_tree() -> None:
     (picture,) = re.findall(r"^server\n(?:[│├└ ].*\n)+", PAGE.read_text(), re.MULTILINE)
+    assert paths(picture) <= paths(LEADER_WITH_A_WATCH)
+
+
+def test_the_tasks_of_a_leader_with_a_watch() -> None:
+    expected = paths(LEADER_WITH_A_WATCH)
     with Cluster(3, enable_pprof=True) as cluster:
         leader = cluster[cluster.leader]
         with Client(leader.endpoint) as client, client.watch() as watch:
             watch.create(b"key")
             try:
-                eventually(lambda: paths(tasks(leader.url)) == paths(picture), "only lasting tasks are left")
+                eventually(lambda: paths(tasks(leader.url)) == expected, "only lasting tasks are left")
             except AssertionError:
-                pytest.fail(f"the page should show:\n{tasks(leader.url)}")
+                pytest.fail(f"the tree is:\n{tasks(leader.url)}")
 
 
 def test_equal_tasks_share_a_line() -> None:

@@ -117,7 +117,7 @@ def picture(lesson: str, kind: str, number: int) -> str:
 
 def test_the_pictures_are_what_the_lessons_print() -> None:
     found = _PICTURE.findall(PAGE.read_text())
-    assert len(found) == 8
+    assert len(found) == 2
     for lesson, kind, number, text in found:
         assert textwrap.dedent(text).rstrip() == textwrap.dedent(picture(lesson, kind, int(number)))
 

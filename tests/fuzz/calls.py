@@ -8,7 +8,8 @@ more modes are for the parsers of single values (:mod:`tests.fuzz.values`) and f
 
 Asserted: nothing comes out of the engine; a handler is started once a call, and told once that nobody
 waits; every stream that ends has a well-formed status, an OK of a unary call exactly one message; once the
-client has gone nothing is left: no call, no deadline, no settled answer that is still wired up.
+client has gone nothing is left: no call, no deadline, no settled answer that is still wired up.  A handler
+that waits for a flow-control window continues when the window opens.
 """
 
 from __future__ import annotations

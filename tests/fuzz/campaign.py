@@ -9,7 +9,8 @@ them, since the test suite runs the same targets with hypothesis and the kept co
 Each target runs in a process of its own until it has used its CPU time.  A failing input does not end it:
 each kind of failure (exception and place) is kept once, smallest input first.  An input that takes more
 than :data:`HANG_SECONDS` of CPU counts as a hang.  Afterwards the whole corpus is run once more under
-coverage.py, without atheris, for the branches reached.
+coverage.py, without atheris, for the branches reached.  Only the files that :mod:`tests.fuzz.targets` lists
+for the target count.  Some branches run only if rusd has a bug, so no input should reach them.
 """
 
 from __future__ import annotations

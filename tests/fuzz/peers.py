@@ -2,7 +2,8 @@
 
 The first octet chooses which.  Asserted: any bytes are refused as what they are, by the reader's own error,
 or are something that encodes back to the very same bytes, and that Raft may see; of a snapshot nothing comes
-out but what went in, and its end only if all of it did.
+out but what went in, and its end only if all of it did.  A call is refused if it comes from another cluster
+or from a removed member, or is addressed to another server.
 """
 
 from __future__ import annotations

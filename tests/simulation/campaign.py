@@ -4,7 +4,8 @@ Takes one seed after the other through every kind of cluster (3 and 5 servers,
 each profile; with PreVote and CheckQuorum, with the latter alone, and without), goes on after a failure,
 and keeps in a file what it has been through, with the processor time that took.
 A second call with the same file goes on where the first was stopped; ``--report``
-prints what is in it.
+prints what is in it.  There, a *truncation* means that a follower has deleted conflicting
+entries, and a *torn disk* has lost only a part of its unsynced data.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """``rusd explore --envtest``: runs the unchanged tests of a Kubernetes operator under faults.
 
-See docs/kubernetes.md, and docs/internals/explorer.md for the method.
+See docs/kubernetes.md, and docs/internals/architecture.md for the method.
 
 * :mod:`.search`: which runs are made, and how a finding is confirmed.  Start reading here
 * :mod:`.suite`: finds the test programs of the user's command, and runs one with a :mod:`.plan`

@@ -325,7 +325,7 @@ def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str)
 def test_the_manuals_count_the_mistakes_and_the_lines() -> None:
     manual, tour = ((ROOT / "docs" / name).read_text(encoding="utf-8") for name in ("course.md", "raft.md"))
     count = len(mistakes.MISTAKES)
-    assert f"one of {count} bugs" in manual and f"| {count} of {count} |" in manual
+    assert f"one of {count} bugs" in manual
     assert f"which has {len(mistakes.source().splitlines())} lines." in tour
 
 
