@@ -45,7 +45,8 @@ class Faults:
     """The faults of one server, or of several servers together.  ``clock`` measures delays.
 
     The latest ``most_calls`` calls are remembered, or fewer if their requests have more than
-    ``most_call_bytes`` together.  Each stream of watches holds about ``most_event_bytes`` at most.
+    ``most_call_bytes`` together.  Each stream of watches holds about ``most_event_bytes`` at most.  The
+    timeline keeps ``most_entries``.
 
     ``shared`` are the faults of the cluster in which the server is the member ``name``.  Calls are listed
     there too, and meet those faults before the server's own.  The cluster has one timeline.
@@ -63,9 +64,10 @@ class Faults:
         most_calls: int = 10_000,
         most_call_bytes: int = 64 << 20,
         most_event_bytes: int = 4 << 20,
+        most_entries: int = 10_000,
     ) -> None:
         self.clock = clock
-        self.timeline: Timeline = Timeline(clock) if shared is None else shared.timeline
+        self.timeline: Timeline = shared.timeline if shared else Timeline(clock, most_entries=most_entries)
         self.logins: Logins = Logins() if shared is None else shared.logins
         """The tokens that clients have got."""
         self._name = name
@@ -123,6 +125,10 @@ class Faults:
             if client in (None, each.client)
             for keys in each.watches
         ]
+
+    def sent_events(self) -> list[tuple[KeyRange, int]]:
+        """Return the keys of each open watch, and how many events it has got."""
+        return [watch for each in self._streams.of_watches() for watch in each.sent_events]
 
     def open_streams(self, method: str, client: str | None = None) -> int:
         """Return how many streams of ``method`` are open, or how many of those of ``client``."""

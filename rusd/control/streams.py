@@ -218,6 +218,7 @@ class _Watch:
     keys: KeyRange
     holder: EventHold | None = None  # while responses of this watch wait
     is_mid_response: bool = False  # a fragment was sent, and clients expect the others next
+    events: int = 0  # that were sent
 
 
 @attrs.frozen
@@ -284,6 +285,11 @@ class FaultyWatchStream(FaultyStream):
     def watches(self) -> list[KeyRange]:
         """The keys of each open watch."""
         return [watch.keys for watch in self._watches.values()]
+
+    @property
+    def sent_events(self) -> list[tuple[KeyRange, int]]:
+        """The keys of each open watch, and how many events it has got."""
+        return [(watch.keys, watch.events) for watch in self._watches.values()]
 
     def is_selected(self, selection: Selection) -> bool:
         """Return whether the stream is of the selected client, and has a watch on the selected keys."""
@@ -440,6 +446,7 @@ class FaultyWatchStream(FaultyStream):
         if watch is None:
             return
         watch.is_mid_response = response.fragment
+        watch.events += len(response.events)
         if response.events or response.compact_revision:
             self._timeline.event(watch.created, response, payload, list(faults))
         if response.canceled:

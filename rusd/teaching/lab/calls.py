@@ -1,4 +1,8 @@
-"""The calls of clients: what they ask, which log entry they become, and how they end."""
+"""The calls of clients: what they ask, which log entry they become, and how they end.
+
+The timeline of :mod:`rusd.control` can't replace this.  It is read afterwards, while a write's index is known
+only at the moment of its append.  And the writes of the load pass no handler.
+"""
 
 from __future__ import annotations
 

@@ -250,6 +250,10 @@ async def test_watches_are_listed_with_the_number_of_their_events(autojump_clock
             await stream.receive()
             (watch,) = lab.keys()["watches"]
             assert (watch["range"], watch["events"], watch["member"]) == ("a*", 1, 1)
+            cancel = rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=0))
+            await stream.send(cancel.SerializeToString())
+            await stream.receive()
+            assert lab.keys()["watches"] == []
         assert [(key["key"], key["value"]) for key in lab.keys("a")["keys"]] == [("ab", "1")]
 
 
