@@ -2,7 +2,8 @@
 
 import re
 import threading
-from contextlib import nullcontext, suppress
+from contextlib import closing, nullcontext, suppress
+from http.client import HTTPConnection
 from xml.etree import ElementTree
 
 import pytest
@@ -270,6 +271,27 @@ def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
             urls = urls[moves_on:]
 
     assert verdicts(result_of(write, faults="bad-member", endpoints=3, first=True)) == expected
+
+
+@pytest.mark.full
+def test_a_client_may_leave_a_member_without_a_leader_after_a_timeout_of_its_own():
+    timeouts = []
+
+    def write(address):
+        first, second = (int(url.rpartition(":")[2]) for url in address.urls[:2])
+        with closing(HTTPConnection(address.host, first, timeout=1)) as connection:
+            connection.request("POST", "/v3/kv/put", '{"key": "aw=="}')
+            with pytest.raises(TimeoutError):
+                connection.getresponse()
+        timeouts.append(first)
+        address.port = second
+        put(address, "k", 1)
+
+    def test(etcd):
+        etcd.explore(write, endpoints=3, patience=60)
+
+    run_test(test, replay="a.put.75d.1=bad-member", remember=False)
+    assert timeouts
 
 
 @pytest.mark.full

@@ -30,6 +30,8 @@ class Reaction:
     """Whether the actor was found quiet, and has got nothing from the server since."""
     woken_at: float = 0.0
     last_move: str = ""
+    awaits_timeout: bool = False
+    """Whether a member without a leader keeps one of its requests waiting."""
     expects_retry: bool = False
     """Whether the last move has failed, so that the actor may sleep before it tries again."""
     has_repeated: bool = False

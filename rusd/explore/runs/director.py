@@ -203,6 +203,9 @@ class Director:
         moves = tuple(move for party in self._parties.values() for move in party.moves(self._faults_for))
         if is_suspended := self._judge.review(now, is_at_rest=False):
             waiting.forgive_steps()
+        if any(party.reaction.awaits_timeout for party in self._parties.values()):
+            is_suspended = True
+            self._quiet.note_progress()
         if not self._steps.history.strikes and (rejected := self._arrivals.find_rejected()):
             self.seen.overrun = f"{rejected.name} has never connected"
         if self._is_over:

@@ -400,9 +400,8 @@ class BadMember(Fault):
         party, offer = doing.party, doing.offer
         endpoint = party.usage.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(doing, f"the member at its address {endpoint + 1} has no leader from now on")
-        outage = party.lasting.bad_member = steps.server.faults.begin_outage(
-            outages.CUT_OFF, party.name, endpoint=endpoint
-        )
+        outage = steps.server.faults.begin_outage(outages.CUT_OFF, party.name, endpoint=endpoint)
+        party.lasting.begin_bad_member(outage, SILENCE * patience)
         # Events still arrive, as from a member that reaches the others now and then.  Otherwise each wait for
         # a lock would hang, because this fault has no end.
         outage.events = None
@@ -410,7 +409,8 @@ class BadMember(Fault):
         for each in list(party.offers):
             if refusal := outage.refusal(each.held.entry):
                 party.offers.remove(each)
-                party.refuse(each.held, refusal[0], "bad-member")
+                if not party.lasting.keeps_waiting(each.held):
+                    party.refuse(each.held, refusal[0], "bad-member")
         if offer in party.offers:
             await steps.make(doing)
 

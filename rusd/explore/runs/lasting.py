@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import trio
+
 from rusd.api.services import errors
 from rusd.control.calls import SeenCall
 from rusd.control.faults import Faults
 from rusd.control.holds import HeldCall
-from rusd.control.leaderless import as_told, is_local, timeout_of
+from rusd.control.leaderless import as_told, is_local, requires_leader, timeout_of
 from rusd.control.methods import RENEWAL
 from rusd.control.outages import Outage
 from rusd.rpc.grpc import StatusError
@@ -33,6 +35,26 @@ class LastingFaults:
         self.loses_renewal = False
         """Whether its next renewal fails."""
         self._faults = faults
+        self._timeout_seconds = 0.0
+        self._times_out_at: float | None = None
+
+    def begin_bad_member(self, outage: Outage, timeout_seconds: float) -> None:
+        """Take the outage at one address.  Its first request times out after so many seconds."""
+        self.bad_member, self._timeout_seconds, self._times_out_at = outage, timeout_seconds, None
+
+    def keeps_waiting(self, held: HeldCall) -> bool:
+        """Return whether a request to the member without a leader has yet to time out.
+
+        The first timeout takes about as long as on etcd, because a client may leave the member after a
+        shorter timeout of its own.  The later ones come at once, to save time.
+        """
+        if self.bad_member is None or not self.bad_member.refusal(held.entry) or held.entry.gave_up:
+            return False
+        if not needs_log(held.call) or requires_leader(held.entry.source):
+            return False
+        if self._times_out_at is None:
+            self._times_out_at = trio.current_time() + self._timeout_seconds
+        return trio.current_time() < self._times_out_at
 
     def take_refusal(self, held: HeldCall) -> tuple[StatusError, str] | None:
         """Return the error for a new call and the name of its fault, or None if the call may go on."""

@@ -169,11 +169,14 @@ class ActorCalls:
         """Return the new calls: those that are explored, and those that were let through."""
         known = {offer.held for offer in (*self.offers, *self.late)}
         new, passed = [], []
+        had_waited, self.reaction.awaits_timeout = self.reaction.awaits_timeout, False
         for held in self._hold.calls:
             if held in known:
                 continue
             self.usage.note(held)
-            if refusal := self.lasting.take_refusal(held):
+            if self.lasting.keeps_waiting(held):
+                self.reaction.awaits_timeout = True
+            elif refusal := self.lasting.take_refusal(held):
                 self.refuse(held, *refusal)
             elif self._filter.is_explored(held.call):
                 new.append(Offer(held, trio.current_time()))
@@ -181,6 +184,8 @@ class ActorCalls:
                 passed.append(held.call)
                 self.background[held.entry] = UnheldCall()
                 self.release(held)
+        if had_waited and not self.reaction.awaits_timeout:
+            self.wake("timeout", expects_retry=True)
         self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
