@@ -71,7 +71,7 @@ def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project)
     assert "test_it.py::test_async: all 4 schedules" in run.output
     assert "use the fixture etcd, and not etcd_session" in run.output
     assert "an increment is lost (run 3 of the search; no fault)" in run.output
-    assert "None != b'1' (run 2 of the search; 1 fault)" in run.output
+    assert "None != b'1' (run 3 of the search; 1 fault)" in run.output
     assert "etcd timeline" not in run.output and "entries are hidden" not in run.output
     assert run.output.count("before the actors") == 1
     assert "an increment is lost" in (project / "story-test_bad.html").read_text()

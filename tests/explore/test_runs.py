@@ -439,7 +439,7 @@ def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, mo
         with pytest.raises(Finding) as caught:
             run_test(counter(retrying_increment))
         origins.append(caught.value.origin)
-    assert origins == ["run 10 of the search; 1 fault", "remembered from the last time; 1 fault"]
+    assert origins == ["run 4 of the search; 1 fault", "remembered from the last time; 1 fault"]
     assert run_test(counter(retrying_increment, faults=[], depth=1)).complete
     assert os.listdir(".rusd-explore") == [".gitignore"]
 

@@ -133,7 +133,7 @@ class Search:
         if len(candidates) > left:
             self._queue = deque(self._sample(candidates))
         else:
-            self._queue = deque(sorted(candidates, key=lambda each: (len(_faults(each)), each.last.is_slow)))
+            self._queue = deque(sorted(candidates, key=_order))
         if self._level == 1:
             self._queue = deque(self._new_targets_first(self._queue))
         if len(candidates) > _HOPELESS * left:  # leave a share for the schedules with more departures
@@ -159,6 +159,11 @@ class Search:
             faults = _faults(candidate)
             groups.setdefault(len(faults), {}).setdefault(faults, []).append(candidate)
         return _interleave(_interleave(groups[size].values()) for size in sorted(groups))
+
+
+def _order(candidate: _Candidate) -> tuple[int, bool, bool]:
+    """Sort by the number of faults.  Of these, a write that is applied but fails has found the most bugs."""
+    return len(_faults(candidate)), candidate.last.fault != "applied", candidate.last.is_slow
 
 
 def _faults(candidate: _Candidate) -> tuple[str, ...]:

@@ -307,7 +307,7 @@ def _weigh(plan: Plan, target: Target) -> _Schedule:
         (Rank.NEW_CALL, target),
         (Rank.NEW_RECOVERY, (target, recovery)),
     ]
-    if fault in ("lost", REWRITE) and recovery in _FRAGILE_RECOVERIES:
+    if fault in ("lost", "token", REWRITE) and recovery in _FRAGILE_RECOVERIES:
         novelties.append((Rank.PROMISING, (actor, fault, method, recovery)))
     elif method in _PROMISING.get(fault, ()) or fault == "token":  # each method may log in again by itself
         novelties.append((Rank.PROMISING, (actor, fault, method)))
