@@ -74,6 +74,8 @@ LOOK_SECONDS = 0.02
 """The usual pause between two looks."""
 LAZY_LOOK_SECONDS = 0.1
 """The pause during a long wait, because each look reads two files for each thread."""
+LAZIEST_LOOK_SECONDS = 0.3
+"""In a long run, that pause grows to this."""
 CALM_SECONDS = 0.3
 """A further run begins beside the others only after the machine has had room for so long."""
 REVIEW_SECONDS = 1e-4

@@ -1,19 +1,22 @@
 """What a search of services shows while it runs, and what its table claims."""
 
 import io
+import shlex
+import sys
 from contextlib import suppress
 from functools import cache
 from types import SimpleNamespace
 
 import pytest
 
+from rusd.environment.system import sleep
 from rusd.explore import ExploreError
 from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.summary import describe_result
-from rusd.explore.frontends import command
+from rusd.explore.frontends import command, jobs
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import player
 from rusd.explore.schedules.coverage import Stop
@@ -167,3 +170,26 @@ def test_a_search_whose_time_ends_before_the_first_fault_says_so(monkeypatch, ca
     assert command.main(["--service", "true", "--no-remember"]) == 2
     out, errors = capsys.readouterr()
     assert "No fault could be judged" in out and "a longer --duration" in errors
+
+
+@pytest.mark.parametrize(("cpu_seconds", "has_room"), [(0.2, True), (3.0, False)])
+def test_only_cheap_runs_overlap_on_a_busy_machine(cpu_seconds, has_room, monkeypatch):
+    monkeypatch.setattr(jobs, "ready_threads", lambda: 10_000)
+    workers = jobs.Jobs(None, None)
+    workers.measure(SimpleNamespace(seconds=4.0, cpu_seconds=cpu_seconds))
+    assert workers.has_room(1, is_urgent=True) == has_room
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not sleep.HAS_EXACT_EVIDENCE, reason="needs /proc")
+def test_the_cost_of_a_run_includes_a_service_under_a_shell():
+    code = """
+import os, signal, time, urllib.request
+while time.process_time() < 1: pass
+urllib.request.urlopen("http://" + os.environ["RUSD_ENDPOINT"] + "/v3/kv/put", b'{"key": "aw=="}')
+signal.pause()
+"""
+    service = shlex.join([sys.executable, "-c", code]) + "; true"
+    exploration = Exploration(Memory(None, ""), str, Progress(None))
+    play = player(exploration, lambda etcd: etcd.explore(services=[service], **QUICK), {}, None)
+    assert play(*exploration.beginning).cpu_seconds >= 1

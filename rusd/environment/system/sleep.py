@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import threading
 import time
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable, Iterator
 
 from rusd.environment import system
 from rusd.environment.system.processes import list_under
@@ -58,6 +58,14 @@ def look_at_processes(leader: int) -> Hashable | None:
         return None
 
 
+def processor_seconds(leader: int) -> float:
+    """Return how long the threads of the process ``leader`` and its descendants have run, or 0 if unknown."""
+    try:
+        return sum(int(_read(f"{path}/schedstat").split()[0]) for path in _threads_under(leader)) / 1e9
+    except OSError:
+        return 0.0
+
+
 def is_awake(process: int) -> bool:
     """Return whether a thread of this process is known to be awake.  Its descendants don't count."""
     try:
@@ -95,7 +103,7 @@ def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
         return None
 
 
-def _look(threads: list[str]) -> tuple[bytes, ...] | None:
+def _look(threads: Iterable[str]) -> tuple[bytes, ...] | None:
     times = []
     for path in threads:
         if _after_name(_read(f"{path}/stat"))[:1] not in _ASLEEP:
@@ -104,15 +112,13 @@ def _look(threads: list[str]) -> tuple[bytes, ...] | None:
     return tuple(times)
 
 
-def _threads_under(leader: int) -> list[str]:
+def _threads_under(leader: int) -> Iterator[str]:
     processes = [str(leader)] if _HAS_CHILDREN else _session(leader)
-    threads = []
     for process in processes:  # grows meanwhile
         for thread in os.listdir(f"/proc/{process}/task"):
-            threads.append(path := f"/proc/{process}/task/{thread}")
+            yield (path := f"/proc/{process}/task/{thread}")
             if _HAS_CHILDREN:
                 processes += _read(f"{path}/children").decode().split()
-    return threads
 
 
 def _session(leader: int) -> list[str]:

@@ -35,6 +35,8 @@ _MOST_JOBS = 32
 _MOST_UNASKED = 6
 _LEAST_URGENT = 3
 """So many of the first runs are made at once even on a busy machine, because they mostly wait."""
+_CHEAP_CPU_SECONDS = 1.2
+"""That holds only if the first run has used less than this.  Several JVMs would slow each other down."""
 _READY_PER_CORE = 2
 """Further ones begin while no more threads than this are ready to run."""
 _MEMORY = 0.9
@@ -84,6 +86,7 @@ class Jobs:
         self._play = play
         self._count = count
         self._seconds = self._cpu_seconds = 0.0  # of the latest runs
+        self._is_cheap = False
         self._calm_since = 0.0
         self._pipes: list[Connection] = []
         self._workers: list[BaseProcess] = []
@@ -105,7 +108,7 @@ class Jobs:
         """Return whether a run may begin now beside so many others.  Urgent runs get more room."""
         if self._count is not None:
             return begun < self.count
-        if begun < (_LEAST_URGENT if is_urgent else 1):
+        if begun < (_LEAST_URGENT if is_urgent and self._is_cheap else 1):
             return True
         if begun >= (_MOST_UNASKED if is_urgent else self.count):
             return False
@@ -116,6 +119,8 @@ class Jobs:
 
     def measure(self, outcome: Outcome) -> None:
         """Take note of how much of a core a run has used."""
+        if not self._seconds:  # a later run may have lost the time of a process that a fault has killed
+            self._is_cheap = outcome.cpu_seconds < _CHEAP_CPU_SECONDS
         self._seconds = _MEMORY * self._seconds + outcome.seconds
         self._cpu_seconds = _MEMORY * self._cpu_seconds + outcome.cpu_seconds
 

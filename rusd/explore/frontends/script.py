@@ -81,7 +81,7 @@ def player(
 
     def play(plan: Plan, mode: Mode) -> Outcome:
         trial = exploration.trial(plan, mode)
-        began, cpu_before = time.monotonic(), sum(os.times()[:4])
+        began, own_before, children_before = time.monotonic(), time.process_time(), sum(os.times()[2:4])
         try:
             with _server(settings, etcd_binary if mode.on_etcd else None) as server, trial.around_test():
                 _call(test, server)
@@ -89,7 +89,9 @@ def player(
             trial.join()
         if trial.outcome is None:
             raise ExploreError("the test has not called etcd.explore")
-        seconds, cpu_seconds = time.monotonic() - began, sum(os.times()[:4]) - cpu_before
+        # A service that is killed together with its shell is missing from the times of the children.
+        children = max(sum(os.times()[2:4]) - children_before, trial.outcome.cpu_seconds)
+        seconds, cpu_seconds = time.monotonic() - began, time.process_time() - own_before + children
         return attrs.evolve(trial.outcome, seconds=seconds, cpu_seconds=cpu_seconds)
 
     return play

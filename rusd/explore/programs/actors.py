@@ -133,6 +133,10 @@ class Actor:
         """Return a value that identifies the call of ``sleep`` in which the program is, if it is in one."""
         raise NotImplementedError
 
+    def processor_seconds(self) -> float:
+        """Return how much processor time the program's running processes have used."""
+        return 0.0
+
     def line(self) -> str:
         """Return the line of the program that waits for an answer, or "" if that is unknown."""
         return ""
@@ -203,6 +207,9 @@ class _ProcessActor(Actor):
 
     def timed_sleep(self) -> Hashable | None:
         return sleep.timed_sleep(leader) if (leader := self._family.leader) else None
+
+    def processor_seconds(self) -> float:
+        return sleep.processor_seconds(leader) if (leader := self._family.leader) else 0.0
 
     def kill(self, *, daemons: bool = True) -> None:
         with self._starting:

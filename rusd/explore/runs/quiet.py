@@ -10,7 +10,7 @@ import trio.testing
 from rusd.control.timeline import Timeline
 from rusd.environment.system import sleep
 from rusd.explore.programs.actors import Actor
-from rusd.explore.waits import LAZY_LOOK_SECONDS, LOOK_SECONDS, QUICK_LOOK_SECONDS
+from rusd.explore.waits import LAZIEST_LOOK_SECONDS, LAZY_LOOK_SECONDS, LOOK_SECONDS, QUICK_LOOK_SECONDS
 
 _AWAKE_WEIGHT = 2
 """A program that is awake for a third of the time is taken to be working, not waiting."""
@@ -37,7 +37,7 @@ class Quiet:
         self._timeline = timeline
         self._absorb = absorb
         self._look: Hashable | None = None
-        self._began = self._looked_at = self._progress_at = trio.current_time()
+        self._created = self._began = self._looked_at = self._progress_at = trio.current_time()
         self._sleeps: list[Hashable | None] | None = None
         self._hurries = True
 
@@ -75,10 +75,10 @@ class Quiet:
 
         With ``is_lazy``, the run waits for a call or for the clock, and not for the threads to rest.
         """
-        longest = min(max(self.elapsed / 25, LOOK_SECONDS), LAZY_LOOK_SECONDS)
-        pause = min(max(self.elapsed / 8, QUICK_LOOK_SECONDS), longest)
+        pause = min(max(self.elapsed / 5, QUICK_LOOK_SECONDS), LAZY_LOOK_SECONDS)
         if is_lazy:
-            pause = longest = LAZY_LOOK_SECONDS
+            age = trio.current_time() - self._created
+            pause = min(max(age / 25, LAZY_LOOK_SECONDS), LAZIEST_LOOK_SECONDS)
         elif not sleep.HAS_EXACT_EVIDENCE:
             pause = LOOK_SECONDS
         if is_lazy or not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
@@ -88,7 +88,7 @@ class Quiet:
         self.is_served = not self._absorb()
         before, self._look = self._look, self._look_at_all() if self.is_served else None
         now = trio.current_time()
-        seconds, self._looked_at = min(now - self._looked_at, 2 * longest), now
+        seconds, self._looked_at = min(now - self._looked_at, 2 * max(pause, LOOK_SECONDS)), now
         self.is_still = self._look is not None and self._look == before
         self._hurries = self._look is not None and not self.is_still and not self._hurries
         if self._look is None:

@@ -253,7 +253,8 @@ class Trial:
         is_first = self._mode.reference is None and not run.faults and not self._mode.observes
         if is_first and all(actor.is_self_contained(ports) for actor in self._actors):
             outcome = attrs.evolve(outcome, is_self_contained=True)
-        self.outcome = outcome
+        cpu_seconds = sum(actor.processor_seconds() for actor in self._actors)
+        self.outcome = attrs.evolve(outcome, cpu_seconds=cpu_seconds)
         if outcome.overrun or (outcome.failure is not None and outcome.failure.kind not in _CHECKED_RULES):
             raise _Stopped
         assert isinstance(run, Run)
