@@ -32,6 +32,8 @@ ENDING = (
 """The signals that are passed on, and that end a process by default."""
 
 _CAUGHT = (*ENDING, signal.SIGTSTP, signal.SIGCONT, signal.SIGWINCH, signal.SIGCHLD)
+_DISCARDED_BY: dict[int, int] = {signal.SIGTSTP: signal.SIGCONT, signal.SIGCONT: signal.SIGTSTP}
+"""The system discards a pending signal when its opposite arrives, also at the witness."""
 _ONLY_LOOK = 0
 
 
@@ -98,12 +100,20 @@ class Signals:
         if self._numbers not in select.select([self._numbers, *others], [], [], seconds)[0]:
             return 0, False
         (number,) = self._numbers.recv(1)
-        return number, number != signal.SIGCHLD and number in self._ask(number)
+        return number, number != signal.SIGCHLD and self._is_for_group(number)
 
     def close(self) -> None:
         """End the witness."""
         self._witness.close()
         end_child(self._witness_pid)
+
+    def _is_for_group(self, number: int) -> bool:
+        pending = self._ask(number)
+        if (opposite := _DISCARDED_BY.get(number)) and opposite in pending:
+            # For example, this process has stopped with its command, and reads the Ctrl-Z only after `fg`.
+            with contextlib.suppress(BlockingIOError):
+                return opposite in self._numbers.recv(256, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        return number in pending
 
     def _ask(self, number: int) -> bytes:
         """Return the signals that are pending at the witness, which then forgets ``number``."""
@@ -120,8 +130,8 @@ def _be_witness(line: socket.socket) -> None:
     with contextlib.suppress(OSError):
         while asked := line.recv(1):
             pending = signal.sigpending()
-            if asked[0] in pending:
-                signal.sigwait([asked[0]])
+            if asked[0] in pending:  # ignoring discards it; sigwait() would hang if its opposite came now
+                signal.signal(asked[0], signal.signal(asked[0], signal.SIG_IGN))
             line.send(bytes([_ONLY_LOOK, *pending]))
 
 

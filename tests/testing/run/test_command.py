@@ -401,6 +401,22 @@ def test_in_a_terminal_rusd_stops_only_as_long_as_its_command(variables, number,
             process.kill()
 
 
+@pytest.mark.parametrize("names", [("SIGTSTP", "SIGCONT"), ("SIGCONT", "SIGTSTP")], ids="-".join)
+@pytest.mark.parametrize(("send", "is_for_group"), [("killpg", True), ("kill", False)])
+def test_ctrl_z_and_fg_are_not_repeated_if_rusd_reads_them_late(names, send, is_for_group) -> None:
+    code = f"""
+import os, signal
+from rusd.testing.run.signals import Signals
+signals = Signals()
+for name in {names}:
+    os.{send}(os.getpid(), signal.Signals[name])
+print([signals.wait(), signals.wait()])
+signals.close()
+"""
+    shown = subprocess.check_output([sys.executable, "-c", code], process_group=0, timeout=DEADLINE, text=True)
+    assert shown == f"{[(signal.Signals[name].value, is_for_group) for name in names]}\n"
+
+
 class Terminal:
     """An interactive bash."""
 
