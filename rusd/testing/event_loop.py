@@ -12,6 +12,13 @@ import trio
 
 T = TypeVar("T")
 
+SIGNAL_SECONDS = 0.25
+"""How often a waiting caller wakes up, so that Python can run the handlers of signals.
+
+The system may give a signal to any thread, for example to one that has just started a process.  That does not
+wake the main thread, which alone can raise :class:`KeyboardInterrupt`.
+"""
+
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
@@ -71,6 +78,9 @@ class EventLoop:
             self._ready.result().run_sync_soon(begin)
         except trio.RunFinishedError:
             raise RuntimeError("the server was stopped") from None
+        while not future.done():
+            with contextlib.suppress(TimeoutError):
+                future.exception(SIGNAL_SECONDS)
         error = future.exception()
         if isinstance(error, ValueError | TypeError | TimeoutError):
             raise error.with_traceback(None)  # only the caller's code matters
