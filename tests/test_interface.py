@@ -1,4 +1,4 @@
-"""Programs that were written for a release keep working."""
+"""Programs that were written for a release keep working.  See CONTRIBUTING.md, "What is frozen"."""
 
 from __future__ import annotations
 
@@ -18,6 +18,9 @@ from scripts import reference
 from tests.support.release import RELEASES, released_source
 
 ROOT = Path(__file__).parent.parent
+WHOLLY_FROZEN = RELEASES[: RELEASES.index("26797c24") + 1]
+"""The releases whose internal modules are frozen too.  A later release adds only those that it offers."""
+
 REPLACED = {"rusd.mvcc.table"}
 """Internal modules without exported names, of which nothing is left."""
 
@@ -57,10 +60,35 @@ def modules(package):
             yield from modules(module)
 
 
+def frozen_modules(release: str, source: Path, package: griffe.Module) -> list[griffe.Module]:
+    """Return the modules of a release's ``package`` that must keep their paths and exports."""
+    if release in WHOLLY_FROZEN:
+        return list(modules(package))
+    patterns = ("README.md", "docs/**/*.md", "examples/**/*.md", "examples/**/*.py")
+    text = "\n".join(path.read_text() for pattern in patterns for path in source.glob(pattern))
+    for parent, names in re.findall(r"from ([\w.]+) import (\([^)]*|.*)", text):
+        text += "".join(f" {parent}.{name}" for name in re.findall(r"\w+", names))
+    return [module for module in modules(package) if re.search(rf"\b{re.escape(module.path)}\b", text)]
+
+
+def test_a_later_release_freezes_only_the_modules_that_it_offers(tmp_path: Path) -> None:
+    (tmp_path / "README.md").write_text("Call `sample.named.start`.")
+    (tmp_path / "examples").mkdir()
+    (tmp_path / "examples/one.py").write_text("from sample import (\n    imported,\n)")
+    with griffe.temporary_visited_package("sample", ["named.py", "imported.py", "internal.py"]) as package:
+        later, earlier = (
+            {module.name for module in frozen_modules(release, tmp_path, package)}
+            for release in ("a later one", WHOLLY_FROZEN[-1])
+        )
+    assert later == {"sample", "named", "imported"}
+    assert earlier == {*later, "internal"}
+
+
 @pytest.mark.full
-def test_each_module_and_its_exported_names_are_at_their_old_paths(released) -> None:
+def test_each_module_and_its_exported_names_are_at_their_old_paths(release, source, released) -> None:
     gone = []
-    for old in modules(released["rusd"]):
+    chaos = griffe.load("chaos", search_paths=[source], try_relative_path=False, allow_inspection=False)
+    for old in (*frozen_modules(release, source, released["rusd"]), *frozen_modules(release, source, chaos)):
         if old.path in REPLACED:
             continue
         module = import_module(old.path)
@@ -107,10 +135,10 @@ def test_the_public_interface_has_no_breaking_change(path: str, released, curren
 
 
 @pytest.mark.full
-def test_no_exported_name_of_any_package_has_a_breaking_change(release, released, current) -> None:
+def test_no_exported_name_of_any_package_has_a_breaking_change(release, source, released, current) -> None:
     exceptions = EXCEPTIONS.get(release, {})
-    exporting = [old for old in modules(released["rusd"]) if old.exports]
-    assert len(exporting) > 15
+    exporting = [old for old in frozen_modules(release, source, released["rusd"]) if old.exports]
+    assert len(exporting) > (15 if release in WHOLLY_FROZEN else 5)
     found = [
         breakage
         for old in exporting
@@ -187,5 +215,6 @@ def test_the_project_uses_no_old_path() -> None:
     assert [path for path in files if old.search(path.read_text())] == []
 
 
+@pytest.mark.full
 def test_the_reference_is_current() -> None:
     assert reference.PAGE.read_text() == reference.page(), "run: python -m scripts.reference"

@@ -29,7 +29,8 @@ def released_source(release: str, directory: Path) -> Path:
 
     Without the history, the test is skipped (:func:`missing`).
     """
-    command = [program("git"), "-C", str(_ROOT), "archive", release, "rusd", "etcdpb", "chaos", "examples"]
+    paths = ("rusd", "etcdpb", "chaos", "examples", "docs", "README.md")
+    command = [program("git"), "-C", str(_ROOT), "archive", release, *paths]
     archive = subprocess.run(command, capture_output=True, check=False, timeout=100)
     if archive.returncode:
         missing(f"git does not have the commit {release}: {archive.stderr.decode().strip()}")
