@@ -1,4 +1,15 @@
 # Build the files of a release.  For a tag, publish them too.  See CONTRIBUTING.md, "Making a release".
+#
+# Before the first publication, the owner of the repository chooses three things:
+#
+# - The name of the Python package, because `rusd` is not reserved on PyPI.  Another name goes into setup.cfg (`name`
+#   and the extra `dev`), scripts/archive.py (two wheels) and the Dockerfile.  Commands and imports stay as they are.
+#   To publish on PyPI too, make this workflow a trusted publisher there, and set the variable PUBLISH_TO_PYPI to true.
+# - The path of the Go module, which `go get` needs: the address of the repository, followed by /rusdtest.
+#   `git grep rusd/rusdtest` lists the places to change.
+# - A private address for security reports, which goes into SECURITY.md.
+#
+# Afterwards, let the manual and rusdtest/README.md install the release in place of a checkout.
 name: release
 
 on:
