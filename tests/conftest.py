@@ -36,6 +36,10 @@ settings.register_profile(
 settings.load_profile("any speed")
 
 
+def pytest_collection():
+    gc.disable()  # imports make many objects and little garbage
+
+
 def pytest_itemcollected(item):
     if str(item.path).startswith(FULL_FOLDERS):
         item.add_marker("full")
@@ -45,3 +49,4 @@ def pytest_collection_finish():
     """Hide the modules and tests from the garbage collector, whose pauses would otherwise last a second."""
     gc.collect()
     gc.freeze()
+    gc.enable()

@@ -190,6 +190,7 @@ def test_an_unknown_command_shows_the_commands_and_ends_with_1_as_in_etcd() -> N
     assert done.stderr.endswith('"chaoss" is not a valid flag or command. Did you mean `rusd chaos`?\n')
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("flag", ["--no-such-flag", "--heartbeat-interval=soon", "--enable-v2=maybe"])
 def test_a_flag_that_makes_no_sense_ends_with_2(flag: str, tmp_path: Path) -> None:
     done = run(f"--data-dir={tmp_path / 'data'}", flag)
@@ -198,6 +199,7 @@ def test_a_flag_that_makes_no_sense_ends_with_2(flag: str, tmp_path: Path) -> No
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "flags",
     [
@@ -234,6 +236,7 @@ def test_the_help_can_be_cut_off() -> None:
 # -- starts that fail ------------------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_a_port_that_is_taken_is_one_clear_line_and_touches_nothing(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -253,6 +256,7 @@ def test_a_port_that_is_taken_is_one_clear_line_and_touches_nothing(tmp_path: Pa
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.full
 def test_a_start_waits_for_the_data_directory_and_a_signal_ends_the_wait(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         waiting = subprocess.Popen(
@@ -270,6 +274,7 @@ def test_a_start_waits_for_the_data_directory_and_a_signal_ends_the_wait(tmp_pat
         assert server.process.poll() is None
 
 
+@pytest.mark.full
 def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("mine")
     done = run(f"--data-dir={tmp_path / 'file'}", *PORTS)
@@ -287,6 +292,7 @@ def test_a_folder_that_may_not_be_written_is_refused(tmp_path: Path) -> None:
     assert "Permission denied" in fatal(done.stderr)["error"]
 
 
+@pytest.mark.full
 def test_etcds_own_data_is_refused_and_left_alone(tmp_path: Path) -> None:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     (tmp_path / "member" / "snap" / "db").write_bytes(b"bbolt")
@@ -359,6 +365,7 @@ def test_sigquit_ends_a_server_whose_event_loop_is_stuck(library: str) -> None:
     assert done.returncode == 2 or (library, done.returncode) == ("PyDLL", -signal.SIGALRM)
 
 
+@pytest.mark.full
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("name", ["etcd", "etcd-3.5"])
 def test_the_process_has_the_name_and_the_arguments_that_it_was_started_with(name, tmp_path: Path) -> None:
@@ -426,6 +433,7 @@ def test_the_ready_file_can_be_the_standard_output() -> None:
     assert re.fullmatch(r"http://127\.0\.0\.1:[1-9]\d*", ready["client_urls"][0])
 
 
+@pytest.mark.full
 def test_a_server_that_writes_to_the_standard_output_ends_with_its_parent() -> None:
     """Also if that process is killed, as tests are that take too long."""
     command = shlex.join([sys.executable, "-m", "rusd", "--ready-file=-", "--data-dir=:memory:", *PORTS])
@@ -442,6 +450,7 @@ def test_a_server_that_writes_to_the_standard_output_ends_with_its_parent() -> N
         assert parent.stdout.read() == b""  # which returns when the server has ended
 
 
+@pytest.mark.full
 def test_a_refused_start_leaves_the_ready_file_of_the_running_server_alone(tmp_path: Path) -> None:
     with running(tmp_path) as server:
         taken = server.ready["client_urls"][0]

@@ -118,6 +118,7 @@ async def test_a_member_that_catches_up_gets_each_entry_once(autojump_clock, buf
         assert len(complaints(cluster)) == known
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
 async def test_a_snapshot_that_moves_is_never_begun_again(autojump_clock, buffer_bytes):
     links = Links(buffer_bytes)
@@ -249,6 +250,7 @@ async def test_a_firewall_causes_no_election_when_the_peer_opens_a_stream_again(
         assert (leader.replica.is_leader, leader.replica.term) == (True, term)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("can_be_called", [True, False])
 async def test_a_late_member_gets_a_snapshot_if_it_can_be_called(autojump_clock, can_be_called):
     links = Links()

@@ -182,6 +182,7 @@ async def test_a_member_with_a_full_disk_makes_room_for_the_next_try(autojump_cl
         assert installed(absent) == 1
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("operation", ["write", "sync"])
 async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
     operation: Operation, autojump_clock: MockClock

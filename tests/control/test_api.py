@@ -65,6 +65,7 @@ def client(server: Running) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.full
 def test_a_planned_error_is_met_and_the_calls_are_listed(api: Api, client: Client) -> None:
     assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True}) == (200, {})
     assert api("/unmet")[1] == ['KV/Put was to fail with "etcdserver: request timed out", but no call came']
@@ -193,6 +194,7 @@ def test_events_are_held_until_the_faults_are_cleared(api: Api, client: Client) 
     assert api("/break-watches", {"prefix": "e"}) == (200, {"result": 1})
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("data", [":memory:", "data"])
 def test_a_restart_keeps_data_ports_and_frozen_time(tmp_path: Path, data: str) -> None:
     data = data if data == ":memory:" else str(tmp_path / data)
@@ -217,6 +219,7 @@ def test_frozen_time_needs_the_api() -> None:
     assert "--frozen-time needs --control" in done.stderr
 
 
+@pytest.mark.full
 def test_a_variable_ends_the_server_with_its_parent(tmp_path: Path) -> None:
     ready = tmp_path / "ready.json"
     command = shlex.join([sys.executable, "-m", "rusd", "--data-dir=:memory:", *PORTS])
@@ -266,6 +269,7 @@ async def test_a_server_inside_a_program_refuses_the_flag() -> None:
             pytest.fail("the server started")
 
 
+@pytest.mark.full
 def test_a_server_sleeps_and_dies_at_crash_points(tmp_path: Path) -> None:
     with running(tmp_path, "--control=:0", data=":memory:") as server:
         api = Api(server.ready["control_url"], server.ready["control_token"])

@@ -120,6 +120,7 @@ def process_with(folder: Path, **variables: str) -> ServerProcess:
     return ServerProcess(folder=folder, program=program)
 
 
+@pytest.mark.full
 def test_a_process_answers_and_then_dies_at_its_point(tmp_path: Path) -> None:
     port = free_port()
     server = process_with(tmp_path, GOFAIL_HTTP=f"127.0.0.1:{port}")
@@ -136,6 +137,7 @@ def test_a_process_answers_and_then_dies_at_its_point(tmp_path: Path) -> None:
         server.kill()
 
 
+@pytest.mark.full
 def test_points_can_be_set_for_the_start_and_unknown_ones_are_ignored(tmp_path: Path) -> None:
     server = process_with(tmp_path, GOFAIL_FAILPOINTS="beforeCommit=panic;beforePublishing=panic")
     server.launch()

@@ -39,6 +39,7 @@ def verdicts(path):
     }
 
 
+@pytest.mark.full
 def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
     path = tmp_path / "junit.xml"
     write_junit(path, result_of(counting(retrying_increment)))
@@ -73,6 +74,7 @@ def baseline_for(test, path):
     return read_baseline(str(path))
 
 
+@pytest.mark.full
 def test_a_baseline_accepts_one_cause_and_not_another(tmp_path):
     def increment(address):
         while True:

@@ -114,6 +114,7 @@ def test_a_suspicion_that_no_control_run_settles_is_no_pass():
         result_of(services=[serve], faults="break-watch", runs=2, patience=0.4)
 
 
+@pytest.mark.full
 def test_random_names_are_masked_in_schedules_and_tokens():
     def work(address):
         put(address, "nodes/" + "".join(random.choices(string.ascii_lowercase[6:], k=8)), "up")

@@ -78,6 +78,7 @@ def test_late_finds_a_write_that_overtakes_the_next_one():
     assert finding.hints == ["this write had failed for a, and replaces a later one"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fault", ["applied", "late"])
 def test_a_write_that_only_follows_another_one_gets_no_hint(fault):
     def report(address):
@@ -127,6 +128,7 @@ def test_expire_finds_a_lock_without_fencing():
     assert passes(test(is_fenced=True))
 
 
+@pytest.mark.full
 def test_expire_strikes_before_a_renewal():
     def renew(address):
         lease = grant(address)
@@ -151,6 +153,7 @@ def wait_carefully(address):
             next(watch(address, "ready", revision + 1))
 
 
+@pytest.mark.full
 def test_an_order_puts_a_change_between_a_read_and_a_watch():
     def wait(address):
         if not get(address, "ready"):
@@ -163,6 +166,7 @@ def test_an_order_puts_a_change_between_a_read_and_a_watch():
     ]
 
 
+@pytest.mark.full
 def test_break_watch_finds_a_watch_that_begins_anew():
     def wait(address):
         value, revision = read(address, "ready")
@@ -186,6 +190,7 @@ def test_compact_finds_a_watch_that_goes_on_after_the_gap():
     assert finding_of(waiting_for_ready(wait, ["compact"])).faults == ["compact"]
 
 
+@pytest.mark.full
 def test_a_careful_watcher_bears_both_faults_of_watches():
     assert passes(waiting_for_ready(wait_carefully, ["break-watch", "compact"]))
 

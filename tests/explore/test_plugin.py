@@ -87,6 +87,7 @@ def test_with_a_real_etcd_the_search_runs_on_rusd_and_the_finding_on_etcd(projec
     assert "The same happens on a real etcd, behind a proxy that " in run.output, run.output
 
 
+@pytest.mark.full
 def test_a_wrong_token_is_refused_before_any_test(project):
     run = run_pytest(project, "--etcd-replay=nonsense")
     assert run.status == pytest.ExitCode.USAGE_ERROR

@@ -79,8 +79,8 @@ def test_the_rate_limit_allows_no_more_than_its_slots(recipe, options):
     run_test(test, remember=False)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("faults", ["lost", pytest.param(None, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("faults", ["lost", None])
 def test_a_job_is_done_as_long_as_one_worker_survives(recipe, faults):
     work_queue = recipe("work_queue")
 

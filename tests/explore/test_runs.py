@@ -110,6 +110,7 @@ def test_a_failed_assertion_after_a_fault_is_a_finding():
     assert (finding.kind, finding.faults) == ("assertion", ["applied"])
 
 
+@pytest.mark.full
 def test_an_actor_that_computes_or_sleeps_for_longer_than_the_patience_does_not_hang():
     def slow(address):
         write(address)
@@ -211,6 +212,7 @@ def test_a_failure_that_does_not_repeat_is_no_finding_and_no_full_coverage():
     )
 
 
+@pytest.mark.full
 def test_runs_in_which_the_program_does_not_repeat_itself_are_shown():
     keys = ("x" + "/x" * number for number in itertools.count())
     coverage = explore(lambda etcd: etcd.explore(lambda a: put(a, next(keys), 1), faults=["lost"], depth=1))
@@ -230,6 +232,7 @@ def test_keys_with_random_ids_are_the_same_calls_in_each_run():
     assert explore(lambda etcd: etcd.explore(register, register, faults=["lost"])).complete
 
 
+@pytest.mark.full
 def test_a_client_that_times_out_while_its_call_is_held_is_no_finding():
     def test(etcd):
         timed_out = threading.Event()
@@ -352,6 +355,7 @@ thread.join()
 """
 
 
+@pytest.mark.full
 def test_a_thread_that_sleeps_is_ended_under_coverage_or_a_debugger():
     subprocess.run([sys.executable, "-c", TRACED], check=True, timeout=60, cwd=Path(__file__).parents[2])
 
@@ -369,6 +373,7 @@ def test_a_service_that_polls_sees_the_last_change_before_the_check():
     assert explore(test).complete
 
 
+@pytest.mark.full
 @pytest.mark.filterwarnings("error")
 def test_a_socket_that_a_stopped_service_leaves_open_does_not_fail_the_test():
     def serve(address):
@@ -383,6 +388,7 @@ def test_a_socket_that_a_stopped_service_leaves_open_does_not_fail_the_test():
         thread.join(60)
 
 
+@pytest.mark.full
 def test_no_garbage_is_collected_while_the_stacks_of_threads_are_read(monkeypatch):
     """A collection in ``sys._current_frames`` can deadlock Python 3.11."""
     read_stacks, could_collect = sys._current_frames, set()
@@ -414,6 +420,7 @@ def test_a_finding_from_a_sample_is_shrunk():
     assert finding_of(test).faults == ["lost"]
 
 
+@pytest.mark.full
 def test_a_token_replays_a_finding_and_passes_after_the_repair():
     finding = finding_of(counter(retrying_increment))
     again = finding_of(counter(retrying_increment), replay=finding.replay)

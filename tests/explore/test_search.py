@@ -99,6 +99,7 @@ def compare_with_full_search(program, faults, depth):
     return full.runs, reduced.runs
 
 
+@pytest.mark.full
 @settings(max_examples=40, deadline=None)
 @given(programs, st.sampled_from([(), ("applied",)]), st.integers(2, 3))
 def test_skipping_finds_what_the_full_search_finds(program, faults, depth):

@@ -98,6 +98,7 @@ def test_a_service_must_come_back_to_its_watch(after_error, faults, expected):
     assert ("✗" in describe_result(result)) == bool(expected)
 
 
+@pytest.mark.full
 def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     service, faults = follower("sleep"), "lost,expire,break-watch"
     result = result_of(services=[service], faults=faults)
@@ -128,6 +129,7 @@ def test_a_gap_before_the_first_watch_needs_no_other_fault():
     assert [(each.kind, each.faults) for each in result.failures] == [("missed-events", ["bystander"])]
 
 
+@pytest.mark.full
 def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
 
@@ -144,6 +146,7 @@ def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
     assert memory.recall() == plan
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fault", ["outage", "restore"])
 def test_a_careful_service_bears_the_faults_that_last(fault):
     def serve(address):
@@ -156,6 +159,7 @@ def test_a_careful_service_bears_the_faults_that_last(fault):
     assert (verdicts(result), [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("fault", ["outage", "bad-member", "bad-member.partitioned"])
 def test_a_member_without_a_leader_keeps_a_watch_and_answers_what_it_knows(fault):
     runs, ends = [], []
@@ -390,6 +394,7 @@ def test_a_warning_does_not_hide_a_failure_in_the_same_place():
     assert verdicts(result) == [("no-recovery", False)]
 
 
+@pytest.mark.full
 def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
     def serve(address):
         list(watch(address, "k", read(address, "k", serializable=True)[1] + 1))
@@ -397,6 +402,7 @@ def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[serve], values=["k"], faults="stale").rows()] == ["-"]
 
 
+@pytest.mark.full
 def test_waiting_for_a_peer_that_has_given_up_only_warns():
     def consume(address):
         value, revision = read(address, "k")
@@ -408,6 +414,7 @@ def test_waiting_for_a_peer_that_has_given_up_only_warns():
     ]
 
 
+@pytest.mark.full
 def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
     def work(address):
         while True:

@@ -40,6 +40,15 @@ HEADLINES = {
 BUDGETS = [8, pytest.param(300, marks=pytest.mark.long)]
 
 
+def others_are_long(names, *sample):
+    """Parametrize a test with ``names``.  One program in each language runs always; the others calibrate."""
+    cases = [pytest.param(name, marks=() if name in sample else pytest.mark.long) for name in names]
+    return pytest.mark.parametrize("name", cases)
+
+
+COMMANDS = others_are_long(HEADLINES, "stm", "claim")
+
+
 @pytest.fixture
 def python():
     return python_with(RUSD_AND_ETCD3GW)
@@ -63,7 +72,7 @@ def test_the_pages_check_finds_the_race_of_the_tutorial(project, python):
     assert "An increment is lost (run 3 of the search; no fault)" in output, output
 
 
-@pytest.mark.parametrize("name", HEADLINES_IN_PYTHON)
+@others_are_long(HEADLINES_IN_PYTHON, "test_half_transfer.py")
 def test_a_bug_in_python_is_found_and_its_repair_passes(name, project, python):
     shutil.copy(EXAMPLES / "python" / name, project)
     result = run_pytest(project, python=str(python))
@@ -112,7 +121,7 @@ def test_the_commands_of_the_page_find_their_bugs(explore):
         assert line.removesuffix(", …") in second.stdout, second.stdout
 
 
-@pytest.mark.parametrize("name", HEADLINES)
+@COMMANDS
 def test_the_bug_of_a_command_is_found(name, explore):
     done = explore(f"./run {name} --patience 2")
     assert done.returncode == 1, done
@@ -120,7 +129,7 @@ def test_the_bug_of_a_command_is_found(name, explore):
 
 
 @pytest.mark.parametrize("runs", BUDGETS)
-@pytest.mark.parametrize("name", HEADLINES)
+@COMMANDS
 def test_the_repaired_command_passes(name, runs, explore):
     done = explore(f"./run {name} repaired --runs {runs}")
     assert done.returncode == 0, done

@@ -16,7 +16,7 @@ import pytest
 
 from chaos.ports import free_ports
 from tests.interop.conftest import RUN_SECONDS, run
-from tests.support.prepare import ETCD3GW, python_with
+from tests.support.prepare import ETCD3GW, RUSD_AND_ETCD3GW, python_with
 from tests.support.processes import Server
 from tests.support.tools import program
 
@@ -31,6 +31,7 @@ socket.onmessage = (message) => window.lines.push(JSON.parse(message.data).resul
 """
 
 
+@pytest.mark.long
 def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
     port = str(server.host_and_port[1])
     variables = {"TOOZ_TEST_HTTP_URL": server.url, "TOOZ_TEST_ETCD_PORT": port}
@@ -49,7 +50,8 @@ def test_the_suite_of_etcd3gw_passes(server: Server) -> None:
 
 
 def test_etcd3gw_watches_large_values_and_a_long_backlog(server: Server) -> None:
-    command = [python_with(ETCD3GW), Path(__file__).parent / "python/drive_etcd3gw.py", *server.host_and_port]
+    driver = Path(__file__).parent / "python/drive_etcd3gw.py"
+    command = [python_with(RUSD_AND_ETCD3GW), driver, *server.host_and_port]
     assert run([*map(str, command)]) == ["big values"]
 
 

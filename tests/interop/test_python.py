@@ -9,7 +9,7 @@ import pytest
 
 from chaos.certificates import Authority
 from tests.interop.conftest import ROOT, log_in, run
-from tests.support.prepare import AETCD, ETCD3, python_with
+from tests.support.prepare import AETCD, RUSD_AND_ETCD3, python_with
 from tests.support.processes import Server, kind_under_test
 
 pytestmark = pytest.mark.interop
@@ -21,7 +21,7 @@ CHECKS = ["put and get", "replace and delete", "txn", "watch", "lease", "lock", 
 def test_etcd3_works(server: Server) -> None:
     host, port = server.host_and_port
     pure = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-    command = [str(python_with(ETCD3)), str(DRIVERS / "drive_etcd3.py"), host, str(port)]
+    command = [str(python_with(RUSD_AND_ETCD3)), str(DRIVERS / "drive_etcd3.py"), host, str(port)]
     assert run(command, extra=pure) == CHECKS
 
 
@@ -34,7 +34,7 @@ def test_etcd3_works_as_a_user_over_tls(tmp_path: Path) -> None:
         host, port = server.host_and_port
         extra = pure | log_in(server, tmp_path, f"--cacert={authority.cert}")
         command = [
-            str(python_with(ETCD3)),
+            str(python_with(RUSD_AND_ETCD3)),
             str(DRIVERS / "drive_etcd3.py"),
             host,
             str(port),

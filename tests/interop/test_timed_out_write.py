@@ -21,7 +21,7 @@ from rusd.testing import Etcd
 from rusd.testing.real_etcd import RealEtcd
 from tests.interop.test_python import DRIVERS
 from tests.support.client import eventually
-from tests.support.prepare import ETCD3, python_with
+from tests.support.prepare import RUSD_AND_ETCD3, python_with
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
 from tests.testing.clients import Client
@@ -42,7 +42,7 @@ def commands(go_client: str, node_folder: Path) -> Commands:
     """For each language, a command that writes the key in its last argument.  ``URL`` is the server."""
     return {
         "go": [go_client, "URL", "timed-out", "go"],
-        "python": [str(python_with(ETCD3)), str(DRIVERS / "timed_out.py"), "URL", "python"],
+        "python": [str(python_with(RUSD_AND_ETCD3)), str(DRIVERS / "timed_out.py"), "URL", "python"],
         "node": [program("node"), str(node_folder / "timed_out.cjs"), "URL", "node"],
     }
 

@@ -45,6 +45,7 @@ def answers(client: Client, path: str, request: bytes = b"") -> list[bytes] | No
         return None
 
 
+@pytest.mark.full
 def test_a_learner_serves_only_its_status_snapshots_and_serializable_ranges(learner: Server) -> None:
     paths = {name: method.path for name, method in METHODS.items()}
     paths |= {name: f"/grpc.health.v1.{name}" for name in ("Health/Check", "Health/List", "Health/Watch")}

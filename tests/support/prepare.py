@@ -16,6 +16,7 @@ import sys
 import time
 import venv
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from configparser import ConfigParser
 from contextlib import contextmanager
 from functools import partial
@@ -59,10 +60,10 @@ RUSD_AND_CLIENTS = ["aetcd==1.0.0", "etcd3==0.12.0", "grpcio>=1.60", *RUSD, "pyt
 
 
 @contextmanager
-def installing() -> Iterator[None]:
-    """Let one process at a time install into the cache, because pytest can run tests in several processes."""
+def installing(name: str) -> Iterator[None]:
+    """Let one caller at a time install ``name``, because pytest can run tests in several processes."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    with hangs.paused(), (CACHE / "lock").open("w") as lock:
+    with hangs.paused(), (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
@@ -73,7 +74,7 @@ def python_with(requirements: Sequence[str]) -> Path:
     text = f"{sys.version} {' '.join(requirements)}"
     folder = CACHE / f"python-{hashlib.sha256(text.encode()).hexdigest()[:12]}"
     python, done = folder / "bin" / "python", folder / "installed"
-    with installing():
+    with installing(folder.name):
         if not done.exists():
             venv.create(folder, clear=True, symlinks=True)
             # Most modules of these packages are never imported, so compiling them would only take time.
@@ -87,7 +88,7 @@ def python_with(requirements: Sequence[str]) -> Path:
 def go_program(module: Path, package: str = ".") -> str:
     """Build a program of the Go module in the folder ``module``, and return its path."""
     path = CACHE / "-".join(module.relative_to(ROOT).parts)
-    with installing():
+    with installing("go"):
         _run([program("go"), "build", "-o", path, package], module)
     return str(path)
 
@@ -95,7 +96,7 @@ def go_program(module: Path, package: str = ".") -> str:
 def go_test(module: Path, *flags: str) -> list[str]:
     """Build the tests of a Go module.  Return the command that runs them, which needs :data:`LIKE_ETCD`."""
     command = [program("go"), "test", "-count=1", *flags, "./..."]
-    with installing():
+    with installing("go"):
         _run([*command, "-exec=true"], module)
     return command
 
@@ -105,7 +106,7 @@ def node_folder() -> Path:
     """Return a folder with the packages for Node, from which scripts can be run."""
     folder, lock_file = CACHE / "node", "package-lock.json"
     npm = program("npm")
-    with installing():
+    with installing("node"):
         installed = folder / "node_modules" / "etcd3"
         wanted = (NODE_PACKAGES / lock_file).read_text()
         if not installed.exists() or (folder / lock_file).read_text() != wanted:
@@ -133,35 +134,45 @@ def _run(command: Sequence[str | Path], folder: Path) -> None:
         pytest.fail(f"{' '.join(map(str, command))} failed in {folder}:\n{done.stdout}{done.stderr}")
 
 
-STEPS: dict[str, Callable[[], object]] = {
+GO_STEPS: dict[str, Callable[[], object]] = {
     "etcd, etcdctl and etcdutl": etcd_binary,
     "the client in Go": partial(go_program, GO_CLIENT),
     "the explorer's examples in Go": partial(go_program, GO_WORKER),
     "the example of a test in Go": partial(go_test, GO_EXAMPLE),
     "the tests of rusdtest": partial(go_test, GO_PACKAGE, "-vet=all"),
+}
+"""These take turns, because each reuses the libraries that the earlier ones have compiled."""
+
+OTHER_STEPS: dict[str, Callable[[], object]] = {
     "the client for Node": node_folder,
-    "python-etcd3": partial(python_with, ETCD3),
     "aetcd": partial(python_with, AETCD),
-    "etcd3gw": partial(python_with, ETCD3GW),
     "python-etcd3 beside rusd": partial(python_with, RUSD_AND_ETCD3),
     "etcd3gw beside rusd": partial(python_with, RUSD_AND_ETCD3GW),
     "the clients of docs/testing.md beside rusd": partial(python_with, RUSD_AND_CLIENTS),
 }
 
 
+def _take(name: str, step: Callable[[], object]) -> None:
+    start = time.monotonic()
+    try:
+        step()
+    except pytest.skip.Exception as reason:
+        outcome = f"{reason}, so its tests will be skipped"
+    except pytest.fail.Exception as failure:
+        sys.exit(str(failure))
+    else:
+        outcome = f"{time.monotonic() - start:.0f} s"
+    print(f"preparing {name}: {outcome}\n", end="", flush=True)  # one write, so that lines don't mix
+
+
 def main() -> None:
-    """Take all steps, each with a line of progress."""
-    for number, (name, step) in enumerate(STEPS.items(), 1):
-        print(f"[{number}/{len(STEPS)}] preparing {name}: ", end="", flush=True)
-        start = time.monotonic()
-        try:
-            step()
-        except pytest.skip.Exception as reason:
-            print(f"{reason}, so its tests will be skipped")
-        except pytest.fail.Exception as failure:
-            sys.exit(str(failure))
-        else:
-            print(f"{time.monotonic() - start:.0f} s")
+    """Take the steps side by side, each with a line of progress."""
+    with ThreadPoolExecutor(len(OTHER_STEPS)) as pool:
+        others = [pool.submit(_take, name, step) for name, step in OTHER_STEPS.items()]
+        for name, step in GO_STEPS.items():
+            _take(name, step)
+        for other in others:
+            other.result()
 
 
 if __name__ == "__main__":

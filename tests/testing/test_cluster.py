@@ -96,6 +96,7 @@ def test_a_member_with_a_changed_peer_url_counts_for_a_majority() -> None:
         assert cluster.leader == 0
 
 
+@pytest.mark.full
 def test_a_paused_leader_answers_nobody_until_it_continues(cluster: Cluster) -> None:
     leader = cluster.leader
     with Client(cluster[leader].endpoint) as client:

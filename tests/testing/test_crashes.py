@@ -97,6 +97,7 @@ def test_a_member_that_dies_while_it_receives_a_snapshot_catches_up(point: str) 
         assert get(cluster, follower) == b"9"
 
 
+@pytest.mark.full
 def test_the_others_go_on_while_a_member_sleeps() -> None:
     with Cluster(3, **FAST) as cluster:
         sleeper = cluster.leader

@@ -112,6 +112,7 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
     assert not any("secret" in path.read_text() for path in tmp_path.iterdir())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("is_balanced", "word", "said"), [(False, "FAIL", "n1 (127.0.0.1:"), (True, "NOT TESTED", "member a did")]
 )
@@ -127,6 +128,7 @@ async def test_no_fault_follows_while_a_member_is_down(
     assert text.startswith(said)
 
 
+@pytest.mark.full
 async def test_an_address_that_hides_members_gets_one_fault_which_must_show(tmp_path, autojump_clock) -> None:
     async with running_cluster(*"abc") as cluster:
         fault = Restarts(cluster, breaks=False)

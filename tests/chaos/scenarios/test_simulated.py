@@ -37,6 +37,7 @@ def test_a_scenario_holds_with_many_seeds(name, tmp_path):
     assert reached >= 0.9 * SEEDS_EACH
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=() if name == "unsynced-follower" else pytest.mark.long) for name in PLAYABLE],

@@ -32,6 +32,7 @@ def test_flags_for_other_programs_are_refused(flags, words, capsys):
     assert words in capsys.readouterr().err
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "words"),
     [

@@ -79,6 +79,7 @@ def signs(result):
 BUGS = {"endless-writes": timestamp, "surplus": replica, "wrong-delete": collector, "unfinished": careless}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("rule", BUGS)
 async def test_a_bug_is_found_and_its_token_repeats_it(rule, autojump_clock):
     controller = partial(BUGS[rule], is_buggy=True)
@@ -128,6 +129,7 @@ async def test_the_next_fault_does_not_hide_an_ignored_error(autojump_clock):
     assert any("Secret key is left over" in each.headline for each in result.failures)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("period", [None, 0.5, 1.2, 1.7])
 async def test_a_slow_loop_is_told_from_a_timer(period, autojump_clock):
     async def flips(cluster, app):
@@ -196,6 +198,7 @@ async def test_a_failure_that_no_rule_explains_is_a_question(capsys, autojump_cl
     assert result.has_judged_no_fault
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("verbose", [False, True])
 async def test_values_are_shown_on_request_but_never_those_of_a_secret(verbose, autojump_clock):
     async def rotates(cluster, app):

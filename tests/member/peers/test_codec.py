@@ -59,6 +59,7 @@ def messages(draw: Any) -> Message:
     )
 
 
+@pytest.mark.full
 @given(st.lists(messages(), max_size=5))
 def test_messages_come_out_as_they_went_in(sent: list[Message]) -> None:
     assert decode(Encoder().messages(sent), 1, 2) == sent

@@ -250,6 +250,7 @@ async def test_a_receiver_that_takes_nothing_is_given_up(kit: Any, autojump_cloc
         assert "did not confirm" in await refused(a, Chunks(b"x"))
 
 
+@pytest.mark.full
 async def test_only_a_few_are_received_at_a_time(kit: Any, autojump_clock: Any) -> None:
     async def take(*_: object) -> None:
         await trio.sleep(60)

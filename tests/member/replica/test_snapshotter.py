@@ -344,6 +344,7 @@ async def test_a_snapshot_that_cannot_be_noted_in_the_log_ends_the_server() -> N
         assert (await etcd.get(b"k")).kvs[0].version == 45
 
 
+@pytest.mark.full
 async def test_a_crash_at_any_write_of_the_first_start_leaves_no_half_member() -> None:
     """The first files of a member: whatever power cut there is, the next start founds or finds it."""
     for nth in range(1, 40):

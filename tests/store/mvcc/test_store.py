@@ -152,6 +152,7 @@ def test_a_transaction_on_an_old_revision_cannot_be_published(player) -> None:
     assert player.keys() == [b"a"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("budget", [1, SIZES.page, 3 * SIZES.page])
 def test_readers_see_the_previous_revision_during_a_large_delete(player, budget) -> None:
     size = 8 * SIZES.page + 5

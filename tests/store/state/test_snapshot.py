@@ -23,6 +23,7 @@ def chunks(cut: snapshot.Cut, between: Callable[[], object] = lambda: None) -> l
     return found
 
 
+@pytest.mark.full
 @given(data=st.data())
 @settings(max_examples=100, suppress_health_check=list(HealthCheck))
 def test_a_loaded_state_is_the_one_that_was_cut(

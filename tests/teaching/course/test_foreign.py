@@ -70,7 +70,6 @@ def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
     "numbers",
     [
         [22, 31, 37],
-        pytest.param(range(1, len(mistakes.MISTAKES) + 1, 3), marks=pytest.mark.full),
         pytest.param(range(1, len(mistakes.MISTAKES) + 1), marks=pytest.mark.long),
     ],
     ids=str,

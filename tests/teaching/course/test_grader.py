@@ -30,6 +30,13 @@ ALL_SEEDS = pytest.param(None, marks=pytest.mark.long)
 FEW_OR_ALL = pytest.mark.parametrize("seeds", [pytest.param(2, marks=pytest.mark.full), ALL_SEEDS])
 
 
+def sampled(values: list, every: int) -> list:
+    """Return the parameters of a calibration.  One in ``every`` runs always, and the others are ``long``."""
+    return [
+        pytest.param(each, marks=pytest.mark.long if at % every else ()) for at, each in enumerate(values)
+    ]
+
+
 def first_failure(source: str, seeds: int | None, stages: int = len(STAGES)) -> grader.Case | None:
     """Grade with the situations and so many seeds and absences of each stage, or with all runs."""
     program = Program("raft.py", source)
@@ -59,7 +66,9 @@ def test_each_mistake_fails_in_its_stage() -> None:
 
 
 @FEW_OR_ALL
-@pytest.mark.parametrize("numbers", [NUMBERS[first::4] for first in range(4)], ids=lambda numbers: numbers[0])
+@pytest.mark.parametrize(
+    "numbers", sampled([NUMBERS[first::4] for first in range(4)], 4), ids=lambda numbers: numbers[0]
+)
 def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
     numbers: list[int], seeds: int | None
 ) -> None:
@@ -77,7 +86,7 @@ def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
 
 
 @FEW_OR_ALL
-@pytest.mark.parametrize("features", FEATURES)
+@pytest.mark.parametrize("features", sampled(FEATURES, 9))
 def test_a_raft_that_is_organised_in_another_way_passes(features: str, seeds: int | None) -> None:
     stages = 4 if "plain" in features else len(STAGES)
     assert first_failure(variants.source(features.split()), seeds, stages) is None
@@ -85,7 +94,7 @@ def test_a_raft_that_is_organised_in_another_way_passes(features: str, seeds: in
 
 @pytest.mark.full
 @pytest.mark.parametrize("seeds", [2, ALL_SEEDS])
-@pytest.mark.parametrize("file", INDEPENDENT, ids=lambda file: file.name)
+@pytest.mark.parametrize("file", sampled(INDEPENDENT, 3), ids=lambda file: file.name)
 def test_a_raft_that_a_model_wrote_from_the_text_alone_passes(file: Path, seeds: int | None) -> None:
     assert first_failure(file.read_text(encoding="utf-8"), seeds) is None
 
@@ -137,6 +146,7 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
     assert grader.grade(program, STAGES[3], ["figure-8"]) is not None
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("old", "new", "said"),
     [
@@ -319,6 +329,7 @@ def test_a_copy_gets_only_a_request_that_a_real_candidate_could_send() -> None:
     assert grader.search(program, STAGES[2], STAGES[2].situations) is None
 
 
+@pytest.mark.full
 def test_the_first_two_stages_need_no_disk() -> None:
     assert first_failure(mistakes.source() + "\n    def persist(self): pass\n", 20, stages=2) is None
 

@@ -27,6 +27,7 @@ def raft(name: str) -> Program:
     return Program("raft.py", text)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "stage", [BRIEF, pytest.param(EXTRA_STAGE, marks=pytest.mark.long)], ids=["brief", "all"]
 )
@@ -41,6 +42,7 @@ def test_the_solution_passes_the_situations_of_the_other_stages() -> None:
         assert grader.search(raft("solution"), stage, stage.situations) is None
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("mistake", "seed", "said"),
     [

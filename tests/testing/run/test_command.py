@@ -413,7 +413,9 @@ for name in {names}:
 print([signals.wait(), signals.wait()])
 signals.close()
 """
-    shown = subprocess.check_output([sys.executable, "-c", code], process_group=0, timeout=DEADLINE, text=True)
+    shown = subprocess.check_output(
+        [sys.executable, "-c", code], process_group=0, timeout=DEADLINE, text=True
+    )
     assert shown == f"{[(signal.Signals[name].value, is_for_group) for name in names]}\n"
 
 

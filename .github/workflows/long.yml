@@ -1,0 +1,65 @@
+# The tests with the mark `long`, and the comparisons with etcd on the optimised compiled build.
+name: long
+
+on:
+  schedule:
+    - cron: "17 2 * * 0"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  RUSD_REQUIRE_INTEROP: "1" # a missing program is a failure, not a skip
+
+jobs:
+  long:
+    strategy:
+      fail-fast: false
+      matrix:
+        tests: # in parts, because a job may take only six hours
+          - tests/chaos
+          - tests/teaching
+          - tests/explore tests/interop
+          - tests --ignore tests/chaos --ignore tests/teaching --ignore tests/explore --ignore tests/interop
+    runs-on: ubuntu-latest # has Node, Java, Maven, Cargo, Chromium and conda
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0 # some tests compare with the commits of older releases
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - name: Let tests have networks of their own
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Install kube-apiserver
+        run: |
+          "$CONDA/bin/conda" create -y -p "$RUNNER_TEMP/kubernetes" --override-channels -c conda-forge kubernetes-server=1.34
+          echo "KUBEBUILDER_ASSETS=$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_ENV"
+      - run: python scripts/environment.py dev browser benchmarks
+      - run: scripts/test -m long -n auto --dist loadfile --durations 20 ${{ matrix.tests }}
+
+  compiled:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache-dependency-path: "**/go.sum"
+      - run: scripts/build
+      - run: |
+          compiled=$(.venv/bin/python scripts/compiled.py)
+          scripts/test -o "pythonpath=${compiled:?} ." -n auto tests/differential tests/crash
