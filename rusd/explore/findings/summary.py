@@ -113,7 +113,8 @@ def last_line(result: Result, *, has_reasons: bool = True) -> str:
     if not has_reasons:  # the lines above the table name them
         coverage.silent = tuple(name for name in coverage.silent if name not in _senders(result))
     if result.findings or result.accepted:
-        return f"{score(result)}: {coverage}"
+        is_open = result.is_cut_short and not result.failures
+        return f"{score(result)}{' so far' * is_open}: {coverage}"
     if suspicions := result.open_suspicions:
         return f"No verdict, with {count(len(suspicions), 'open suspicion')}: {coverage}"
     if result.has_judged_no_fault:
@@ -133,6 +134,8 @@ def _table(result: Result, told: Collection[Finding]) -> Iterator[str]:
         width = max((len(row.title) for row in rows), default=0)
         yield "\n".join(routine_lines(result))
         yield "\n".join(row_line(row, width) for row in rows)
+        if not result.failures:
+            yield "The rules see only the calls to etcd. A wrong cache or a wrong sum needs a --check."
         if result.findings:
             stories = "The stories follow" if result.findings[1:] else "The story follows"
             if told:
