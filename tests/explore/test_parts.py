@@ -102,6 +102,13 @@ def test_a_run_does_not_end_while_work_waits_that_a_poll_has_found():
     assert waiting.decide(asleep_for(0), [poll], 0, is_missing=False) is State.READY
 
 
+@pytest.mark.parametrize("has_short_timeouts", [False, True])
+def test_a_sleeping_service_does_not_keep_an_impatient_one_waiting(has_short_timeouts):
+    services = [actor(is_service=True), actor(is_service=True, offers=["put"])]
+    waiting = Waiting(services, LIMITS, LearnedTimings(has_short_timeouts=has_short_timeouts), {})
+    assert waiting.has_settled(asleep_for(0.5), lambda: False) == has_short_timeouts
+
+
 def test_a_wait_that_was_in_vain_is_not_repeated():
     habits = LearnedTimings()
     assert Waiting([actor()], LIMITS, habits, {}).has_settled(asleep_for(1), lambda: False)

@@ -49,6 +49,18 @@ def test_a_call_is_an_activity_if_it_keeps_coming(period, until, expected):
     assert str(control(66, poller(period, until))["a"]).endswith(expected)
 
 
+@pytest.mark.parametrize(("competes", "other_writes"), [(True, True), (True, False), (False, True)])
+def test_a_service_need_not_win_a_write_for_which_it_competes(competes, other_writes):
+    routines = control(12, lambda play, second: play.put("ab"[second % 2], "k"), services="ab")
+    play = Play("ab")
+    play.strike("a", "lost")
+    if competes:
+        play.get("a", "k")
+    if other_writes:
+        play.put("b", "k")
+    assert bool(suspected(play, routines)) != (competes and other_writes)
+
+
 def test_writes_that_count_in_their_keys_are_one_activity():
     (activity,) = control(12, lambda play, second: play.put("a", f"log/{second}"))["a"].activities
     assert (activity.verb, activity.pause) == ("write", 1)

@@ -257,12 +257,18 @@ class _Service:
             and ((is_hit := any(label_of(*call) in failed for call in each.calls)) or each.is_frequent)
             and not (each.verb == "read" and (name_of("write", each.keys) in seen or covers(read, each.keys)))
         }
-        if missing and not self._has_other_work():
+        if missing and not self._has_other_work() and not self._is_outrun(missing, read, since):
             verb = max(each.verb for each in missing)
             lost = [each for each in missing if each.verb == verb]
             what, is_proven = listed(each.keys for each in lost), any(missing[each] for each in lost)
             brief = f"never {verb}s {what} again" if is_proven else f"never comes to {verb} {what}"
             yield Suspicion(self._failure(brief, f"{verb}s {what}", lost, is_proven), self._due(lost))
+
+    def _is_outrun(self, missing: Iterable[Activity], read: Sequence[KeyRange], since: float) -> bool:
+        """Return whether the service still competes for a write, which another service makes first."""
+        others = self._routines.keys() - {self._name}
+        done = _names(call for call in self._history.of(Call) if call.actor in others and call.at > since)
+        return any(each.verb == "write" and each.name in done and covers(read, each.keys) for each in missing)
 
     def _has_other_work(self) -> bool:
         """Return whether the fault has rightly changed who does what, or has taken an actor's work away."""

@@ -461,7 +461,9 @@ class Director:
                 doing.writes |= {actor_span(party.name), *map(span, entry.call.access.writes)}
         for offer in party.take_withdrawn():
             is_timeout = party.reaction.is_blocked or trio.current_time() - offer.since > TIMER_SECONDS
-            self.seen.is_disturbed |= is_timeout and offer.held.call != RENEWAL
+            if is_timeout and offer.held.call != RENEWAL:
+                self.seen.is_disturbed = True
+                self._script.timings.has_short_timeouts |= party.is_service
             party.wake()
 
     def _note_timer(self, party: ActorCalls) -> None:

@@ -108,7 +108,7 @@ class Subject(Protocol):
 
 @attrs.define
 class LearnedTimings:
-    """What the runs so far have shown about the program.  It only saves time."""
+    """What the runs so far have shown about the timing of the program."""
 
     waits_elsewhere: set[tuple[str, str]] = attrs.Factory(set)
     """Actors, with the move after which it was in vain to wait for them."""
@@ -120,6 +120,8 @@ class LearnedTimings:
     """The services that have made a call."""
     senders: dict[str, bool] = attrs.Factory(dict)
     """The services that only send requests to another one, each with whether it keeps running."""
+    has_short_timeouts: bool = False
+    """Whether a call of a service has timed out while it was held."""
 
 
 @attrs.frozen
@@ -335,6 +337,8 @@ class Waiting:
             return 0.0
         if is_known or (party.awaited and not party.reaction.expects_retry):
             return self._timers.get(party.name, 0.0)
+        if self._timings.has_short_timeouts and not self.actors and any(each.offers for each in self._live):
+            return TIMER_SECONDS  # or a service that works once a second would keep its turn
         will_come = not party.reaction.last_move or (not party.is_service and party.is_in_sleep())
         return BUSY_SECONDS if will_come and not party.awaited else LINGER_SECONDS
 
