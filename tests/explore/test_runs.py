@@ -367,7 +367,7 @@ def test_a_service_that_polls_sees_the_last_change_before_the_check():
             put(address, "copy", get(address, "k"))
 
     def test(etcd):
-        etcd.explore(write, services=[serve], depth=0)
+        etcd.explore(write, services=[serve], depth=0, patience=0.5)
         assert etcd.get("copy") == b"1"
 
     assert explore(test).complete
@@ -383,7 +383,7 @@ def test_a_socket_that_a_stopped_service_leaves_open_does_not_fail_the_test():
                 put(address, "heartbeat", 1)
 
     threads = set(threading.enumerate())
-    assert explore(lambda etcd: etcd.explore(write, services=[serve], depth=0)).complete
+    assert explore(lambda etcd: etcd.explore(write, services=[serve], depth=0, patience=0.5)).complete
     for thread in set(threading.enumerate()) - threads:
         thread.join(60)
 
@@ -398,7 +398,7 @@ def test_no_garbage_is_collected_while_the_stacks_of_threads_are_read(monkeypatc
         while True:
             put(address, "heartbeat", 1)
 
-    explore(lambda etcd: etcd.explore(write, services=[serve], depth=0))
+    explore(lambda etcd: etcd.explore(write, services=[serve], depth=0, patience=0.5))
     assert could_collect == {False}
     assert gc.isenabled()
 

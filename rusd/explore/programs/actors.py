@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import warnings
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import IO, Any, NoReturn, Protocol
@@ -30,6 +31,7 @@ from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.endings import programming_error
 from rusd.explore.rules.suites import failed_tests
 from rusd.testing.commands import Family
+from rusd.testing.event_loop import SIGNAL_SECONDS
 
 _ASSERTION = re.compile(r"AssertionError|assertion\b.*\bfailed", re.IGNORECASE)
 
@@ -121,8 +123,10 @@ class Actor:
 
     def wait(self, seconds: float) -> Ending | None:
         """Wait until the program has ended, and return how.  Return None if it takes longer."""
-        if self._thread is not None and self._thread.is_alive():  # a signal may come before its start
-            self._thread.join(seconds)
+        deadline = time.monotonic() + seconds
+        # A signal may come before the thread's start, or go to that thread.
+        while self._thread and self._thread.is_alive() and (left := deadline - time.monotonic()) > 0:
+            self._thread.join(min(left, SIGNAL_SECONDS))
         return self.ending
 
     def look(self) -> Hashable | None:
