@@ -17,7 +17,7 @@ SUITE = Path(__file__).parents[1] / "examples" / "kubernetes" / "plain"
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """envtest starts the server itself, with its usual flags.  Compiling the tests is not measured."""
+    """envtest starts the server itself, with syncs turned off.  Compiling the tests is not measured."""
     if not Path(os.environ.get("KUBEBUILDER_ASSETS", ""), "kube-apiserver").is_file():
         raise BenchmarkError("set KUBEBUILDER_ASSETS to the folder of kube-apiserver, or use --skip envtest")
     tests, etcd = bench.folder.resolve() / "envtest-suite", bench.folder.resolve() / "envtest-etcd"
