@@ -61,6 +61,29 @@ def test_a_service_need_not_win_a_write_for_which_it_competes(competes, other_wr
     assert bool(suspected(play, routines)) != (competes and other_writes)
 
 
+def test_a_lost_competition_excuses_no_write_of_a_key_of_its_own():
+    def work(play, name):
+        play.put(name, "k")
+        play.put(name, f"nodes/{'ab'.index(name)}")
+
+    routines = control(12, lambda play, second: work(play, "ab"[second % 2]), services="ab")
+    play = Play("ab")
+    play.strike("a", "lost")
+    play.get("a", "k")
+    play.get("a", "nodes/*")
+    work(play, "b")
+    assert [claim.keys for each in suspected(play, routines) for claim in each.claims] == [keys("nodes/0")]
+
+
+def test_the_time_to_recover_begins_at_the_first_timeout_of_a_member():
+    play = Play("a", pace=0)
+    play.strike("a", "bad-member")
+    for second in (6, 9):
+        play.now = second
+        play.get("a", "k", error=errors.TIMEOUT(), met="bad-member")
+    assert disturbed_at(play.history) == 6
+
+
 def test_writes_that_count_in_their_keys_are_one_activity():
     (activity,) = control(12, lambda play, second: play.put("a", f"log/{second}"))["a"].activities
     assert (activity.verb, activity.pause) == ("write", 1)

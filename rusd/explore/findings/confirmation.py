@@ -37,6 +37,8 @@ LOOPING_RULES = ("no-recovery", "endless-retry")
 _SLOW_RULES = (*LOOPING_RULES, "missed-events", "two-leaders", "no-timeout")
 """A run that confirms one of these takes long."""
 _HANGS = ("hang", "waits-for-peer")
+_MOST_IN_OVERTIME = 2
+"""When the time is up, shrinking tries no more departures than this, because a tour would take minutes."""
 _MOST_TURNS = 24
 _MOST_DATA = 1000
 
@@ -256,6 +258,8 @@ class Confirmation:
 
         def still_fails(plan: Plan) -> bool:
             nonlocal smallest
+            if len(plan.departures) > _MOST_IN_OVERTIME and time.monotonic() >= self._mode.deadline:
+                return False
             self._note("shrinking")
             found = None if plan in self._passed else self.hurried(plan, failure, play)
             smallest = found or smallest

@@ -135,7 +135,7 @@ def _table(result: Result, told: Collection[Finding]) -> Iterator[str]:
         yield "\n".join(routine_lines(result))
         yield "\n".join(row_line(row, width) for row in rows)
         if not result.failures:
-            yield "The rules see only the calls to etcd. A wrong cache or a wrong sum needs a --check."
+            yield "The rules see only the calls to etcd. To find a wrong cache or sum, add a check."
         if result.findings:
             stories = "The stories follow" if result.findings[1:] else "The story follows"
             if told:

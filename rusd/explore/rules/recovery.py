@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 
 from rusd.control.calls import KeyRange
-from rusd.control.methods import RENEWAL
+from rusd.control.methods import RENEWAL, WATCH
 from rusd.explore.history import Call, End, FaultBegan, History, Holding, Incident, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure, Suspicion
 from rusd.explore.rules.retries import is_hopeless
@@ -257,18 +257,22 @@ class _Service:
             and ((is_hit := any(label_of(*call) in failed for call in each.calls)) or each.is_frequent)
             and not (each.verb == "read" and (name_of("write", each.keys) in seen or covers(read, each.keys)))
         }
-        if missing and not self._has_other_work() and not self._is_outrun(missing, read, since):
+        for each in self._lost_to_others(list(missing), read, since):
+            del missing[each]
+        if missing and not self._has_other_work():
             verb = max(each.verb for each in missing)
             lost = [each for each in missing if each.verb == verb]
             what, is_proven = listed(each.keys for each in lost), any(missing[each] for each in lost)
             brief = f"never {verb}s {what} again" if is_proven else f"never comes to {verb} {what}"
             yield Suspicion(self._failure(brief, f"{verb}s {what}", lost, is_proven), self._due(lost))
 
-    def _is_outrun(self, missing: Iterable[Activity], read: Sequence[KeyRange], since: float) -> bool:
-        """Return whether the service still competes for a write, which another service makes first."""
+    def _lost_to_others(self, missing: list[Activity], read: list[KeyRange], since: float) -> list[Activity]:
+        """Return the writes that another service makes first, if this one still asks for such a key."""
         others = self._routines.keys() - {self._name}
-        done = _names(call for call in self._history.of(Call) if call.actor in others and call.at > since)
-        return any(each.verb == "write" and each.name in done and covers(read, each.keys) for each in missing)
+        calls = [call for call in self._history.of(Call) if call.actor in others and call.at > since]
+        written = {keys for call in calls for verb, keys in done_by(call) if verb == "write"}
+        lost = [each for each in missing if each.verb == "write" and each.keys in written]
+        return lost if any(each.keys in read for each in lost) else []
 
     def _has_other_work(self) -> bool:
         """Return whether the fault has rightly changed who does what, or has taken an actor's work away."""
@@ -324,11 +328,14 @@ def disturbed_at(history: History) -> float:
     """Return when the last fault was over.
 
     Leases that run out afterwards count once, because a service that keeps exiting leaves new ones each time.
+    So does the timeout of a request at a member without a leader, because it comes seconds after the fault.
     """
-    at, has_expired = 0.0, False
+    at, has_expired, may_time_out = 0.0, False, False
     for record in history.records[history.episode :]:
         if isinstance(record, FaultBegan):
-            at, has_expired = record.at, False
+            at, has_expired, may_time_out = record.at, False, record.fault == "bad-member"
+        elif isinstance(record, Call) and may_time_out and record.met and record.call not in (RENEWAL, WATCH):
+            at, may_time_out = record.at, False
         elif isinstance(record, Incident) and record.leases and not (record.fault or record.changes):
             continue  # a lease without keys has run out
         elif isinstance(record, Incident) and not (has_expired and record.leases):

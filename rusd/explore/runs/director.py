@@ -205,6 +205,7 @@ class Director:
             waiting.forgive_steps()
         if any(party.reaction.awaits_timeout for party in self._parties.values()):
             is_suspended = True
+            waiting.forgive_steps()
             self._quiet.note_progress()
         if not self._steps.history.strikes and (rejected := self._arrivals.find_rejected()):
             self.seen.overrun = f"{rejected.name} has never connected"

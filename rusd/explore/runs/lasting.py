@@ -46,7 +46,7 @@ class LastingFaults:
         """Return whether a request to the member without a leader has yet to time out.
 
         The first timeout takes about as long as on etcd, because a client may leave the member after a
-        shorter timeout of its own.  The later ones come at once, to save time.
+        shorter timeout of its own.  Other requests wait with it, and later ones fail at once, to save time.
         """
         if self.bad_member is None or not self.bad_member.refusal(held.entry) or held.entry.gave_up:
             return False
