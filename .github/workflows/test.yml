@@ -1,4 +1,4 @@
-# Style, types and the quick tests, with the oldest and the newest Python.
+# Style, types and the quick tests, with the oldest and the newest Python.  One job runs all of .ci/run.
 name: test
 
 on:
@@ -27,3 +27,15 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: scripts/test
+
+  all:
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - name: Let tests have networks of their own
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - run: .ci/run
