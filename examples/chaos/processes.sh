@@ -1,10 +1,10 @@
 #!/bin/sh
 # Three plain processes on this machine, with the faults for `rusd chaos --endpoints`:
 #
-#   processes.sh start 1 2 3
-#   rusd chaos --endpoints "$(processes.sh endpoints)" \
-#       --break 'processes.sh kill $MEMBER' --heal 'processes.sh start $MEMBER'
-#   processes.sh kill 1 2 3
+#   ./processes.sh start 1 2 3
+#   rusd chaos --endpoints "$(./processes.sh endpoints)" \
+#       --break './processes.sh kill $MEMBER' --heal './processes.sh start $MEMBER'
+#   ./processes.sh kill 1 2 3
 #
 # `pause` and `resume` are another pair.  These variables can be set:
 : "${SERVER:=rusd}"                               # or etcd, also with more flags
