@@ -139,6 +139,8 @@ class Core:
     ) -> None:
         """Propose ``request``, and call ``callback`` with the result after the entry has been applied.
 
+        When the callback of a put, a delete or a transaction is called, later entries may be applied too.
+
         The leader appends the request to its log.  A follower forwards the proposal to the leader.  If there
         is no leader, the proposal waits for the next leader.  ``now`` is in seconds of the monotonic clock.
 

@@ -161,6 +161,8 @@ class ServerConnection:
         self._call_filter = call_filter or CallFilter()
         self._slow_calls = slow_calls
         self._web_bytes = web_bytes
+        self.requests: list[tuple[ServerCall, bytes]] = []
+        """The unary calls whose requests wait for :meth:`serve`."""
         self._unarmed: list[ServerCall] = []  # calls of this turn whose deadline is not in the heap yet
         self.streams_go_first = False
         """Set when a request is left to a stream's task.  The next unary call then yields to that task.
@@ -181,10 +183,27 @@ class ServerConnection:
 
         Handlers are called from within.  Their answers leave when the owner sends, at the end of the turn.
         """
+        more = self.parse(data, max_frames)
+        self.serve()
+        return more
+
+    def parse(self, data: bytes, max_frames: int) -> bool:
+        """Do the first half of :meth:`receive`, and return the same.  :meth:`serve` must follow.
+
+        Unary requests are only collected, because the same step for many calls in a row is faster; see
+        :mod:`rusd.rpc.net.poller`.  Any other event of a call has them dispatched first, to keep the order.
+        """
         self._in_turn = True
         if self._yielding is not None and not self._resume(*self._yielding):
             max_frames = 0
         more = self.http2.receive(data, max_frames)
+        self._in_turn = False
+        return more or self._yielding is not None
+
+    def serve(self) -> None:
+        """Do the second half of :meth:`receive`: call the handlers of :attr:`requests`."""
+        self._in_turn = True
+        self._dispatch_requests()
         self._in_turn = False
         if len(self.sender.streams) > self.held.most_streams:
             self.held.check_growth()
@@ -194,7 +213,12 @@ class ServerConnection:
                 if call.open and call.deadline is not None:
                     call.entry = self.deadlines.add(call.deadline, call.expire)
             self._unarmed.clear()
-        return more or self._yielding is not None
+
+    def _dispatch_requests(self) -> None:
+        requests, self.requests = self.requests, []
+        for call, payload in requests:
+            if call.open:
+                self.dispatch(call, payload)
 
     def _resume(self, call: ServerCall, payload: bytes) -> bool:
         """Dispatch a call that has yielded to streams for long enough.  Return whether it has."""
@@ -278,7 +302,9 @@ class ServerConnection:
         if isinstance(call, StreamCall):
             call.served = True
             call.ended = end_stream
-            call.start()
+            self._dispatch_requests()
+            if call.open:  # an answer can end the connection
+                call.start()
         elif end_stream:
             call.receive(b"", True)
         if self.http2.request_header_bytes > _USUAL_HEADER_BYTES:
@@ -333,9 +359,15 @@ class ServerConnection:
                 call.ended = end_stream
                 if not end_stream or size > self._acknowledged_by_answer:
                     self.http2.acknowledge(stream_id, len(data))
-                self.dispatch(call, data[PREFIX_SIZE:])
+                call.served = True
+                self.requests.append((call, data[PREFIX_SIZE:]))
+                if self.streams_go_first or not end_stream or not self._in_turn:
+                    self._dispatch_requests()
                 return
-        call.receive(data, end_stream)
+        if self.requests:
+            self._dispatch_requests()
+        if call.open:
+            call.receive(data, end_stream)
 
     def start_web(self, call: WebCall) -> None:
         """Have the host answer a request that is not gRPC, whose body is complete."""
@@ -538,6 +570,7 @@ class ServerConnection:
     # -- other events of HTTP/2 ----------------------------------------------------------
 
     def on_reset(self, stream_id: int, error_code: int) -> None:
+        self._dispatch_requests()
         self._lingering.discard(stream_id)
         call = self._calls.get(stream_id)
         if call is not None:
@@ -570,7 +603,7 @@ class ServerConnection:
     def lost(self) -> None:
         """Drop all calls, because the connection is gone or soon will be."""
         calls = list(self._calls.values())
-        self._yielding = None
+        self.requests, self._yielding = [], None
         self._lingering.clear()
         self._draining.stop()
         for call in calls:

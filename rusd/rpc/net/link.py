@@ -23,6 +23,7 @@ from rusd.base.logs import Logger
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Channel, Clock
 from rusd.rpc.grpc.deadlines import Deadline, Deadlines
+from rusd.rpc.grpc.server import ServerConnection
 from rusd.rpc.http2 import Connection
 from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.poller import Poller
@@ -62,6 +63,7 @@ class Link:
         self._channel = channel
         self._poller = poller
         self._engine = engine
+        self._server = engine if isinstance(engine, ServerConnection) else None
         self._http2 = engine.http2
         self._sender = engine.http2.sender
         self._nursery = nursery
@@ -150,16 +152,22 @@ class Link:
     def _turn(self, data: bytes, poller: Poller | None = None) -> bool:
         """Parse, call handlers, send; return whether complete frames are left.
 
-        If ``poller`` has called the turn, it also has the answers sent.
+        If ``poller`` has called the turn, it also has the answers sent, and may have the handlers called.
         """
         if self._closed:
             return False
         self.turns += 1
+        server = self._server
         try:
-            more = self._engine.receive(data, self._limits.turn_frames)
+            if server is None:
+                more = self._engine.receive(data, self._limits.turn_frames)
+            else:
+                more = server.parse(data, self._limits.turn_frames)
+                if poller is not None and server.requests and not more and poller.serve_soon(self):
+                    return False
+                server.serve()
         except Exception as error:
-            self._log.error("connection failed", remote_addr=self._channel.peer, error=error)
-            self.close()
+            self._fail(error)
             return False
         sender = self._sender
         if sender.out or sender.queued_bytes or self.close_when is not None:  # often the answer comes later
@@ -168,6 +176,20 @@ class Link:
             else:
                 self.flush()
         return more
+
+    def serve(self) -> bool:
+        """Call the handlers that a turn has left to the poller; return whether to flush afterwards."""
+        if self._server is None or self._closed:
+            return False
+        try:
+            self._server.serve()
+        except Exception as error:
+            self._fail(error)
+        return bool(self._sender.out) or self._sender.queued_bytes > 0 or self.close_when is not None
+
+    def _fail(self, error: Exception) -> None:
+        self._log.error("connection failed", remote_addr=self._channel.peer, error=error)
+        self.close()
 
     async def _say_goodbye(self) -> None:
         """Read and drop for a moment, because a close with unread bytes can destroy our GOAWAY on its way."""
@@ -214,8 +236,7 @@ class Link:
         except OSError:
             self.close()
         except Exception as error:
-            self._log.error("connection failed", remote_addr=self._channel.peer, error=error)
-            self.close()
+            self._fail(error)
         finally:
             self._flushing = False
 

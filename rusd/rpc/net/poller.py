@@ -13,6 +13,10 @@ of which may be the client.  Where nothing comes in that time, it tries less and
 A member of a cluster waits for its peers several times in each write.  While writes follow each other and no
 other task has work, the task sleeps in its own epoll, because a pass of Trio costs as much as a message.
 
+All connections that are ready parse their requests before the first handler is called.  The code of a whole
+call is too large for the processor's caches, and half of it fits better.  In pure Python, this gives 64
+clients about 6 % more writes, and 4 clients with 64 calls each a tenth (benchmarks "put" and "txn").
+
 The answers of several turns are sent together, after the last of these turns.  To send wakes the client, and
 leaves little of the server's code and data in the processor's caches.  Sends that follow each other share
 these costs.
@@ -42,6 +46,13 @@ from rusd.rpc.net.flusher import Flushable
 
 Turn = Callable[[], bool]
 """Reads and answers without waiting.  Returns False if the connection's own task must go on."""
+
+
+class Servable(Flushable, Protocol):
+    """A connection that has parsed requests."""
+
+    def serve(self) -> bool:
+        """Call their handlers, and return whether to flush afterwards.  This must not raise."""
 
 
 class BatchObserver(Protocol):
@@ -145,6 +156,7 @@ class Poller:
         self._now = now
         self._ready: deque[tuple[int, int]] = deque()  # what epoll reported: descriptors, in order of turn
         self._attended: dict[int, _Attended] = {}
+        self._parsed: deque[Servable] = deque()  # connections whose turns have left requests to serve
         self._written: list[Flushable] = []  # connections whose turns have left something to send
         self._failures = 0  # fruitless tries in a row
         self._batches_to_skip = 0  # before the next try
@@ -165,7 +177,10 @@ class Poller:
             await trio.sleep_forever()
         try:
             while True:
-                await trio.lowlevel.wait_readable(epoll.fileno())
+                if self._parsed:  # the time was up, and their sockets are empty
+                    await trio.lowlevel.checkpoint()
+                else:
+                    await trio.lowlevel.wait_readable(epoll.fileno())
                 polled, since = 0, self._begin_pass()
                 while self._call_turns(epoll) and ((waits := self._may_wait()) or self._may_poll()):
                     polled += 1
@@ -241,6 +256,9 @@ class Poller:
         turns = 0
         self._observer.begin_turns()
         end = now() + _LONGEST_SECONDS
+        if self._parsed:
+            turns = len(self._parsed)
+            self._serve(end)
         while turns < most and (not turns or now() < end):
             if self._written and (not ready or len(self._written) >= _SENT_TOGETHER):
                 self._flush()
@@ -258,10 +276,34 @@ class Poller:
             entry = attended.get(descriptor)
             if entry is not None and not entry.turn() and attended.get(descriptor) is entry:
                 self._dismiss(descriptor)
+            if self._parsed and (not ready or turns == most):
+                self._serve(end)
         self._flush()
         few = turns <= _FEW_TURNS and now() < end
         self._observer.end_turns()
         return few
+
+    def serve_soon(self, connection: Servable) -> bool:
+        """Have ``connection`` served together with others, or return False if it must serve itself now.
+
+        Call this only in a turn that the poller has called.
+        """
+        if self._pace is not None or not (self._ready or self._parsed):
+            return False
+        self._parsed.append(connection)
+        return True
+
+    def _serve(self, end: float) -> None:
+        """Serve the connections that have parsed requests: at least one, and more until the time ``end``."""
+        parsed, now = self._parsed, self._now
+        while parsed:
+            connection = parsed.popleft()
+            if connection.serve():
+                self._written.append(connection)
+                if len(self._written) >= _SENT_TOGETHER:
+                    self._flush()
+            if now() >= end:
+                break
 
     def flush_soon(self, connection: Flushable) -> None:
         """Flush ``connection`` together with others.  Call this only in a turn that the poller has called."""
@@ -309,6 +351,8 @@ class Poller:
 
     def _close(self, epoll: _Epoll) -> None:
         """Let every channel be waited for by its own task from now on."""
+        self._serve(float("inf"))
+        self._flush()
         for descriptor in list(self._attended):
             self._dismiss(descriptor)
         if self._neighbours is not None:

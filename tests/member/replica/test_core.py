@@ -66,9 +66,21 @@ def test_what_the_state_refuses_is_told_and_the_log_goes_on(make: Make) -> None:
 
 def test_a_bug_in_the_state_machine_comes_through(make: Make) -> None:
     replica = make().lead()
+    earlier = replica.put(b"k")
     replica.put(b"bug")
     with pytest.raises(KeyError):
         replica.run()
+    assert earlier.outcome == (b"k", None)
+
+
+def test_a_caller_that_may_read_the_state_is_answered_before_the_next_entry(make, monkeypatch):
+    replica, story = make().lead(), []
+    monkeypatch.setattr(replica.machine, "apply", lambda kind, *_: story.append("apply") or kind.name)
+    put, alarm = (RequestKind.PUT, rpc_pb2.PutRequest(key=b"k")), (RequestKind.ALARM, rpc_pb2.AlarmRequest())
+    for kind, request in (put, alarm, put, put):
+        replica.core.propose(kind, request, lambda result, _: story.append(result), replica.now)
+    replica.run()
+    assert story == ["apply", "apply", "PUT", "ALARM", "apply", "apply", "PUT", "PUT"]
 
 
 def test_entries_of_another_boot_are_applied_and_complete_no_call(make: Make) -> None:

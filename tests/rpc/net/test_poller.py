@@ -342,3 +342,55 @@ async def test_connections_send_together_after_at_most_eight_turns(nursery: trio
             while len(happened) < 20:
                 await trio.lowlevel.checkpoint()
     assert happened == ["turn"] * 8 + ["sent"] * 8 + ["turn"] * 2 + ["sent"] * 2
+
+
+@pytest.mark.parametrize(
+    ("slow_step", "expected"),
+    [
+        ("none", "parse parse serve serve flush flush end"),
+        ("serve", "parse parse serve flush end serve flush end"),
+        ("parse", "parse end serve parse serve flush flush end"),
+    ],
+)
+async def test_connections_are_served_together_until_the_time_is_up(nursery, pairs, slow_step, expected):
+    story, done = [], trio.Event()
+
+    class Connection:
+        def __init__(self, channel):
+            self.channel = channel
+
+        def turn(self):
+            assert self.channel.try_receive(1)
+            story.append("parse")
+            if not poller.serve_soon(self) and self.serve():
+                poller.flush_soon(self)
+            return True
+
+        def serve(self):
+            story.append("serve")
+            return True
+
+        def flush(self):
+            story.append("flush")
+
+    class Member:
+        def begin_turns(self): ...
+
+        def end_turns(self):
+            story.append("end")
+
+        def expects_peers(self):
+            return False
+
+        def end_pass(self):
+            if story.count("flush") == 2:
+                done.set()
+
+    poller = Poller(Member(), now=lambda: float(story.count(slow_step)))
+    for channel, peer in pairs:
+        nursery.start_soon(poller.attend, channel, Connection(channel).turn)
+        peer.send(b"x")
+    await wait_all_tasks_blocked()
+    nursery.start_soon(poller.run)
+    await done.wait()
+    assert story == expected.split()
