@@ -22,10 +22,10 @@ start() {
     # --heal also runs after a --break that has failed, so the member may still be there.
     if [ -f "$DATA/$1.pid" ] && kill -0 "$(pid "$1")" 2>/dev/null; then return; fi
     mkdir -p "$DATA"
-    $SERVER --name "m$1" --data-dir "$DATA/$1" \
+    $SERVER --name "n$1" --data-dir "$DATA/$1" \
         --listen-client-urls "$(client_url "$1")" --advertise-client-urls "$(client_url "$1")" \
         --listen-peer-urls "$(peer_url "$1")" --initial-advertise-peer-urls "$(peer_url "$1")" \
-        --initial-cluster "m1=$(peer_url 1),m2=$(peer_url 2),m3=$(peer_url 3)" >>"$DATA/$1.log" 2>&1 &
+        --initial-cluster "n1=$(peer_url 1),n2=$(peer_url 2),n3=$(peer_url 3)" >>"$DATA/$1.log" 2>&1 &
     echo $! >"$DATA/$1.pid"
 }
 
