@@ -103,8 +103,8 @@ class Progress:
         if budget is not None and (seconds > budget or first.has_services):
             more = self._recovery_seconds + OBSERVATION * options.patience * first.has_services
             text += (
-                f" The search tries faults for {duration(budget)} (--duration). A suspicion is settled after "
-                f"that time, which can take about {duration(more)} more."
+                f" The search tries faults for {duration(budget)} (--duration). A suspicion that is open by "
+                f"then is still settled, which can take about {duration(more)} more."
             )
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
