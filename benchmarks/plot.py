@@ -62,7 +62,6 @@ def draw(path: Path, facts: Mapping[str, str], subjects: Sequence[str], series: 
             _panel(axis, {clients: found[measure] for clients, found in rows.items()}, subjects)
             axis.set_title(f"{operation}: {explanation}", fontsize=7, loc="left")
     axes[0][1].legend(fontsize=7, loc="lower right")
-    figure.supylabel("clients x calls in flight of each", fontsize=8)
     versions = "; ".join(f"{subject}: {facts[subject]}" for subject in subjects)
     lines = (versions, f"{facts['processor']}, {facts['date']}", facts.get("command", ""))
     figure.suptitle("\n".join(filter(None, lines)), fontsize=8)
@@ -87,9 +86,15 @@ def select(series: Sequence[Series]) -> dict[str, dict[str, dict[str, Series]]]:
     return found
 
 
-def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:
-    from matplotlib import patheffects
+def _in_words(row: str) -> str:
+    """Return the label for a row such as "64x1 through the leader"."""
+    shape, _, how = row.partition(" ")
+    clients, _, calls = shape.partition("x")
+    who = "1 client" if clients == "1" else f"{clients} clients"
+    return "\n".join(filter(None, (who, calls != "1" and f"{calls} calls each", how)))
 
+
+def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:
     height = 0.8 / len(subjects)
     for number, (subject, colour) in enumerate(zip(subjects, COLOURS, strict=False)):
         for place, series in enumerate(rows.values()):
@@ -101,13 +106,9 @@ def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> No
             label = subject if place == 0 else None
             axis.barh(middle, median, height=height, color=colour, label=label)
             axis.hlines(middle, min(values), max(values), color="black", linewidth=0.8)
-            number_text = axis.text(
-                0, middle, f" {significant(median)}", fontsize=6, va="center", color="white"
-            )
-            # Also readable where it is longer than its bar.
-            number_text.set_path_effects([patheffects.withStroke(linewidth=1.5, foreground=colour)])
-    labels = [row.replace(" through ", " through\n") for row in rows]
-    axis.set_yticks(range(len(rows)), labels, fontsize=7)
+            axis.text(max(values), middle, f" {significant(median)}", fontsize=6, va="center")
+    axis.set_yticks(range(len(rows)), list(map(_in_words, rows)), fontsize=7)
+    axis.margins(x=0.12)  # room for the numbers
     axis.set_ylim(len(rows) - 0.5, -0.5)
     axis.set_xlim(left=0)
     axis.tick_params(axis="x", labelsize=7)

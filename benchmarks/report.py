@@ -121,4 +121,5 @@ def ratio_text(ratio: Ratio | None) -> str:
         return NOTHING
     if ratio.lowest == ratio.highest:
         return f"**{ratio.median:.2f}**"
-    return f"**{ratio.median:.2f}** ({ratio.lowest:.2f} to {ratio.highest:.2f})"
+    form = ".2f" if ratio.lowest < 10 else ".0f"
+    return f"**{ratio.median:{form}}** ({ratio.lowest:{form}} to {ratio.highest:{form}})"
