@@ -91,7 +91,7 @@ def _in_words(row: str) -> str:
     shape, _, how = row.partition(" ")
     clients, _, calls = shape.partition("x")
     who = "1 client" if clients == "1" else f"{clients} clients"
-    return "\n".join(filter(None, (who, calls != "1" and f"{calls} calls each", how)))
+    return "\n".join(filter(None, (who, "" if calls == "1" else f"{calls} calls each", how)))
 
 
 def _panel(axis: Any, rows: Mapping[str, Series], subjects: Sequence[str]) -> None:

@@ -105,7 +105,9 @@ class Applier:
         self._member = member
         self._boot = boot
         self._turn = Turn(sizes=sizes)
-        self._results: list[tuple[Callback, object, Exception | None]] = []  # empty outside apply()
+        self._results: list[tuple[int, Callback, object, Exception | None]] = []  # empty outside apply()
+        self.answering_index = 0
+        """The index of the entry whose callback :meth:`_answer` is calling, or 0."""
         self.applied_index = node.applied_index
         self.applied_term = node.log.term(node.applied_index) or 0
         self.committed: deque[Entry] = deque()
@@ -176,7 +178,7 @@ class Applier:
 
     def _apply(self, entry: Entry) -> None:
         if entry.type == _CONFIGURATION:
-            self._answer()
+            self._answer()  # so that the callbacks keep the order of the log
             self._apply_configuration(entry)
             return
         if not entry.data:  # every leader begins its term with a blank entry
@@ -206,15 +208,17 @@ class Applier:
             return
         self.applied_index, self.applied_term = entry.index, entry.term
         if pending is not None:
-            self._results.append((pending.callback, result, failure))
+            self._results.append((entry.index, pending.callback, result, failure))
             if pending.kind not in _ANSWERED_TOGETHER:
                 self._answer()
 
     def _answer(self) -> None:
         """Give the results so far to their callers, in the order of the log."""
         results, self._results = self._results, []
-        for callback, result, failure in results:
+        for index, callback, result, failure in results:
+            self.answering_index = index
             callback(result, failure)
+        self.answering_index = 0
 
     def _continue(self, long_entry: LongEntry) -> None:
         """Continue to apply a long entry until the budget of this turn is used up."""

@@ -139,7 +139,8 @@ class Core:
     ) -> None:
         """Propose ``request``, and call ``callback`` with the result after the entry has been applied.
 
-        When the callback of a put, a delete or a transaction is called, later entries may be applied too.
+        The callback of a put, a delete or a transaction must use only its result, because later entries may
+        already have been applied.
 
         The leader appends the request to its log.  A follower forwards the proposal to the leader.  If there
         is no leader, the proposal waits for the next leader.  ``now`` is in seconds of the monotonic clock.
@@ -469,6 +470,11 @@ class Core:
     def applied_index(self) -> int:
         """The index of the last applied entry."""
         return self._applier.applied_index
+
+    @property
+    def answering_index(self) -> int:
+        """In the callback of a proposal that was applied, the index of its entry."""
+        return self._applier.answering_index or self._applier.applied_index
 
     @property
     def applied_term(self) -> int:

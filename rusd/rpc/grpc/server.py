@@ -2,8 +2,8 @@
 
 The way of a unary call through this module: :meth:`ServerConnection.on_headers` checks the headers and makes
 a :class:`~rusd.rpc.grpc.server_call.ServerCall`; :meth:`~ServerConnection.on_data` takes the message;
-:meth:`~ServerConnection.dispatch` decodes it and calls the handler; :meth:`~ServerConnection.answer` or
-:meth:`~ServerConnection.fail` ends the call.
+:meth:`~ServerConnection.serve` passes it to :meth:`~ServerConnection.dispatch`, which decodes it and calls
+the handler; :meth:`~ServerConnection.answer` or :meth:`~ServerConnection.fail` ends the call.
 
 This is sans-IO: bytes go through :attr:`ServerConnection.http2`, and a :class:`Host` has the sockets, the
 tasks and the time.  Requests are checked as grpc-go's server transport does it, in the same order and with
@@ -192,6 +192,7 @@ class ServerConnection:
 
         Unary requests are only collected, because the same step for many calls in a row is faster; see
         :mod:`rusd.rpc.net.poller`.  Any other event of a call has them dispatched first, to keep the order.
+        An error of the connection drops them.
         """
         self._in_turn = True
         if self._yielding is not None and not self._resume(*self._yielding):
@@ -319,7 +320,8 @@ class ServerConnection:
         """
         if self._web_bytes and not is_grpc(content_type):
             web = self._calls[stream_id] = WebCall(self, stream_id, headers, self._web_bytes)
-            if end_stream:
+            self._dispatch_requests()
+            if end_stream and web.open:
                 web.receive(b"", True)
             if self.http2.request_header_bytes > _USUAL_HEADER_BYTES:
                 web.hold(self.http2.request_header_bytes)
@@ -361,7 +363,8 @@ class ServerConnection:
                     self.http2.acknowledge(stream_id, len(data))
                 call.served = True
                 self.requests.append((call, data[PREFIX_SIZE:]))
-                if self.streams_go_first or not end_stream or not self._in_turn:
+                # Without END_STREAM, the next frame could close the stream before the call knows of it.
+                if self.streams_go_first or not end_stream:
                     self._dispatch_requests()
                 return
         if self.requests:
@@ -583,6 +586,9 @@ class ServerConnection:
             call.unblock()
 
     def on_ping(self) -> None:
+        self._dispatch_requests()  # an answer excuses the ping
+        if self.http2.closed:
+            return
         policy, sender = self._ping_policy, self.sender
         if policy and policy.is_one_too_many(self._now(), len(sender.streams), sender.sent):
             self._host.end(ErrorCode.ENHANCE_YOUR_CALM, TOO_MANY_PINGS)
@@ -641,7 +647,7 @@ class ServerConnection:
         return len(self._calls)
 
     def has_served_call(self) -> bool:
-        """Return whether an open call has reached its handler."""
+        """Return whether an open call has reached its handler, or is about to."""
         return any(call.served for call in self._calls.values())
 
     def check(self) -> None:

@@ -152,18 +152,18 @@ class Link:
     def _turn(self, data: bytes, poller: Poller | None = None) -> bool:
         """Parse, call handlers, send; return whether complete frames are left.
 
-        If ``poller`` has called the turn, it also has the answers sent, and may have the handlers called.
+        If ``poller`` has called the turn, it sends the answers, and may call the handlers later.
         """
         if self._closed:
             return False
         self.turns += 1
         server = self._server
         try:
-            if server is None:
+            if server is None or poller is None:
                 more = self._engine.receive(data, self._limits.turn_frames)
             else:
                 more = server.parse(data, self._limits.turn_frames)
-                if poller is not None and server.requests and not more and poller.serve_soon(self):
+                if server.requests and not more and poller.serve_soon(self):
                     return False
                 server.serve()
         except Exception as error:

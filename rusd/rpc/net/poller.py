@@ -13,9 +13,9 @@ of which may be the client.  Where nothing comes in that time, it tries less and
 A member of a cluster waits for its peers several times in each write.  While writes follow each other and no
 other task has work, the task sleeps in its own epoll, because a pass of Trio costs as much as a message.
 
-All connections that are ready parse their requests before the first handler is called.  The code of a whole
-call is too large for the processor's caches, and half of it fits better.  In pure Python, this gives 64
-clients about 6 % more writes, and 4 clients with 64 calls each a tenth (benchmarks "put" and "txn").
+The connections of a batch parse their requests before the first handler is called, because one step for many
+calls makes better use of the processor's caches.  In pure Python, 64 clients get about 6 % more writes, and
+4 clients with 64 calls each get 10 % more (benchmarks "put" and "txn").
 
 The answers of several turns are sent together, after the last of these turns.  To send wakes the client, and
 leaves little of the server's code and data in the processor's caches.  Sends that follow each other share
@@ -45,7 +45,7 @@ from rusd.rpc.http2.floods import no_time
 from rusd.rpc.net.flusher import Flushable
 
 Turn = Callable[[], bool]
-"""Reads and answers without waiting.  Returns False if the connection's own task must go on."""
+"""Reads and handles requests without waiting.  Returns False if the connection's own task must go on."""
 
 
 class Servable(Flushable, Protocol):
@@ -177,7 +177,7 @@ class Poller:
             await trio.sleep_forever()
         try:
             while True:
-                if self._parsed:  # the time was up, and their sockets are empty
+                if self._parsed:  # the epoll won't report these requests again
                     await trio.lowlevel.checkpoint()
                 else:
                     await trio.lowlevel.wait_readable(epoll.fileno())
@@ -351,7 +351,7 @@ class Poller:
 
     def _close(self, epoll: _Epoll) -> None:
         """Let every channel be waited for by its own task from now on."""
-        self._serve(float("inf"))
+        self._serve(float("inf"))  # because those tasks wait only for new bytes
         self._flush()
         for descriptor in list(self._attended):
             self._dismiss(descriptor)

@@ -104,7 +104,7 @@ class Calls:
             event["answer"] = describe_answer(answer)
             self._check_revision(call, answer.header.revision)
             if call.reads is None:
-                event |= _applied_index(call.member)  # the callback of a write is called as it is applied
+                event |= _applied_index(call.member)
         self._emit(event)
 
     def applied(self, call: SeenCall) -> None:
@@ -142,4 +142,4 @@ class Calls:
 def _applied_index(member: Member) -> Event:
     """Return the field of an event that names the entry which ``member`` has just applied."""
     replica = member.replica
-    return {} if replica is None else {"index": replica.applied_index - member.hidden_entries}
+    return {} if replica is None else {"index": replica.core.answering_index - member.hidden_entries}

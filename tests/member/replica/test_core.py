@@ -73,6 +73,17 @@ def test_a_bug_in_the_state_machine_comes_through(make: Make) -> None:
     assert earlier.outcome == (b"k", None)
 
 
+def test_each_callback_of_a_batch_can_tell_its_entry(make):
+    replica, told, appended = make().lead(), [], []
+    core = replica.core
+    for key in (b"a", b"b", b"slow", b"c", b"d"):
+        request = rpc_pb2.PutRequest(key=key)
+        core.propose(RequestKind.PUT, request, lambda *_: told.append(core.answering_index), replica.now)
+        appended.append(replica.node.last_index)
+    replica.run()
+    assert told == appended
+
+
 def test_a_caller_that_may_read_the_state_is_answered_before_the_next_entry(make, monkeypatch):
     replica, story = make().lead(), []
     monkeypatch.setattr(replica.machine, "apply", lambda kind, *_: story.append("apply") or kind.name)

@@ -57,6 +57,20 @@ def test_a_stream_starts_after_the_calls_before_it(pair):
     assert [call.stream_id for call in pair.started] == calls
 
 
+def test_a_web_request_starts_after_the_calls_before_it(make_pair):
+    pair = make_pair(web_bytes=100)
+    calls = [queue(pair, message("x"), method=b"Task"), pair.request(drop=[b"content-type"], method=b"GET")]
+    assert [call.stream_id for call in pair.started] == calls
+
+
+def test_an_answer_excuses_the_ping_behind_its_request(served, pair):
+    for _ in range(5):
+        queue(pair, message("a"))
+        pair.client.ping(bytes(8))
+    pair.exchange()
+    assert len(served) == 5 and not pair.goaways
+
+
 @pytest.mark.parametrize("value", ["small", "large", "refuse"])
 def test_a_request_is_served_before_its_reset(served, pair, value):
     pair.client.sender.reset_stream(queue(pair, message(value)), ErrorCode.CANCEL)
