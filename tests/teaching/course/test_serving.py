@@ -269,10 +269,19 @@ def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path)
         assert done.returncode != 0
         return done.stderr
 
-    watch = subprocess.Popen(command("watch", "--prefix", "", "--rev=2"), stdout=subprocess.PIPE, text=True)
+    def start_watch():
+        arguments = command("watch", "--prefix", "", "--rev=2")
+        return subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+
+    def events_of(watch):
+        try:
+            return [watch.stdout.readline().strip() for _ in range(8)]
+        finally:
+            watch.kill()
+
+    watch = start_watch()
     with lab.process, watch:
         try:
-            assert watch.stdout is not None
             member = etcdctl("member", "list")[0].rstrip(",")
             for change in (f"remove {member}", f"promote {member}", "add d --peer-urls=http://127.0.0.1:1"):
                 assert "can't change its members" in refusal("member", *change.split())
@@ -284,7 +293,11 @@ def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path)
             assert etcdctl("txn", script='value("a") = "1"\n\nput b 2\n\n\n') == ["SUCCESS", "OK"]
             assert "keepalived" in etcdctl("lease", "keep-alive", "--once", lease)
             etcdctl("lease", "revoke", lease)
-            events = [watch.stdout.readline().strip() for _ in range(8)]
+            events = events_of(watch)
+            if not events[-1]:  # etcdctl requires a leader, so a slow election ends its watch, as on etcd
+                assert "etcdserver: no leader" in watch.stderr.read()
+                with start_watch() as again:
+                    events = events_of(again)
             assert events == ["PUT", "a", "1", "PUT", "b", "2", "DELETE", "a"]
         finally:
             watch.kill()
