@@ -292,7 +292,8 @@ def test_the_debugger_stops_in_the_last_call() -> None:
 
 
 def test_a_raft_that_depends_on_the_outside_is_told_so(course: Course) -> None:
-    write(None, "import os; os.path.exists('seen') or (os.mkdir('seen'), 1 / 0)")
+    # Once in each process, because the grader's other processes could otherwise use up the only failure.
+    write(None, "import os; seen = str(os.getpid()); os.path.exists(seen) or (os.mkdir(seen), 1 / 0)")
     status, output = course("check raft.py")
     assert status == 1
     assert "ZeroDivisionError" in output and "another result" in " ".join(output.split())
