@@ -1,40 +1,40 @@
-"""Clusters of whole servers survive random faults."""
+"""Clusters of whole servers survive random faults, and the random scripts of an operator."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
-import trio
-from trio.testing import MockClock
 
 from chaos.history import OK
-from tests.cluster.random_run import RandomRun
+from tests.cluster.seeded.rights import ALL, HAS_ROLE, Change, Settings
+from tests.cluster.seeded.run import play, run_with_faults, run_with_operator
+from tests.support.access import READ, READWRITE, WRITE
 from tests.support.calls import Calls
 from tests.support.cluster import Machine
-from tests.support.task_order import seed_task_order
 
-FEW, MANY = 6, 200
 SHORT_SECONDS, LONG_SECONDS = 8.0, 20.0
 
 
-def survive(seed: int, seconds: float, monkeypatch: pytest.MonkeyPatch) -> RandomRun:
-    run = RandomRun(seed, 3 if seed % 4 else 5, seconds)
-    seed_task_order(seed, monkeypatch)
-    trio.run(run.run, clock=MockClock(autojump_threshold=0))
-    return run
+def survive(seed: int, seconds: float):
+    return play(run_with_faults, seed, 3 if seed % 4 else 5, seconds).history
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("seed", range(FEW))
-def test_a_cluster_survives(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    run = survive(seed, SHORT_SECONDS, monkeypatch)
-    assert sum(one.outcome == OK for one in run.history.operations) > 50
+@pytest.mark.parametrize("seed", range(3))
+def test_a_cluster_survives(seed: int) -> None:
+    assert sum(one.outcome == OK for one in survive(seed, SHORT_SECONDS).operations) > 50
 
 
 @pytest.mark.full
-def test_a_seed_always_gives_the_same_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    first, again = (survive(1, SHORT_SECONDS, monkeypatch) for _ in range(2))
+@pytest.mark.parametrize("seed", range(8))
+def test_a_cluster_survives_an_operator(seed: int) -> None:
+    play(run_with_operator, seed)
+
+
+@pytest.mark.full
+def test_a_seed_always_gives_the_same_run() -> None:
+    first, again = (play(run_with_operator, 1) for _ in range(2))
     assert first.history == again.history
 
 
@@ -49,11 +49,28 @@ def test_stale_reads_and_different_hashes_fail_a_run(monkeypatch: pytest.MonkeyP
         return answer
 
     monkeypatch.setattr(Machine, "call", call)
-    with pytest.RaisesGroup(pytest.RaisesExc(AssertionError, match=r"1 hash, \d+ linearizability")):
-        survive(1, 0.0, monkeypatch)
+    wrong = pytest.RaisesExc(AssertionError, match=r"1 hash, \d+ linearizability")
+    with pytest.RaisesGroup(wrong, flatten_subgroups=True):
+        survive(1, 0.0)
+
+
+def test_the_oracle_of_rights_knows_what_a_change_under_way_leaves_sure() -> None:
+    settings = Settings()
+    settings.changes[HAS_ROLE].append(Change(True, 0, 1))
+    settings.changes[ALL] += [Change(READWRITE, 2, 3), Change(READ, 5, 6), Change(None, 8)]
+    assert settings.allowed(b"r/a", READ, 4, 7) == {True}
+    assert settings.allowed(b"r/a", WRITE, 4, 7) == {True, False}
+    assert settings.allowed(b"r/a", WRITE, 7, 99) == {False}
+    assert settings.allowed(b"r/a", READ, 98, 99) == {True, False}
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(MANY))
-def test_a_cluster_survives_many_seeds(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    survive(seed, LONG_SECONDS, monkeypatch)
+@pytest.mark.parametrize("seed", range(200))
+def test_a_cluster_survives_many_seeds(seed: int) -> None:
+    survive(seed, LONG_SECONDS)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2000))
+def test_a_cluster_survives_many_operators(seed: int) -> None:
+    play(run_with_operator, seed)

@@ -1,0 +1,37 @@
+"""Play seeded runs with an operator: ``python -m tests.cluster.seeded 0:2000``.
+
+Prints one line for each seed that fails.  For a single seed, it prints the error with the whole story.
+"""
+
+from __future__ import annotations
+
+import argparse
+import traceback
+
+from tests.cluster.seeded.run import play, run_with_operator
+
+
+def first_cause(error: BaseException) -> BaseException:
+    return first_cause(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.cluster.seeded", description=__doc__)
+    parser.add_argument("seeds", help="a seed, or FIRST:END")
+    first, _, end = parser.parse_args().seeds.partition(":")
+    seeds = range(int(first), int(end or int(first) + 1))
+    failed = 0
+    for seed in seeds:
+        try:
+            play(run_with_operator, seed)
+        except Exception as error:
+            failed += 1
+            if len(seeds) == 1:
+                traceback.print_exception(error)
+            print(f"seed {seed}: {first_cause(error)!r}", flush=True)
+    print(f"{len(seeds) - failed} of {len(seeds)} seeds pass")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    raise SystemExit(main())

@@ -1,0 +1,119 @@
+"""A cluster of whole servers under load and faults, all of them chosen by one seed.
+
+Everything is real but the network, the disks and the clock.  A run that fails raises :class:`AssertionError`,
+with the story of the run in a note.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from tests.cluster.seeded.faults import Faults
+from tests.cluster.seeded.keys import Keys
+from tests.cluster.seeded.locks import Locks
+from tests.cluster.seeded.members import Operator
+from tests.cluster.seeded.rights import Rights
+from tests.cluster.seeded.world import RECOVERY_SECONDS, World
+from tests.support.task_order import seed_task_order
+
+ROUNDS = 2
+
+
+def play(run: Callable[..., Awaitable[Any]], seed: int, *arguments: Any) -> Any:
+    """Return the result of one of the runs below.  The same seed always gives the same run."""
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        seed_task_order(seed, monkeypatch)
+        return trio.run(run, seed, *arguments, clock=MockClock(autojump_threshold=0))
+
+
+async def run_with_faults(seed: int, size: int, seconds: float) -> Keys:
+    """Let ``size`` members, which stay the same, have faults for ``seconds`` of simulated time."""
+    world = World(seed)
+    keys = Keys(world, is_shared=False)
+    with _story_of(world):
+        async with (
+            world.running(size, snapshot_count=80, snapshot_catchup_entries=40, log_level="warn"),
+            trio.open_nursery() as watchers,
+        ):
+            watchers.start_soon(keys.watch)
+            with trio.move_on_after(seconds):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(keys.use, 0.1)
+                    await Faults(world, keys).play()
+            await keys.check(await Operator(world, keys.write).bring_all_back())
+            watchers.cancel_scope.cancel()
+            await _agree(world)
+    return keys
+
+
+async def run_with_operator(seed: int) -> Keys:
+    """Let an operator change the members and the rights, during faults and while clients use locks.
+
+    Each round ends right after a step of the operator.  Then all members but a bare majority are taken away.
+    """
+    world = World(seed)
+    chance = world.random
+    keys, locks, rights = Keys(world, is_shared=True), Locks(world), Rights(world)
+    snapshot_count = chance.choice((10, 80, 10_000))
+    is_strict = chance.random() < 0.2
+    with _story_of(world):
+        async with (
+            world.running(
+                chance.choice((1, 2, 3, 3, 3, 4, 5)),
+                snapshot_count=snapshot_count,
+                snapshot_catchup_entries=snapshot_count // 2,
+                strict_reconfig_check=is_strict,
+                auth_token_ttl=chance.choice((2, 300)),
+                bcrypt_cost=4,
+                log_level="warn",
+            ),
+            trio.open_nursery() as watchers,
+        ):
+            operator = Operator(world, keys.write)
+            world.flags = operator.flags
+            await rights.prepare()
+            watchers.start_soon(keys.watch)
+            watchers.start_soon(rights.watch)
+            for _ in range(ROUNDS):
+                async with trio.open_nursery() as clients:
+                    clients.start_soon(keys.use, 0.8)
+                    clients.start_soon(locks.use)
+                    clients.start_soon(rights.use)
+                    async with trio.open_nursery() as faults:
+                        faults.start_soon(Faults(world, keys).play)
+                        await world.pause(6 if is_strict else 2)  # the check wants 5 s without a fault
+                        await operator.work(chance.randint(1, 4))
+                        faults.cancel_scope.cancel()
+                    majority = await operator.leave_a_bare_majority()
+                    clients.cancel_scope.cancel()
+                await rights.check(majority)
+                await locks.check(majority)
+                if chance.random() < 0.7:
+                    await operator.bring_all_back()
+            voters = await operator.bring_all_back()
+            await rights.check(voters)
+            await locks.check(voters)
+            await keys.check(voters)
+            watchers.cancel_scope.cancel()
+            await _agree(world)
+    return keys
+
+
+async def _agree(world: World) -> None:
+    with trio.CancelScope(shield=True), trio.fail_after(RECOVERY_SECONDS):
+        await world.cluster.agree()
+
+
+@contextmanager
+def _story_of(world: World) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        error.add_note("\n".join(["What happened, with the simulated time in seconds:", *world.story]))
+        raise

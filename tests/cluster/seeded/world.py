@@ -1,0 +1,184 @@
+"""What the parts of a seeded run share: the machines, the random numbers, and clients that log in."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+import trio
+from google.protobuf.message import Message
+
+from etcdpb import rpc_pb2
+from rusd.rpc.grpc import Code, StatusError
+from rusd.server.listeners import StartError
+from rusd.server.server import RemovedError
+from rusd.testing import MemoryTransport
+from tests.support.cluster import Cluster, Machine, running_cluster
+
+CALL_SECONDS = 4.0
+RECOVERY_SECONDS = 40.0
+"""So long after the last fault, everything that the oracles ask for must hold."""
+LATENCY_SECONDS = 0.008
+DISK_SECONDS = 0.003
+PASSWORD = "p"
+
+NO_LOGIN = ("user name is empty", "invalid auth token", "revision of auth store is old")
+"""After these errors, etcd's clients log in again."""
+
+
+class World:
+    """A cluster in memory.
+
+    ``members`` are the machines that were started and not retired.  They may be down, or may have been
+    removed from the cluster.  ``flags(machine)`` returns the settings for the next start of one.
+    """
+
+    cluster: Cluster
+
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.latency = LATENCY_SECONDS
+        self.members: list[Machine] = []
+        self.leaving: set[Machine] = set()
+        """The machines that an operator has asked the cluster to remove."""
+        self.flags: Callable[[Machine], dict[str, Any]] = lambda _machine: {}
+        self.root = Login("root")
+        self.story: list[str] = []
+        self._time = 0.0
+
+    @asynccontextmanager
+    async def running(self, size: int, **settings: Any) -> AsyncIterator[None]:
+        latencies = random.Random(self.random.random())
+        async with running_cluster(
+            *(f"n{number}" for number in range(size)),
+            network=MemoryTransport(latency=lambda: latencies.uniform(0, self.latency)),
+            seed=self.random.getrandbits(30),
+            **settings,
+        ) as self.cluster:
+            self.members = list(self.cluster.machines.values())
+            yield
+
+    def now(self) -> float:
+        """Return a time that is later than all earlier ones.
+
+        The simulated clock stands still while tasks run.  With equal times, the checkers would allow a read
+        to miss a write that was answered just before it.
+        """
+        self._time = max(trio.current_time(), math.nextafter(self._time, math.inf))
+        return self._time
+
+    def tell(self, event: str) -> None:
+        """Add a line to the story that a failed run shows."""
+        self.story.append(f"{trio.current_time():7.3f} {event}")
+
+    async def pause(self, most_seconds: float) -> None:
+        await trio.sleep(self.random.uniform(0, most_seconds))
+
+    # -- machines ---------------------------------------------------------------------
+
+    def serving(self) -> list[Machine]:
+        return [machine for machine in self.members if machine.client is not None]
+
+    async def any_member(self) -> Machine:
+        """Wait until a machine serves, and return one of those that do."""
+        while not (serving := self.serving()):
+            await trio.sleep(0.1)
+        return self.random.choice(serving)
+
+    def leader(self) -> Machine | None:
+        leading = [machine for machine in self.serving() if machine.replica.is_leader]
+        return max(leading, key=lambda machine: machine.replica.term, default=None)
+
+    async def start(self, machine: Machine) -> None:
+        """Start the server of ``machine`` unless it runs.  Raises the error if it had no reason to end."""
+        if machine.is_running:
+            return
+        if machine.failure is not None and not self._had_to_end(machine, machine.failure):
+            raise machine.failure
+        self.tell(f"start {machine.name}")
+        machine.syncs_in_thread = self.random.random() < 0.5
+        machine.thread_seconds = self.disk_seconds
+        await self.cluster.launch(machine.name, **self.flags(machine))
+
+    async def kill(self, machine: Machine) -> None:
+        """Kill a process, or cut the machine's power."""
+        if machine.is_running:
+            self.tell(f"kill {machine.name}")
+            await machine.crash(self.random.choice((1.0, 0.5, 0.0)))
+
+    def calm_down(self) -> None:
+        """End the faults of the network and the disks."""
+        self.cluster.network.heal()
+        self.latency = LATENCY_SECONDS
+        for machine in self.members:
+            machine.thread_seconds = self.disk_seconds
+
+    def disk_seconds(self) -> float:
+        return self.random.uniform(0, DISK_SECONDS)
+
+    def _had_to_end(self, machine: Machine, failure: Exception) -> bool:
+        while isinstance(failure, ExceptionGroup) and len(failure.exceptions) == 1:
+            failure = failure.exceptions[0]
+        if isinstance(failure, RemovedError):
+            return machine in self.leaving
+        # A member that joins ends if no other one answers, or if those that do have another list.
+        reasons = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with current")
+        return isinstance(failure, StartError) and machine.server is None and str(failure).startswith(reasons)
+
+    # -- oracles ----------------------------------------------------------------------
+
+    async def eventually(self, promise: str, holds: Callable[[], Awaitable[bool]]) -> None:
+        """Ask until ``holds`` returns True.  Raises :class:`AssertionError` if that takes too long."""
+        with trio.move_on_after(RECOVERY_SECONDS):
+            while True:
+                with suppress(StatusError):
+                    if await holds():
+                        return
+                await trio.sleep(0.2)
+        raise AssertionError(f"not true after {RECOVERY_SECONDS:g} s: {promise}")
+
+
+async def send(machine: Machine, name: str, request: Message, token: str = "", **options: Any) -> Any:
+    """Make one call, and wait for at most ``CALL_SECONDS`` by default.  Raises :class:`StatusError`."""
+    if machine.client is None:
+        raise StatusError(Code.UNAVAILABLE, "the server does not run")
+    options = {"timeout": CALL_SECONDS, "metadata": metadata(token)} | options
+    return await machine.call(name, request, **options)
+
+
+def metadata(token: str) -> list[tuple[str, bytes]]:
+    return [("token", token.encode())] if token else []
+
+
+async def log_in(machine: Machine, user: str) -> str:
+    """Return a new token, or "" while access control is off.  Raises :class:`StatusError`."""
+    request = rpc_pb2.AuthenticateRequest(name=user, password=PASSWORD)
+    try:
+        return str((await send(machine, "Auth/Authenticate", request)).token)
+    except StatusError as error:
+        if error.message.endswith("authentication is not enabled"):
+            return ""
+        raise
+
+
+class Login:
+    """A user who logs in again when a member asks for that, as etcd's clients do."""
+
+    def __init__(self, user: str) -> None:
+        self.user = user
+        self.token = ""
+
+    async def call(self, machine: Machine, name: str, request: Message, **options: Any) -> Any:
+        try:
+            return await send(machine, name, request, self.token, **options)
+        except StatusError as error:
+            if not error.message.endswith(NO_LOGIN):
+                raise
+        await self.renew(machine)
+        return await send(machine, name, request, self.token, **options)
+
+    async def renew(self, machine: Machine) -> None:
+        self.token = await log_in(machine, self.user)
