@@ -186,6 +186,7 @@ class Elections(Reads):
         elections of other replicas: each of its elections has a higher term, and would
         restart their timeouts.
         """
+        assert term >= self.term, "terms never decrease"
         if term > self.term:
             self.term = term
             self.vote = NOBODY
@@ -233,6 +234,7 @@ class Elections(Reads):
         The vote of this replica for itself counts only when it is durable
         (:meth:`count_own_vote`).
         """
+        assert self.role is not Role.LEADER, "a leader starts no election"
         self.term += 1
         self.vote = self.id
         self.restart_clock()
@@ -255,6 +257,8 @@ class Elections(Reads):
 
     def become_leader(self) -> None:
         """Become leader, and append a blank entry (§5.2, §8)."""
+        assert self.role is Role.CANDIDATE, "only a candidate can win an election (figure 4)"
+        assert self.log.last_term < self.term, "only the leader of a term makes entries of that term"
         self.restart_clock()
         self._enter(Role.LEADER, self.id)
         self.start_replicating()
@@ -299,6 +303,7 @@ class Elections(Reads):
         free = message.term > self.term if pre else self.may_vote_for(message.from_)
         granted = free and self.is_up_to_date(message.log_term, message.index)
         if granted and not pre:
+            assert message.term == self.term, "a vote is for the current term"
             self.vote = message.from_
             self._elapsed = 0  # a granted vote restarts the election timeout (figure 2, "Followers")
         self.send(

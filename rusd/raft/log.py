@@ -181,6 +181,7 @@ class Log:
 
     def append(self, entry: Entry) -> None:
         """Add ``entry`` at the end.  The caller makes sure that its index is ``last_index + 1``."""
+        assert entry.index == self.last_index + 1, "the log has no gaps"
         self._entries.append(entry)
         self._bytes += len(entry.data)
         self.last_index += 1

@@ -264,6 +264,7 @@ class Node(Elections):
         """
         if self._outstanding is None:
             raise ContractError("persisted() was called, but no Ready with must_sync was waiting for it")
+        assert self._durable_term <= self._outstanding.term <= self.term, "the term on disk never decreases"
         self._durable_term, self._durable_vote = self._outstanding.term, self._outstanding.vote
         self._outstanding = None
         moved = self.log.persisted(term, index)

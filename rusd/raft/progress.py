@@ -145,6 +145,7 @@ class Progress:
                 self._probed = self.next
             return
         if entries:
+            assert entries[0].index == self.next, "pipelined appends follow each other without a gap"
             size = sum([len(entry.data) for entry in entries])
             self._inflight.append((entries[-1].index, size))
             self._inflight_bytes += size

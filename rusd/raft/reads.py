@@ -86,6 +86,7 @@ class Reads(Replication):
 
     def begin_read_round(self) -> None:
         """Start a round of heartbeats for all waiting reads (thesis 6.4, step 2)."""
+        assert not self._confirming, "there is only one round at a time"
         self._confirming, self._gathering = self._gathering, []
         self._read_index = self.commit_index
         self._read_round += 1
@@ -117,6 +118,7 @@ class Reads(Replication):
         self._reads.append(ReadState(message.index, message.context))
 
     def _confirm_reads(self) -> None:
+        assert self._read_index <= self.commit_index, "a read index is committed"
         confirmed, self._confirming = self._confirming, []
         for asker, context in confirmed:
             if asker == self.id:

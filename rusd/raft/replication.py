@@ -114,6 +114,7 @@ class Replication(Membership):
         The peer needs a snapshot if the leader no longer knows the term of the entry before
         ``progress.next``, because the entry was dropped from memory.
         """
+        assert progress.match < progress.next <= self.log.last_index + 1, "the peer's next entry is unknown"
         previous = progress.next - 1
         log_term = self.log.term(previous)
         if log_term is None:
@@ -280,6 +281,7 @@ class Replication(Membership):
 
     def on_append_entries(self, message: Message) -> None:
         """Handle an append from the leader (figure 2, AppendEntries, rules 2 to 5)."""
+        assert self.leader_id == message.from_, "entries are taken only from the leader"
         if message.index < self.commit_index:
             # Committed entries are the same in all logs, so the check is not needed.  It might not even
             # be possible, because the entry at message.index may have been dropped from memory.
@@ -351,6 +353,7 @@ class Replication(Membership):
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the log by ``snapshot``, and hand the snapshot to the caller with the next ``Ready``."""
+        assert snapshot.index > self.commit_index, "a snapshot never takes a replica back"
         self.replace_log(snapshot.index, snapshot.term, snapshot.configuration)
         self.commit_index = self.delivered_index = snapshot.index
         self._snapshot = snapshot

@@ -83,6 +83,9 @@ class AppliesBeforeTheSnapshot(Core):
 
     def apply(self, budget: int) -> bool:
         installing, self._applier.installing = self._applier.installing, None
+        if self._applier.committed and self.between_entries:
+            # Otherwise an assertion would notice the gap, and the simulation's own check would go untested.
+            self._applier.applied_index = self._applier.committed[0].index - 1
         more = super().apply(budget)
         self._applier.installing = installing
         return more

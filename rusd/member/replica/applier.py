@@ -139,6 +139,7 @@ class Applier:
         """Continue after the snapshot :attr:`installing`, whose state the state machine has by now."""
         snapshot, self.installing = self.installing, None
         assert snapshot is not None, "installed() was called, but no snapshot is being installed"
+        assert snapshot.index > self.applied_index, "a snapshot never takes the state back"
         while self.committed and self.committed[0].index <= snapshot.index:
             self.committed.popleft()
         long_entry, self.long_entry = self.long_entry, None
@@ -177,6 +178,8 @@ class Applier:
         return bool(committed) or self.long_entry is not None
 
     def _apply(self, entry: Entry) -> None:
+        assert entry.index == self.applied_index + 1, "each entry is applied once, in the order of the log"
+        assert entry.term >= self.applied_term, "terms never decrease along the log"
         if entry.type == _CONFIGURATION:
             self._answer()  # so that the callbacks keep the order of the log
             self._apply_configuration(entry)

@@ -186,6 +186,7 @@ class WriteLoop:
         """Run a pass, and yield its crash points.  Put it aside if it has to wait for the disk."""
         for point in steps:
             if point == WAIT_FOR_DISK:
+                assert self._paused is None, "only one batch is written at a time"
                 self._paused = steps
                 yield from self._until_disk_wait(self._one_pass())  # sending and applying need not wait
                 return
