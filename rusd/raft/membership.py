@@ -31,17 +31,18 @@ from rusd.base.values import frozen
 from rusd.raft.errors import ChangeRefused, InvariantViolation
 from rusd.raft.log import Log
 from rusd.raft.messages import Configuration, Entry, EntryType, HardState
-from rusd.raft.state import NOBODY, Options, State
+from rusd.raft.state import NOBODY, Options, Role, State
 
 # -- changes ------------------------------------------------------------------
 
 
 class ChangeKind(Enum):
-    """The possible changes.  ``ADD_VOTER`` also turns a learner into a voter."""
+    """The possible changes.  ``ADD_VOTER`` also turns a learner into a voter, and ``DEMOTE`` undoes that."""
 
     ADD_VOTER = "add voter"
     ADD_LEARNER = "add learner"
     REMOVE = "remove"
+    DEMOTE = "demote"
 
 
 @frozen
@@ -55,8 +56,8 @@ class Change:
 def changed(configuration: Configuration, change: Change) -> Configuration:
     """Return the configuration that results from ``change``.
 
-    Raises :class:`ChangeRefused` if the change would have no effect, turn a voter into a
-    learner, or remove the last voter.
+    Raises :class:`ChangeRefused` if the change would have no effect, add a voter as a
+    learner, or leave no voter.
     """
     voters, learners, member = configuration.voters, configuration.learners, change.member
     if member == NOBODY:
@@ -67,6 +68,10 @@ def changed(configuration: Configuration, change: Change) -> Configuration:
         if voters == {member}:
             raise ChangeRefused("the last voter cannot be removed")
         return Configuration(voters - {member}, learners - {member})
+    if change.kind is ChangeKind.DEMOTE:
+        if member not in voters or voters == {member}:
+            raise ChangeRefused(f"{member:x} is not one of several voters")
+        return Configuration(voters - {member}, learners | {member})
     if member in voters:
         raise ChangeRefused(f"{member:x} is already a voter")
     if change.kind is ChangeKind.ADD_VOTER:
@@ -268,6 +273,7 @@ class Membership(State):
 
         Raises :class:`InvariantViolation` if one of the entries is committed.
         """
+        assert self.role is not Role.LEADER, "a leader only appends to its log (figure 3)"
         if index <= self.commit_index:
             raise InvariantViolation(
                 f"entry {index} cannot be deleted: entries up to {self.commit_index} are committed"

@@ -219,7 +219,7 @@ def build(inputs: Inputs) -> Components:
         inputs, replication, context, registry, slow_calls, metrics
     )
     servers_with_calls = [*client_servers, *([gateway_calls.server] if gateway_calls else [])]
-    background = _build_background_tasks(inputs, context, observer.compactor, servers_with_calls)
+    background = _build_background_tasks(inputs, context, services, observer.compactor, servers_with_calls)
     follower = ApplyFollower(
         context, services.watch, replication.flusher, replication.snapshotter, background.lease_expiry
     )
@@ -576,7 +576,11 @@ def _client_limits(config: Config) -> ConnectionLimits:
 
 
 def _build_background_tasks(
-    inputs: Inputs, context: Context, compactor: Compactor, servers_with_calls: Sequence[NetServer]
+    inputs: Inputs,
+    context: Context,
+    services: Services,
+    compactor: Compactor,
+    servers_with_calls: Sequence[NetServer],
 ) -> BackgroundTasks:
     config, log, clock = inputs.config, inputs.log, inputs.environment.clock
     replica, machine = context.replica, context.machine
@@ -609,7 +613,7 @@ def _build_background_tasks(
             replica, clock, end_leaderless_calls, election_timeout=inputs.election_timeout
         ),
         version_monitor=version_monitor,
-        voter_promotion=VoterPromotion(context),
+        voter_promotion=VoterPromotion(context, services.cluster.changes),
         corruption_checker=CorruptionChecker(context),
     )
 

@@ -1,8 +1,9 @@
 """The life cycle of a server: the order in which its components start, and what happens before it ends.
 
 1. The replica and its connections to the other members start.
-2. The member waits for a leader, and publishes its name and client URLs through the log.
-3. Clients are served.
+2. The member waits for a leader.  A new member also waits for its vote, unless it was added as a learner.
+3. The member publishes its name and client URLs through the log.
+4. Clients are served.
 
 A server ends when it is told to, or when its member was removed from the cluster.
 """
@@ -77,9 +78,17 @@ class Lifecycle:
         if self._replica.is_sole_leader:
             await version_monitor.update()
         nursery.start_soon(version_monitor.run, name="cluster version")
+        # A script that has seen this member ready may kill the leader next, and count on this member's vote.
+        await self._replica.wait_until(self._has_its_place)
         await self._components.context.pass_point("beforePublishing")
         await self._publish()
         await self._serve_clients(nursery)
+
+    def _has_its_place(self) -> bool:
+        """Return whether this member is a learner, or has applied the entry that gives it its vote."""
+        node, own = self._replica.core.node, self._member.member_id
+        applied = node.configuration_at(max(self._replica.applied_index, node.log.base_index))
+        return own in applied.voters or self._member.machine.members.is_learner(own)
 
     def _log_start(self) -> None:
         """Log who this member is, and the members in its snapshot.  The others are logged later."""

@@ -25,6 +25,7 @@ from tests.support.operations import delete, put
 from tests.support.processes import Server, StartError
 from tests.support.release import RELEASES, next_release, released_program
 from tests.support.requests import nested_txn
+from tests.support.scripts import Operator, call, has_logged, make_leader, status
 
 FEW_ENTRIES = ("--snapshot-count=10", "--snapshot-catchup-entries=2")
 
@@ -37,32 +38,6 @@ def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]
 @pytest.fixture(params=RELEASES)
 def old(request: pytest.FixtureRequest, program_of: Callable[[str], str]) -> str:
     return program_of(request.param)
-
-
-def call(server: Server, method: str, request: Message) -> Answer:
-    with Client(server.target) as client:
-        return client.call(method, request)
-
-
-def status(server: Server) -> rpc_pb2.StatusResponse:
-    answer: rpc_pb2.StatusResponse = call(server, "Maintenance/Status", rpc_pb2.StatusRequest()).message
-    return answer
-
-
-def has_logged(server: Server, text: str) -> bool:
-    return text in server.log_path.read_text()
-
-
-def make_leader(members: Members, name: str) -> None:
-    wanted = status(members[name]).header.member_id
-
-    def leads() -> bool:
-        running = [server for server in members.servers.values() if server.running]
-        for server in running:
-            call(server, "Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=wanted))
-        return all(status(server).leader == wanted for server in running)
-
-    eventually(leads, f"{name} leads")
 
 
 def write(server: Server, keys: int) -> None:
@@ -167,6 +142,62 @@ def test_a_rolling_upgrade_under_writes_loses_nothing(tmp_path: Path, old: str) 
                 stored = client.get(b"\0", b"\0", serializable=True).kvs
             assert all(kv.value == kv.key and kv.version == 1 for kv in stored)
             assert {(kv.key, kv.mod_revision) for kv in stored} >= {*itertools.chain(*acknowledged.values())}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+def test_a_member_that_waits_for_its_vote_gets_it_after_a_change_of_the_release(
+    tmp_path: Path, program_of: Callable[[str], str], direction: str
+) -> None:
+    before, after = (program_of("c390aa74"), "rusd")[:: 1 if direction == "upgrade" else -1]
+    with member_processes(tmp_path, "abc", "--strict-reconfig-check=false") as members:
+        members.start(a=before, b=before, c=before)
+        Operator(members).add("d")
+        with writing_to_each(members) as acknowledged:
+            for name in "abc":
+                members.start(**{name: after})
+                make_leader(members, name)
+                wait_for_writes(acknowledged)
+            members.start(d=after)
+            make_leader(members, "d")
+        agree(list(members.servers.values()))
+        with Client(members["d"].target) as client:
+            stored = client.get(b"\0", b"\0").kvs
+        assert {(kv.key, kv.mod_revision) for kv in stored} >= {*itertools.chain(*acknowledged.values())}
+
+
+@pytest.mark.full
+def test_an_upgraded_leader_gives_the_vote_that_an_older_one_has_kept_back(
+    tmp_path: Path, program_of: Callable[[str], str]
+) -> None:
+    old = program_of("c390aa74")
+    with member_processes(tmp_path, "ab", "--strict-reconfig-check=false") as members:
+        members.start(a="rusd", b=old)
+        make_leader(members, "b")
+        Operator(members).add("c")
+        make_leader(members, "a")
+        eventually(lambda: has_logged(members["a"], "gave a new member its vote"), "the vote")
+        members["a"].kill()
+        members.start(c="rusd")
+        write(members["b"], 1)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("release", [RELEASES[0], RELEASES[-1]])
+def test_an_older_release_takes_over_a_member_that_waits_for_the_second_time(
+    tmp_path: Path, program_of: Callable[[str], str], release: str
+) -> None:
+    with member_processes(tmp_path, "ab", "--strict-reconfig-check=false") as members:
+        members.start(a=program_of(release), b="rusd")
+        make_leader(members, "b")
+        operator = Operator(members)
+        operator.add("c")
+        operator.remove("b")
+        members.start(a=program_of(release))
+        write(members["a"], 1)
+        members.start(c="rusd")
+        members["b"].kill()
+        make_leader(members, "c")
 
 
 HASH_CHECKS = (

@@ -18,6 +18,7 @@ from rusd.api.gateway.routes import version_response
 from rusd.api.responses import json_response, method_not_allowed, not_found, text_response
 from rusd.api.services import errors
 from rusd.api.services.remote import NotLeaderHereError
+from rusd.member.replica.configuration_changes import latest_members
 from rusd.rpc.grpc import Call, StatusError
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.mvcc import MvccError
@@ -81,9 +82,16 @@ class PeerRoutes:
     # -- members ---------------------------------------------------------------------------
 
     async def _members(self, _request: HttpRequest) -> HttpResponse:
+        """List the members for one that joins.
+
+        The list includes a change that this member doesn't know to be committed.  Its leader may have died
+        right after answering the client, and then the next election can need the vote of the new member.
+        """
+        replica = self._replica
         # Right after a restart, the members are known only once the log has been applied.
-        await self._replica.wait_applied()
-        return self._listing(self._machine.members.all())
+        await replica.wait_applied()
+        members = latest_members(replica.core.node, replica.applied_index, self._machine.members.all())
+        return self._listing(members)
 
     async def _promote(self, request: HttpRequest) -> HttpResponse:
         """Promote a learner to a voter, which only the leader can do."""

@@ -5,6 +5,7 @@
 * ``header``, ``encoding``, ``long_message``: answers as bytes
 * ``remote``: requests that another member must answer, mostly the leader
 * ``kv``, ``watch``, ``lease``, ``cluster``, ``maintenance``, ``auth``, ``health``: the services
+* ``reconfiguration``, ``member_changes``, ``votes``: whether and how the members change
 * ``lock``, ``election``: services on top of KV; ``recipes`` is what both need
 """
 

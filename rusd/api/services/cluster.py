@@ -10,24 +10,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import cast
 
-import trio
-
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.api.services import errors
 from rusd.api.services.context import Context
+from rusd.api.services.member_changes import MemberChanges
 from rusd.api.services.reconfiguration import StrictCheck, check_in_sync
 from rusd.api.services.remote import Handler, NotLeaderHereError
-from rusd.base.tasks.timeouts import rest
 from rusd.config.urls import parse_url
-from rusd.member.replica import ChangeRefusedError
 from rusd.rpc.grpc import Call, Code, PendingAnswer, Registry, StatusError
 from rusd.store.state import Member, Members, RequestKind, member_id
 
 CHANGE = "member_change"
 PROMOTE = "member_promote"
-
-RETRY_SECONDS = 0.02
-"""How long a change waits before it checks again whether the change before it is complete."""
 
 MOST_PEER_URLS = 100
 """As in etcd, the URLs are parsed before the user is checked.  A request has room for so many of them that
@@ -43,6 +37,7 @@ class ClusterService:
 
     def __init__(self, context: Context, *, strict: bool) -> None:
         self._context = context
+        self.changes = MemberChanges(context)
         self._check = StrictCheck(
             context.header.member_id,
             context.remote.active_since,
@@ -85,10 +80,7 @@ class ClusterService:
     async def member_add(self, call: Call, request: rpc_pb2.MemberAddRequest) -> bytes:
         """Add a member.  It is started afterwards.
 
-        With a vote from the beginning, a member that isn't started yet could block the cluster: one member
-        alone could not commit anything until the second one runs.  So a new member gets its vote when it has
-        caught up with the log (:mod:`rusd.server.background.voter_promotion`), as section 4.2.1 of the Raft
-        thesis proposes.
+        The leader decides whether the member votes at once (:mod:`rusd.api.services.votes`).
         """
         urls = _peer_urls(request.peerURLs)
         self._context.access.require_admin(call)
@@ -191,11 +183,9 @@ class ClusterService:
 
     async def _change_for_peer(self, payload: bytes) -> bytes:
         """Make a change while this member leads."""
-        if not self._context.leader.is_here:
-            raise NotLeaderHereError
         change = rusd_pb2.ConfigurationChange.FromString(payload)
         try:
-            members = cast("Sequence[Member]", await self._propose(change))
+            members = await self.changes.make(change)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
         self._context.log.info(
@@ -205,21 +195,6 @@ class ClusterService:
             raft_conf_change_node_id=f"{change.member.id:x}",
         )
         return rpc_pb2.MemberListResponse(members=as_messages(members)).SerializeToString()
-
-    async def _propose(self, change: rusd_pb2.ConfigurationChange) -> object:
-        """Propose a change as soon as the one before it is complete, because Raft allows one at a time."""
-        replica, clock = self._context.replica, self._context.clock
-        deadline = clock.monotonic() + self._context.request_timeout
-        while True:
-            try:
-                return await replica.change_configuration(change)
-            except ChangeRefusedError:
-                if not replica.change_under_way:
-                    raise errors.NOT_ENOUGH_STARTED() from None  # no voter would be left
-                if clock.monotonic() >= deadline:
-                    raise errors.TIMEOUT() from None
-            await rest(clock, RETRY_SECONDS)
-            await trio.lowlevel.checkpoint()
 
     def _header(self) -> bytes:
         return self._context.header.at(0)

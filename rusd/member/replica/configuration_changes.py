@@ -7,12 +7,13 @@ URLs, and with the request id.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from google.protobuf.message import DecodeError
 
 from etcdpb import rusd_pb2
-from rusd.raft import Change, ChangeKind, Entry, decode_configuration
+from rusd.raft import Change, ChangeKind, Entry, Node, decode_configuration
+from rusd.store.state.members import Member, withdraws_vote
 
 # ADD_CANDIDATE adds a new member as a learner, because the member does not have the log yet.  ADMIT_CANDIDATE
 # makes the member a voter when it is up to date.  These names are not about candidates in elections.
@@ -40,7 +41,7 @@ def raft_change(change: rusd_pb2.ConfigurationChange) -> Change:
     Raises :class:`ValueError` if ``change`` does not affect the voters or learners, for example because only
     the URLs of a member change.
     """
-    kind = _KINDS.get(change.type)
+    kind = ChangeKind.DEMOTE if withdraws_vote(change) else _KINDS.get(change.type)
     if kind is None:
         raise ValueError(f"configuration change of type {change.type} does not add or remove a member")
     return Change(kind, change.member.id)
@@ -63,7 +64,25 @@ def request_number(data: bytes, member: int, boot: int) -> int:
 
 def urls_of_added(entries: Iterable[Entry]) -> dict[int, list[str]]:
     """Return the peer URLs of the members that these entries add, by member id."""
-    added: dict[int, list[str]] = {}
+    return {member.id: list(member.peer_urls) for member in _added(entries)}
+
+
+def unapplied(node: Node, applied_index: int) -> list[Entry]:
+    """Return the configuration entries in the log of ``node`` that come after ``applied_index``."""
+    positions = node.configurations_after(max(applied_index, node.log.base_index))
+    return [node.log.slice(at, at)[0] for at in positions]
+
+
+def latest_members(node: Node, applied_index: int, applied: Iterable[Member]) -> list[Member]:
+    """Return the members of the latest configuration, committed or not, by ascending id.
+
+    ``applied`` are the members at ``applied_index``.
+    """
+    known = {member.id: member for member in (*_added(unapplied(node, applied_index)), *applied)}
+    return [known[identity] for identity in sorted(node.configuration.members) if identity in known]
+
+
+def _added(entries: Iterable[Entry]) -> Iterator[Member]:
     for entry in entries:
         _, data = decode_configuration(entry.data)
         try:
@@ -71,5 +90,5 @@ def urls_of_added(entries: Iterable[Entry]) -> dict[int, list[str]]:
         except DecodeError:
             continue
         if change.type in _ADDITIONS:
-            added[change.member.id] = list(change.member.peer_urls)
-    return added
+            is_learner = change.type == rusd_pb2.ConfigurationChange.ADD_LEARNER
+            yield Member(change.member.id, tuple(change.member.peer_urls), is_learner=is_learner)

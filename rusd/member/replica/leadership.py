@@ -95,7 +95,7 @@ class Leadership:
         """How often a member has become the leader, as far as this one knows."""
 
     def changed(self) -> None:
-        """Called when the role, the term or the leader has changed, or when a peer has become unreachable."""
+        """Called when the role, the term, the leader or the members change, or a peer becomes unreachable."""
         leader = self._node.leader_id
         if leader not in (self._last_leader, NOBODY):
             self.leaders_seen += 1
@@ -238,7 +238,7 @@ class Leadership:
         while self._node.leader_id != target:
             if self._clock.monotonic() >= deadline:
                 raise TransferTimeoutError
-            await self._wait_for_change(deadline)
+            await self.wait_for_change(deadline)
 
     async def hand_over(self, peers: Peers, timeout: float) -> bool:
         """Try to make another member the leader.  Return whether another member leads afterwards.
@@ -271,7 +271,7 @@ class Leadership:
                 tried.add(successor)
                 node.transfer_leadership(successor)
                 self._wake()
-            await self._wait_for_change(min(deadline, successor_deadline))
+            await self.wait_for_change(min(deadline, successor_deadline))
         return True
 
     def _choose_successor(self, voters: Collection[int]) -> int:
@@ -287,7 +287,7 @@ class Leadership:
             default=NOBODY,
         )
 
-    async def _wait_for_change(self, deadline: float) -> None:
+    async def wait_for_change(self, deadline: float) -> None:
         """Wait until :meth:`changed` is called, but not longer than until ``deadline``."""
         # The event is fetched before the first checkpoint.  So no change is missed between the caller's check
         # of the current state and the moment in which this method starts to wait.

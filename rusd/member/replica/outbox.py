@@ -18,7 +18,11 @@ _INSTALL_SNAPSHOT: Final = MessageType.INSTALL_SNAPSHOT
 
 
 class Outbox:
-    """Hands messages to the network.  ``member_urls`` returns the peer URLs of all members by member id."""
+    """Hands messages to the network.
+
+    ``member_urls`` returns the peer URLs of all members by member id.  ``on_members`` is called when the
+    members may have changed.
+    """
 
     def __init__(
         self,
@@ -26,10 +30,12 @@ class Outbox:
         peers: Peers,
         member_urls: Callable[[], Mapping[int, Sequence[str]]],
         log_lines: RaftLogLines,
+        on_members: Callable[[], None] = lambda: None,
     ) -> None:
         self._core = core
         self._member_urls = member_urls
         self._log_lines = log_lines
+        self._on_members = on_members
         self._peers_as_of = -1  # the index of the configuration that the network knows
         self.peers = peers
         self.has_peers = False
@@ -67,11 +73,10 @@ class Outbox:
         self._peers_as_of = node.configuration_index
         self._log_lines.log_changes()
         urls = dict(self._member_urls())
-        if node.configuration_index > applied:
-            # A new voter counts for majorities even before the entry that adds the voter is committed.  There
-            # may be no majority without the new voter.  So the network needs the new voter's URLs now.
-            positions = node.configurations_after(max(applied, node.log.base_index))
-            urls |= configuration_changes.urls_of_added(node.log.slice(at, at)[0] for at in positions)
+        # A new voter counts for majorities even before the entry that adds the voter is committed.  There
+        # may be no majority without the new voter.  So the network needs the new voter's URLs now.
+        urls |= configuration_changes.urls_of_added(configuration_changes.unapplied(node, applied))
         urls.pop(node.id, None)
         self.has_peers = bool(urls)
         self.peers.set_members(urls)
+        self._on_members()

@@ -99,7 +99,14 @@ class Replica:
         self._lanes = lanes
         self._confirmed = ConfirmedEntries(core.node)
         self._log_lines = RaftLogLines(core.node, log)
-        self._outbox = Outbox(core, peers or NoPeers(), member_urls, self._log_lines)
+        self.leadership = Leadership(
+            core,
+            environment.clock,
+            self.wake,
+            tick_interval=tick_interval,
+            request_timeout=request_timeout,
+        )
+        self._outbox = Outbox(core, peers or NoPeers(), member_urls, self._log_lines, self.leadership.changed)
         self._applying = ApplyLoop(
             core,
             self._outbox,
@@ -119,13 +126,6 @@ class Replica:
             policy=policy or SyncPolicy(),
             on_status=self._status_changed,
             lane=None if lanes is None else lanes.raft,
-        )
-        self.leadership = Leadership(
-            core,
-            environment.clock,
-            self.wake,
-            tick_interval=tick_interval,
-            request_timeout=request_timeout,
         )
         self.removed = self._applying.removed
         """Set when this member was removed from the cluster, because the server must stop then.
@@ -328,6 +328,11 @@ class Replica:
         """Wait until this member has applied all entries up to the current :attr:`commit_index`."""
         index = self.commit_index
         while self.applied_index < index:
+            await self._applying.progressed.park()
+
+    async def wait_until(self, condition: Callable[[], bool]) -> None:
+        """Wait until ``condition`` holds.  It is checked when entries were applied or the leader changes."""
+        while not condition():
             await self._applying.progressed.park()
 
     async def wait_between_entries(self) -> None:

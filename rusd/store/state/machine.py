@@ -26,7 +26,7 @@ from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest,
 from rusd.store.state.alarms import Alarms
 from rusd.store.state.authorization import Authorization
 from rusd.store.state.errors import CorruptError, MemberNotLearnerError, NoSpaceError
-from rusd.store.state.members import Member, Members
+from rusd.store.state.members import Member, Members, withdraws_vote
 from rusd.store.state.proposal import AnyRequest, RequestKind
 
 if TYPE_CHECKING:
@@ -216,7 +216,7 @@ class StateMachine:
         """
         change = rusd_pb2.ConfigurationChange.FromString(data)
         members = self.members
-        if change.type in _ADDITIONS:
+        if change.type in _ADDITIONS and not withdraws_vote(change):
             members.require_new(change.member.id)
             members.require_free(change.member.peer_urls)
             is_learner = change.type == rusd_pb2.ConfigurationChange.ADD_LEARNER
@@ -247,6 +247,8 @@ class StateMachine:
                 self.members.set_peer_urls(member.id, member.peer_urls)
             case rusd_pb2.ConfigurationChange.ADMIT_CANDIDATE:
                 pass  # clients see a candidate as a voter already; only Raft treats them differently
+            case _ if withdraws_vote(change):
+                pass
             case _:
                 self.members.add(member)
                 self.observer.member_added(member)

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
+from etcdpb import rusd_pb2
 from rusd.base.values import frozen
 from rusd.store.state.errors import (
     MemberExistsError,
@@ -53,6 +54,15 @@ def cluster_id(member_ids: Iterable[int]) -> int:
     """Compute the id of a cluster: SHA-1 over the sorted ids of its initial members."""
     data = b"".join(member.to_bytes(8, "big") for member in sorted(member_ids))
     return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")
+
+
+def withdraws_vote(change: rusd_pb2.ConfigurationChange) -> bool:
+    """Return whether ``change`` makes a member wait for its vote again, instead of adding a new one.
+
+    Every release applies such an entry alike: adding a known member leaves the list as it is, and Raft takes
+    the voters from the other part of the entry.
+    """
+    return change.type == rusd_pb2.ConfigurationChange.ADD_CANDIDATE and change.member.is_learner
 
 
 class Members:

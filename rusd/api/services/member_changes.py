@@ -1,0 +1,177 @@
+"""How the leader changes the members.
+
+One change that a client asks for can take several entries, because it can also give a waiting member its
+vote.  :mod:`rusd.api.services.votes` says when.  The client gets its answer after the last of these entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import cast
+
+import trio
+
+from etcdpb import rusd_pb2
+from rusd.api.services import errors
+from rusd.api.services.context import Context
+from rusd.api.services.reconfiguration import READY_FRACTION
+from rusd.api.services.remote import NotLeaderHereError
+from rusd.api.services.votes import Votes
+from rusd.base.tasks.timeouts import rest
+from rusd.member.replica import ChangeRefusedError
+from rusd.raft import Flow
+from rusd.store.state import Member
+
+_Change = rusd_pb2.ConfigurationChange
+
+RETRY_SECONDS = 0.02
+"""How long a change waits before it checks again whether it can go on."""
+
+PATIENCE_SECONDS = 1.0
+"""How long a change waits for a voter that is connected, but has not confirmed the previous change."""
+
+
+class MemberChanges:
+    """Makes one change after the other while this member leads.
+
+    The methods raise :class:`~rusd.rpc.grpc.StatusError` and :data:`~rusd.api.services.errors.REFUSALS`.
+    After :class:`NotLeaderHereError`, the requested change has not been proposed.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._replica = context.replica
+        self._machine = context.machine
+        self._remote = context.remote
+        self._clock = context.clock
+        self._log = context.log
+        self._request_timeout = context.request_timeout
+        self._is_busy = False
+
+    def votes(self) -> Votes:
+        """Return what this member knows about the voters.  Only a leader knows who is present."""
+        configuration = self._replica.configuration
+        listed = self._machine.members.voters()
+        return Votes(
+            voting=configuration.voters,
+            waiting=configuration.learners & {member.id for member in listed},
+            present=frozenset(filter(self._is_present, configuration.members)),
+            unstarted=frozenset(member.id for member in listed if not member.has_started),
+        )
+
+    async def make(self, change: rusd_pb2.ConfigurationChange) -> Sequence[Member]:
+        """Add, promote or remove a member, and return the members afterwards."""
+        async with self._turn():
+            # Checked now, so that a change which is refused moves no vote.
+            self._machine.check_configuration(change.SerializeToString())
+            await self._admit_those_due()
+            if change.type == _Change.REMOVE_MEMBER:
+                await self._prepare_removal(change.member.id)
+            elif change.type == _Change.ADD_CANDIDATE and self.votes().next_vote_is_free:
+                change = _Change(type=_Change.ADD_MEMBER, member=change.member)
+            members = await self._propose(change)
+            await self._restore_rule()
+        return members
+
+    async def admit(self) -> None:
+        """Give their votes to the waiting members that should get them now."""
+        async with self._turn():
+            await self._admit_those_due()
+
+    @asynccontextmanager
+    async def _turn(self) -> AsyncIterator[None]:
+        """Wait until the change before is complete, because Raft allows only one at a time."""
+        deadline = self._clock.monotonic() + self._request_timeout
+        while self._replica.is_leader and (self._is_busy or not self._may_propose()):
+            if self._clock.monotonic() >= deadline:
+                raise errors.TIMEOUT()
+            await self._rest()
+        if not self._replica.is_leader:
+            raise NotLeaderHereError
+        self._is_busy = True
+        try:
+            yield
+        finally:
+            self._is_busy = False
+
+    def _may_propose(self) -> bool:
+        """Return whether a change would go into this member's log, and not be passed on to another leader."""
+        replica = self._replica
+        return replica.is_leader and not replica.change_under_way and not replica.core.node.transfer_target
+
+    async def _admit_those_due(self) -> None:
+        while self._may_propose() and (member := self.votes().to_admit()):
+            await self._admit(member)
+
+    async def _admit(self, member: int) -> None:
+        await self._propose(_Change(type=_Change.ADMIT_CANDIDATE, member=rusd_pb2.Member(id=member)))
+        self._log.info("gave a new member its vote", member_id=f"{member:x}")
+
+    async def _restore_rule(self) -> None:
+        """Wait until each majority can elect a leader, unless the members that answer are too few for that.
+
+        If this member is handing over, the next leader gives the votes.
+        """
+        deadline = self._clock.monotonic() + PATIENCE_SECONDS
+        await self._admit_those_due()
+        while not self.votes().every_majority_can_elect and self._clock.monotonic() < deadline:
+            if self._may_propose() and not self._expects_answers():
+                return
+            await self._rest()
+            await self._admit_those_due()
+
+    async def _prepare_removal(self, leaving: int) -> None:
+        votes = self.votes()
+        if not votes.waiting and not votes.unstarted:
+            return
+        deadline = self._clock.monotonic() + PATIENCE_SECONDS
+        while self._expects_answers() and self._clock.monotonic() < deadline:
+            await self._rest()
+        while member := self.votes().to_withdraw_before_removing(leaving):
+            urls = self._machine.members.require(member).peer_urls
+            waiting = rusd_pb2.Member(id=member, peer_urls=urls, is_learner=True)
+            await self._propose(_Change(type=_Change.ADD_CANDIDATE, member=waiting))
+            self._log.info("a new member has no vote until it is started", member_id=f"{member:x}")
+        if leaving == self._replica.member_id and (member := self.votes().to_admit_before_leaving(leaving)):
+            await self._admit(member)
+
+    async def _propose(self, change: rusd_pb2.ConfigurationChange) -> Sequence[Member]:
+        if not self._may_propose():
+            raise NotLeaderHereError
+        try:
+            return cast("Sequence[Member]", await self._replica.change_configuration(change))
+        except ChangeRefusedError:
+            raise errors.NOT_ENOUGH_STARTED() from None  # no voter would be left
+
+    # -- who is present ---------------------------------------------------------------------
+
+    def _is_present(self, member: int) -> bool:
+        """Return whether ``member`` answers, and has most of the log.
+
+        It must have confirmed the latest change, because a connection can look fine after its peer has died.
+        """
+        replica = self._replica
+        if member == replica.member_id:
+            return True
+        progress = replica.progress.get(member)
+        return (
+            progress is not None
+            and self._is_connected(member)
+            and progress.flow is Flow.REPLICATE
+            and progress.match >= replica.core.node.configuration_index
+            and replica.fraction_in_sync(member) >= READY_FRACTION
+        )
+
+    def _is_connected(self, member: int) -> bool:
+        progress = self._replica.progress.get(member)
+        has_answered = progress is not None and (progress.active or progress.was_active)
+        return has_answered and self._remote.active_since(member) is not None
+
+    def _expects_answers(self) -> bool:
+        """Return whether a connected voter is not present yet.  A commit waits only for a majority."""
+        votes = self.votes()
+        return any(map(self._is_connected, votes.voting - votes.present))
+
+    async def _rest(self) -> None:
+        await rest(self._clock, RETRY_SECONDS)
+        await trio.lowlevel.checkpoint()

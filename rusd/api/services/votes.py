@@ -1,0 +1,89 @@
+"""When a new member gets its vote.
+
+A new member starts with an empty log, and is often started only after it was added.  With a vote from the
+beginning, it would count for the quorum before it can help to reach one.  For example, a cluster of one that
+adds a second member could not commit anything until that member runs (Raft thesis, sections 4.1 and 4.2.1).
+So a new member can *wait* for its vote: clients see a voter, but Raft treats it as a learner.
+
+Waiting has a danger, because only a leader can end it.  If ``a`` and ``b`` vote, ``c`` waits and the leader
+``a`` dies, then two of three listed voters run, but they can't elect a leader.  Therefore:
+
+    At most one member waits, and only while the number of listed voters is even.
+
+Then each majority of the listed voters contains a majority of those that really vote, so waiting costs
+nothing.  From an even number of voters to an odd one, the quorum stays the same, so there a vote at once
+costs nothing either.
+
+This rule gives way to one other: a cluster that serves must keep serving.  If the members that answer are
+too few, more members wait.
+
+:class:`Votes` has these decisions, and :mod:`rusd.api.services.member_changes` carries them out.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from rusd.base.values import frozen
+from rusd.raft import NOBODY, has_majority
+
+
+@frozen(kw_only=True)
+class Votes:
+    """What a leader knows about the listed voters.  All sets have member ids.
+
+    Each listed voter is either ``voting`` or ``waiting``.  The ``present`` ones answer the leader and have
+    caught up with its log.  The ``unstarted`` ones have never served.
+    """
+
+    voting: frozenset[int]
+    waiting: frozenset[int] = frozenset()
+    present: frozenset[int] = frozenset()
+    unstarted: frozenset[int] = frozenset()
+
+    @property
+    def next_vote_is_free(self) -> bool:
+        """Whether one more voter would leave the quorum as it is: two of two, and two of three."""
+        return len(self.voting) % 2 == 0
+
+    @property
+    def every_majority_can_elect(self) -> bool:
+        """Whether the rule of this module holds."""
+        return not self.waiting or (len(self.waiting) == 1 and not self.next_vote_is_free)
+
+    def to_admit(self) -> int:
+        """Return the waiting member that should get its vote now, or ``NOBODY``."""
+        if caught_up := self.waiting & self.present:
+            return min(caught_up)
+        if self.every_majority_can_elect:
+            return NOBODY
+        return min(self.waiting) if self.next_vote_is_free else self._affordable()
+
+    def to_admit_before_leaving(self, leader: int) -> int:
+        """Return the waiting member that ``leader`` should admit before it removes itself, or ``NOBODY``.
+
+        The leader can't do that afterwards, because it steps down.
+        """
+        return NOBODY if self._without(leader).every_majority_can_elect else self._affordable()
+
+    def to_withdraw_before_removing(self, member: int) -> int:
+        """Return the voter that has to wait again before ``member`` can be removed, or ``NOBODY``.
+
+        Example: ``a`` and ``b`` add ``c``, which votes at once, and remove ``b`` before ``c`` is started.
+        ``a`` could not commit that removal without ``c``.
+        """
+        rest = self._without(member).voting
+        if has_majority(rest, self.present):
+            return NOBODY
+        absent = (rest & self.unstarted) - self.present
+        return max(absent) if absent and has_majority(rest - absent, self.present) else NOBODY
+
+    def _affordable(self) -> int:
+        """Return a waiting member with whose vote the present members are still a majority, or ``NOBODY``."""
+        for member in sorted(self.waiting):
+            if has_majority(self.voting | {member}, self.present):
+                return member
+        return NOBODY
+
+    def _without(self, member: int) -> Votes:
+        return attrs.evolve(self, voting=self.voting - {member}, waiting=self.waiting - {member})

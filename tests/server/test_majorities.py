@@ -1,0 +1,185 @@
+"""A running majority of the listed voters serves, whatever changes of the members came before."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+import trio
+
+from etcdpb import rpc_pb2, rusd_pb2
+from rusd.rpc.grpc import StatusError
+from rusd.testing import MemoryTransport
+from tests.support.cluster import running_cluster
+
+
+def running(*names):
+    return running_cluster(
+        *names, network=MemoryTransport(latency=lambda: 0.002), strict_reconfig_check=False, log_level="warn"
+    )
+
+
+async def add(cluster, asked, name, *, learner=False):
+    request = rpc_pb2.MemberAddRequest(peerURLs=[cluster.add_machine(name).peer_url], isLearner=learner)
+    return (await asked.call("Cluster/MemberAdd", request)).member.ID
+
+
+async def remove(asked, gone):
+    await asked.call("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=gone.id))
+
+
+async def join(cluster, name, *others):
+    listed = cluster.initial_cluster(name, *(machine.name for machine in others))
+    return await cluster.launch(name, initial_cluster=listed, initial_cluster_state="existing")
+
+
+async def accept_writes(*machines):
+    with trio.fail_after(30):
+        for machine in machines:
+            await machine.wait_serving()
+            while True:
+                with suppress(StatusError):
+                    await machine.put(b"k", b"v")
+                    break
+
+
+async def roles(cluster):
+    return await cluster.leader(), *await cluster.followers()
+
+
+@pytest.mark.parametrize("through", ["leader", "follower"])
+@pytest.mark.parametrize("order", ["remove first", "add first"])
+async def test_the_leader_dies_during_a_replacement(order, through, autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader, survivor, old = await roles(cluster)
+        asked = leader if through == "leader" else survivor
+        await old.stop()
+        if order == "add first":
+            await add(cluster, asked, "d")
+        await remove(asked, old)
+        if order == "remove first":
+            await add(cluster, asked, "d")
+        await leader.stop()
+        await accept_writes(await join(cluster, "d", leader, survivor), survivor)
+
+
+async def test_a_member_joins_although_no_survivor_knows_that_its_addition_is_committed(autojump_clock):
+    async with running("a", "b") as cluster:
+        leader, survivor = await roles(cluster)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(add, cluster, leader, "c")
+            await leader.replica.wait_until(lambda: len(leader.state.members.all()) == 3)
+            cluster.isolate(leader)
+        await leader.stop()
+        assert len(survivor.state.members.all()) == 2
+        await accept_writes(await join(cluster, "c", leader, survivor), survivor)
+
+
+@pytest.mark.parametrize("size", [1, 2, 3])
+async def test_a_new_member_has_its_vote_when_it_is_ready(size, autojump_clock):
+    async with running(*"abc"[:size]) as cluster:
+        leader = await cluster.leader()
+        await add(cluster, leader, "new")
+        new = await cluster.join("new")
+        assert new.id in new.replica.core.node.configuration_at(new.replica.applied_index).voters
+        await leader.call("Maintenance/MoveLeader", rpc_pb2.MoveLeaderRequest(targetID=new.id))
+
+
+@pytest.mark.parametrize("added", ["b", "bc", "bcd"])
+async def test_a_cluster_of_one_serves_while_new_members_are_not_started(added, autojump_clock):
+    async with running("a") as cluster:
+        for name in added:
+            await add(cluster, cluster["a"], name)
+        await trio.sleep(5)
+        await cluster["a"].put(b"k", b"v")
+        for name in added:
+            await cluster.join(name)
+        assert len(cluster["a"].replica.configuration.voters) == 1 + len(added)
+
+
+async def test_two_new_members_and_one_old_one_are_a_majority_of_five(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader, survivor, other = old = await roles(cluster)
+        await add(cluster, leader, "d")
+        await add(cluster, leader, "e")
+        await leader.stop()
+        await other.stop()
+        new = [await join(cluster, name, *old, cluster[twin]) for name, twin in ("de", "ed")]
+        await accept_writes(*new, survivor)
+
+
+async def test_no_vote_is_given_on_the_word_of_a_connection_that_has_just_gone_silent(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader, _, silent = await roles(cluster)
+        await add(cluster, leader, "d")
+        cluster.isolate(silent)
+        await add(cluster, leader, "e")
+        await trio.sleep(5)
+        await leader.put(b"k", b"v")
+
+
+async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vote(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader, survivor, other = await roles(cluster)
+        await add(cluster, leader, "d")
+        await remove(leader, leader)
+        await leader.stop()
+        await other.stop()
+        await accept_writes(await join(cluster, "d", survivor, other), survivor)
+
+
+async def test_a_promotion_gives_a_waiting_member_its_vote(autojump_clock):
+    async with running("a") as cluster:
+        await add(cluster, cluster["a"], "b", learner=True)
+        learner = await cluster.join("b")
+        await add(cluster, cluster["a"], "c")
+        await cluster["a"].call("Cluster/MemberPromote", rpc_pb2.MemberPromoteRequest(ID=learner.id))
+        await cluster["a"].stop()
+        await accept_writes(await join(cluster, "c", cluster["a"], learner), learner)
+
+
+@pytest.mark.parametrize("gone", ["leader", "follower"])
+async def test_a_member_is_removed_before_its_successor_is_started(gone, autojump_clock):
+    async with running("a", "b") as cluster:
+        rest, old = (await roles(cluster))[:: -1 if gone == "leader" else 1]
+        await add(cluster, rest, "c")
+        await remove(rest, old)
+        await old.stop()
+        await accept_writes(rest)
+        await accept_writes(await join(cluster, "c", rest))
+        assert len(rest.replica.configuration.voters) == 2
+
+
+async def test_a_change_that_is_refused_moves_no_vote(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader = await cluster.leader()
+        await add(cluster, leader, "d")
+        before = leader.replica.configuration
+        await leader.refused("Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[leader.peer_url]))
+        assert leader.replica.configuration == before
+
+
+async def test_changes_that_come_together_are_made_one_after_the_other(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader, follower, old = await roles(cluster)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(add, cluster, leader, "d")
+            nursery.start_soon(remove, follower, old)
+        configuration = leader.replica.configuration
+        assert (len(configuration.voters), len(configuration.learners)) == (3, 0)
+
+
+async def test_members_that_an_earlier_release_has_left_waiting_get_their_votes(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        leader = await cluster.leader()
+        for identity in (1, 2, 3):
+            member = rusd_pb2.Member(id=identity, peer_urls=[f"http://127.0.0.1:{identity}"])
+            change = rusd_pb2.ConfigurationChange(
+                type=rusd_pb2.ConfigurationChange.ADD_CANDIDATE, member=member
+            )
+            await cluster.until(lambda: not leader.replica.change_under_way)
+            await leader.replica.change_configuration(change)
+        await trio.sleep(1)
+        configuration = leader.replica.configuration
+        assert (len(configuration.voters), len(configuration.learners)) == (5, 1)
+        await leader.put(b"k", b"v")
