@@ -75,6 +75,21 @@ async def test_a_member_joins_although_no_survivor_knows_that_its_addition_is_co
         await accept_writes(await join(cluster, "c", leader, survivor), survivor)
 
 
+@pytest.mark.parametrize("successor", ["c", "f"])
+async def test_a_member_joins_although_the_first_peer_has_an_old_list(successor, autojump_clock):
+    async with running(*"abcde") as cluster:
+        await cluster["a"].stop()
+        await cluster["c"].stop()
+        leader, others = await cluster.leader(), [cluster[name] for name in "abde"]
+        await remove(leader, cluster["c"])
+        await add(cluster, leader, successor)
+        for name in "bde":
+            cluster.cut(cluster["a"], cluster[name])
+        await cluster.launch("a")
+        await trio.sleep(1)
+        await accept_writes(await join(cluster, successor, *others))
+
+
 @pytest.mark.parametrize("size", [1, 2, 3])
 async def test_a_new_member_has_its_vote_when_it_is_ready(size, autojump_clock):
     async with running(*"abc"[:size]) as cluster:

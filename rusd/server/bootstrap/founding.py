@@ -12,6 +12,7 @@ Checks and texts are etcd's (``server/etcdserver/bootstrap.go`` and ``cluster_ut
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -21,7 +22,7 @@ import attrs
 from etcdpb import rusd_pb2
 from rusd.base.tasks.together import first, gather
 from rusd.base.values import frozen
-from rusd.config import check_unique, listed_members, mismatch, parse_initial_cluster
+from rusd.config import UsageError, check_unique, listed_members, mismatch, parse_initial_cluster
 from rusd.config.errors import failed_start
 from rusd.member import peers
 from rusd.member.peers import PeerError
@@ -167,14 +168,7 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
     # was added.
     check_unique(listed_members(config))
     answers = await _ask_for_members(config, queries)
-    count = len(listed_members(config))  # a slow peer may not have applied the addition yet
-    answers = sorted(answers, key=lambda answer: bool(answer.members) and len(answer.members) != count)
-    cluster, members = _choose_answer(answers, log)
-    try:
-        own = await _find_own(config, members, addresses)
-    except ValueError as error:
-        raise failed_start(f"error validating peerURLs {_in_go(cluster, members)}: {error}") from None
-    _refuse_if_started(own.id, answers)
+    cluster, members, own = await _choose_answer(config, answers, addresses, log)
     if not await _is_compatible(own, members, queries, log):
         raise failed_start("incompatible with current running cluster")
     if sum(member.is_learner for member in members) > config.max_learners:
@@ -182,15 +176,35 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
     return NewMember(rusd_pb2.Identity(cluster_id=cluster, member_id=own.id))
 
 
-def _choose_answer(answers: Sequence[_Answer], log: Logger) -> tuple[int, Sequence[Member]]:
-    """Return the cluster's id and members from the first peer that answered."""
-    for answer in answers:
+async def _choose_answer(
+    config: Config, answers: Sequence[_Answer], addresses: Addresses, log: Logger
+) -> tuple[int, Sequence[Member], Member]:
+    """Return the cluster's id, its members and this member, from the first answer that fits the flags.
+
+    etcd takes the first answer.  But a peer that lags has an old list, and one that is joining has none.  So
+    the list that most peers have is tried first.
+    """
+    errors: list[UsageError] = []
+    peers_with = Counter(answer.ids for answer in answers)
+    for answer in sorted(answers, key=lambda answer: -peers_with[answer.ids]):
+        members = _by_id(answer.members)
         if answer.problem is not None:
             log.warn("failed to get cluster response", address=f"{answer.url}/members", error=answer.problem)
-        elif not answer.members:
-            raise failed_start(f"{_NO_INFO}: failed to get raft cluster member(s) from the given URLs")
-        else:
-            return answer.cluster_id, _by_id(answer.members)
+        elif members:
+            try:
+                own = await _find_own(config, members, addresses)
+                _refuse_if_started(own.id, answers)  # an old list can have its predecessor at the same URLs
+            except ValueError as error:
+                cluster = _in_go(answer.cluster_id, members)
+                errors.append(failed_start(f"error validating peerURLs {cluster}: {error}"))
+            except UsageError as error:
+                errors.append(error)
+            else:
+                return answer.cluster_id, members, own
+    if errors:
+        raise errors[0]
+    if any(answer.problem is None for answer in answers):
+        raise failed_start(f"{_NO_INFO}: failed to get raft cluster member(s) from the given URLs")
     raise failed_start(f"{_NO_INFO}: could not retrieve cluster information from the given URLs")
 
 
@@ -288,6 +302,10 @@ class _Answer:
     cluster_id: int = 0
     members: Sequence[Member] = ()
     problem: PeerError | None = None
+
+    @property
+    def ids(self) -> frozenset[int]:
+        return frozenset(member.id for member in self.members)
 
 
 async def _ask_for_members(config: Config, queries: PeerQueries) -> Sequence[_Answer]:

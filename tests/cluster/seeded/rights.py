@@ -245,7 +245,11 @@ class Rights:
                 async with machine.open("Watch/Watch", metadata=metadata(token)) as stream:
                     await stream.send(create)
                     while (answer := await stream.receive()) is not None and not answer.canceled:
-                        is_running = True
+                        if answer.created:  # until its member has caught up, a watch can be refused later
+                            await self._world.root.call(
+                                machine, "KV/Range", rpc_pb2.RangeRequest(key=WATCHED)
+                            )
+                            is_running = True
                         self._watches[machine] = answer.events[-1].kv.mod_revision if answer.events else 1
         del self._watches[machine]
         await trio.sleep(0.1)
