@@ -64,6 +64,9 @@ __all__ = ["ENTRY_COST", "MAX_UNAPPLIED_ENTRIES", "Core", "RaftStatus"]
 MAX_UNAPPLIED_ENTRIES: Final = 5000
 """New proposals are refused while more than this many committed entries wait to be applied, as in etcd."""
 
+MAX_FOLLOWED_PROPOSALS: Final = 50_000
+"""How many proposals :meth:`Core.follow` remembers.  A lost one stays until newer ones push it out."""
+
 
 class RaftStatus(NamedTuple):
     """The role and the term of this member, and the id of the leader (0 if this member knows no leader)."""
@@ -169,6 +172,20 @@ class Core:
             self._redirect(error, number, EntryType.NORMAL, data)
         self._last_number = number
         self._pending[number] = PendingProposal(kind, request, callback, now, identity)
+
+    def follow(self, request: AnyRequest, callback: Callback) -> None:
+        """Call ``callback`` too when ``request`` is applied, even if its proposal has timed out before.
+
+        ``request`` must be the latest proposal; otherwise this does nothing.  ``callback`` is not called if
+        the entry is lost, or reaches this member as a part of a snapshot.
+        """
+        pending = self._pending.get(self._last_number)
+        if pending is None or pending.request is not request:
+            return
+        followers = self._applier.followers
+        if len(followers) >= MAX_FOLLOWED_PROPOSALS:
+            del followers[next(iter(followers))]
+        followers[self._last_number] = callback
 
     def propose_configuration(
         self, change: rusd_pb2.ConfigurationChange, callback: Callback, now: float
@@ -407,6 +424,7 @@ class Core:
             del self._pending[number]
             self.failed_proposals += 1
             if self._held.never_had_leader(number):
+                self._applier.followers.pop(number, None)  # it was never sent
                 pending.callback(None, LeaderlessError())
             else:
                 pending.callback(None, self.timeout_causes.error(pending.since))
