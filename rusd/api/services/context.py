@@ -185,8 +185,12 @@ class Context:
             raise errors.from_state(error) from error
         return answer
 
-    async def propose_and_wait(self, call: Call, kind: RequestKind, request: AnyRequest) -> object:
+    async def propose_and_wait(
+        self, call: Call, kind: RequestKind, request: AnyRequest, in_log: AnyRequest | None = None
+    ) -> object:
         """Propose the ``request`` of a call, and return the result once it is applied.
+
+        With ``in_log``, that is proposed in its place, but the limits apply to ``request``.
 
         Raises :class:`~rusd.rpc.grpc.StatusError`.
         """
@@ -197,7 +201,7 @@ class Context:
         if identity is not None:
             self.check_empty_ranges(kind, request, identity)
         try:
-            return await self.replica.propose_and_wait(kind, request, identity=identity)
+            return await self.replica.propose_and_wait(kind, in_log or request, identity=identity)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
 
