@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from rusd.api.services.abandoned_keys import AbandonedKeys
 from rusd.api.services.auth import AuthService
 from rusd.api.services.cluster import ClusterService
 from rusd.api.services.context import Context
@@ -43,7 +44,8 @@ class Services:
         self.lease = LeaseService(context, minimum_ttl=minimum_ttl)
         self.cluster = ClusterService(context, strict=strict_reconfiguration)
         self.maintenance = MaintenanceService(context, snapshots or SnapshotFiles(context), shrink_disk)
-        recipes = Recipes(context, self.kv, self.lease)
+        self.abandoned_keys = AbandonedKeys(context)
+        recipes = Recipes(context, self.kv, self.lease, self.abandoned_keys)
         self._login_checks = LoginChecks(context)
         self._all = (
             self.kv,
@@ -66,4 +68,5 @@ class Services:
     def peer_methods(self) -> dict[str, PeerHandler]:
         """Return the methods that other members may call, by name."""
         methods = self.lease.peer_methods() | self.cluster.peer_methods() | self.maintenance.peer_methods()
+        methods |= self.abandoned_keys.peer_methods()
         return {name: answering(handler) for name, handler in methods.items()}

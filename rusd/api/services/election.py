@@ -10,7 +10,6 @@ from rusd.api.services.recipes import (
     Place,
     Recipes,
     delete_op,
-    get_op,
     if_create_revision,
     prefix_end,
     put_op,
@@ -56,7 +55,7 @@ class ElectionService:
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
             async with self._recipes.place(call, request.name, lease) as place:
-                header, leader = await self._campaign(call, request, place, lease)
+                header, leader = await self._campaign(call, request, place)
         except StatusError as error:
             raise as_unknown(error) from error
         return v3election_pb2.CampaignResponse(header=header, leader=leader).SerializeToString()
@@ -105,25 +104,16 @@ class ElectionService:
     # -- the recipes ------------------------------------------------------------------------
 
     async def _campaign(
-        self, call: Call, request: v3election_pb2.CampaignRequest, place: Place, lease: int
+        self, call: Call, request: v3election_pb2.CampaignRequest, place: Place
     ) -> tuple[rpc_pb2.ResponseHeader, v3election_pb2.LeaderKey]:
-        recipes, key = self._recipes, place.key
-        queued = await recipes.enter(
-            call,
-            rpc_pb2.TxnRequest(
-                compare=[if_create_revision(key, 0)],
-                success=[put_op(key, request.value, lease)],
-                failure=[get_op(key)],
-            ),
-        )
-        place.entered(queued)
-        own = v3election_pb2.LeaderKey(name=request.name, key=key, rev=place.revision, lease=lease)
-        if not queued.succeeded and queued.responses[0].response_range.kvs[0].value != request.value:
-            await self._proclaim(call, own, request.value)
+        recipes = self._recipes
+        queued = await recipes.enter(call, place, value=request.value)
         if await recipes.wait_for_grant(call, place) is None:
             recipes.note_lost_place()
             raise StatusError(Code.UNKNOWN, "election: session is expired")
-        own.rev = place.revision
+        own = v3election_pb2.LeaderKey(
+            name=request.name, key=place.key, rev=place.revision, lease=place.lease
+        )
         return queued.header, own
 
     async def _proclaim(

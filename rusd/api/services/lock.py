@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from rusd.api.services.recipes import Place, Recipes, count_request, get_op, if_create_revision, put_op
+from rusd.api.services.recipes import Place, Recipes, count_request
 from rusd.rpc.grpc import Call, Code, Registry, StatusError
 
 
@@ -23,7 +23,7 @@ class LockService:
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
             async with self._recipes.place(call, request.name, lease) as place:
-                header = await self._acquire(call, place, lease)
+                header = await self._acquire(call, place)
         except StatusError as error:
             raise as_unknown(error) from error
         return v3lock_pb2.LockResponse(header=header, key=place.key).SerializeToString()
@@ -36,20 +36,12 @@ class LockService:
             raise as_unknown(error) from error
         return v3lock_pb2.UnlockResponse(header=answer.header).SerializeToString()
 
-    async def _acquire(self, call: Call, place: Place, lease: int) -> rpc_pb2.ResponseHeader:
-        recipes, key = self._recipes, place.key
+    async def _acquire(self, call: Call, place: Place) -> rpc_pb2.ResponseHeader:
+        recipes = self._recipes
         # Not a search for the oldest key, because each member would read the whole queue to apply it.
         # Counting is quick only before the put.
         count = rpc_pb2.RequestOp(request_range=count_request(place.prefix))
-        queued = await recipes.enter(
-            call,
-            rpc_pb2.TxnRequest(
-                compare=[if_create_revision(key, 0)],
-                success=[count, put_op(key, b"", lease)],
-                failure=[count, get_op(key)],
-            ),
-        )
-        place.entered(queued)
+        queued = await recipes.enter(call, place, count)
         if not queued.responses[0].response_range.count:
             return queued.header
         header = await recipes.wait_for_grant(call, place)

@@ -8,11 +8,8 @@ those of etcd's ``concurrency`` package, because clients with that package can w
 That package reads the whole queue for each call, which takes quadratic time.  Here, the calls that wait under
 one name share what they have read (:class:`_Queue`).
 
-Calls with the same lease share one key, for example a call that has timed out and its retry.  A call that
-gives up must not delete the key after another one was granted the lock.  So it deletes the key only
-
-* if an older key exists, because then no call can have been granted it, or
-* if it has created the key, and the key was not written again.  Other calls write it before they succeed.
+Calls with the same lease share one key.  Each of them writes it once, so that another one that gives up does
+not delete it (:mod:`rusd.api.services.abandoned_keys`).
 """
 
 from __future__ import annotations
@@ -20,7 +17,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -30,11 +27,13 @@ import trio
 
 from etcdpb import kv_pb2, rpc_pb2
 from rusd.api.services import errors
+from rusd.api.services.abandoned_keys import AbandonedKeys, Claimant
 from rusd.api.services.context import settled
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, Turn
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
+from rusd.rpc.grpc.status import deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
 from rusd.store.mvcc.requests import decode_delete_range, decode_range, decode_txn
 
@@ -46,36 +45,26 @@ if TYPE_CHECKING:
 DEFAULT_TTL_SECONDS = 60
 """The TTL of the lease for callers that bring none."""
 
-CLEAN_UP_SECONDS = 5.0
-"""How long the server tries to delete the key of a caller that no longer waits."""
-
 ON_WAIT: ContextVar[Callable[[bool], None] | None] = ContextVar("on_wait", default=None)
 """Is told whether the call of this task waits for another client.  Only the tools for tests set it."""
 
 _PULL_BYTES = 1 << 20
 _REMEMBERED_GRANTS = 1024
+_ACCESS_ERRORS = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED, Code.INVALID_ARGUMENT)  # the last: no login
 
 
 class Place:
     """The key of one call in a queue.
 
-    ``revision`` is its create revision, or 0 before the call has entered.  ``is_creator`` is false if another
-    call with the same lease has put the key.
+    ``revision`` is its create revision, or 0 before the call has entered.
     """
 
-    def __init__(self, name: bytes, lease: int) -> None:
+    def __init__(self, name: bytes, lease: int, claimant: Claimant) -> None:
         self.prefix = name + b"/"
         self.key = own_key(self.prefix, lease)
+        self.lease = lease
+        self.claimant = claimant
         self.revision = 0
-        self.is_creator = False
-
-    def entered(self, answer: rpc_pb2.TxnResponse) -> None:
-        """Note the answer to a Txn that puts the key, or else reads it with its last operation."""
-        self.is_creator = answer.succeeded
-        if answer.succeeded:
-            self.revision = answer.header.revision
-        else:
-            self.revision = answer.responses[-1].response_range.kvs[0].create_revision
 
 
 class _Queue:
@@ -118,11 +107,18 @@ class Recipes:
     """
 
     def __init__(
-        self, context: Context, kv: KVService, leases: LeaseService, *, most_entering: int = 64
+        self,
+        context: Context,
+        kv: KVService,
+        leases: LeaseService,
+        abandoned: AbandonedKeys,
+        *,
+        most_entering: int = 64,
     ) -> None:
         self._context = context
         self._kv = kv
         self._leases = leases
+        self._abandoned = abandoned
         self._entering = trio.Semaphore(most_entering)
         self._entered_at = 0.0  # when a call last used its turn with success
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
@@ -168,70 +164,87 @@ class Recipes:
     @asynccontextmanager
     async def place(self, call: Call, name: bytes, lease: int) -> AsyncIterator[Place]:
         """Return a place for ``call``.  If the body fails, leave the queue, to let the next call proceed."""
-        place = Place(name, lease)
+        context, abandoned = self._context, self._abandoned
+        place = Place(name, lease, Claimant(abandoned, context.machine.store.current_revision))
+        abandoned.under_way += 1
         try:
             yield place
+            # A call that has won must leave too if its answer can't be sent any more.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            if call.deadline is not None and context.clock.monotonic() >= call.deadline:
+                raise deadline_exceeded()
             self._granted.append(place.revision)
-        except BaseException:
-            if place.revision:
-                with trio.move_on_after(CLEAN_UP_SECONDS, shield=True), suppress(StatusError):
-                    await self._leave(call, place)
+        except BaseException as error:
+            # etcd deletes the key with the caller's token.
+            is_denied = isinstance(error, StatusError) and error.code in _ACCESS_ERRORS
+            place.claimant.give_up(etcd_would_keep=is_denied)
             raise
+        finally:
+            abandoned.under_way -= 1
 
-    async def _leave(self, call: Call, place: Place) -> None:
-        is_same = if_create_revision(place.key, place.revision)
-        delete = delete_op(place.key)
-        if place.is_creator:
-            is_untouched = rpc_pb2.Compare(key=place.key, target=rpc_pb2.Compare.VERSION, version=1)
-            answer = await self.txn(
-                call, rpc_pb2.TxnRequest(compare=[is_same, is_untouched], success=[delete])
-            )
-            if answer.succeeded:
-                return
-        is_first = if_create_revision(place.prefix, place.revision - 1)
-        is_first.range_end, is_first.result = prefix_end(place.prefix), rpc_pb2.Compare.GREATER
-        unless_first = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(compare=[is_first], failure=[delete]))
-        answer = await self.txn(call, rpc_pb2.TxnRequest(compare=[is_same], success=[unless_first]))
-        if answer.succeeded and answer.responses[0].response_txn.succeeded:
-            self._context.etcd_bugs.avoided(EtcdBug.SHARED_KEY)
+    async def enter(
+        self, call: Call, place: Place, *before: rpc_pb2.RequestOp, value: bytes | None = None
+    ) -> rpc_pb2.TxnResponse:
+        """Put the key of ``place`` into its queue, or share it if it exists.
+
+        Returns the answer of the Txn that has put or found the key.  It begins with the operations
+        ``before``.  Without a ``value``, an existing key keeps its own.
+        """
+        request = rpc_pb2.TxnRequest(
+            compare=[if_create_revision(place.key, 0)],
+            success=[*before, put_op(place.key, value or b"", place.lease)],
+            failure=[*before, get_op(place.key)],
+        )
+        async with self._turn_to_enter():
+            while True:
+                answer = await self._claim(call, place, request)
+                if answer.succeeded:
+                    place.revision = answer.header.revision
+                    return answer
+                if await self._share(call, place, answer.responses[-1].response_range.kvs[0], value):
+                    return answer
+
+    async def _share(self, call: Call, place: Place, found: kv_pb2.KeyValue, value: bytes | None) -> bool:
+        """Claim the key that another call has put.  Return False if it was deleted since it was ``found``."""
+        place.revision = found.create_revision
+        if value is not None and value != found.value:
+            put = rpc_pb2.PutRequest(key=place.key, value=value, lease=place.lease, prev_kv=True)
+        elif place.revision in self._granted:
+            return True  # the holder's claim keeps the key, so a repeated call makes no revision, as in etcd
+        else:
+            put = rpc_pb2.PutRequest(key=place.key, ignore_value=True, ignore_lease=True, prev_kv=True)
+        request = rpc_pb2.TxnRequest(
+            compare=[if_create_revision(place.key, place.revision)],
+            success=[rpc_pb2.RequestOp(request_put=put)],
+        )
+        return (await self._claim(call, place, request)).succeeded
+
+    async def _claim(self, call: Call, place: Place, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
+        """Call KV/Txn to write the key.  The claimant gets the result even if the call has ended by then."""
+        txn = decode_txn(request.SerializeToString())
+        outcome = self._kv.txn(call, txn)
+        assert isinstance(outcome, PendingAnswer)
+        self._context.replica.core.follow(txn, place.claimant.applied)
+        try:
+            return rpc_pb2.TxnResponse.FromString(await wait_for_answer(outcome))
+        finally:
+            self._abandoned.expect(outcome)
 
     async def wait_for_grant(self, call: Call, place: Place) -> rpc_pb2.ResponseHeader | None:
         """Wait until ``place`` is the first of its queue.  Return None if its key was deleted before."""
         while True:
             await self.wait_until_first(call, place.prefix, place.revision)
-            is_at_risk = self._creator_may_leave(place)
             own = await self.range(call, rpc_pb2.RangeRequest(key=place.key))
             if not own.kvs:
-                place.revision = 0
                 return None
-            if own.kvs[0].create_revision != place.revision:  # another call has put it at the end again
-                self.note_lost_place()
-                place.revision, place.is_creator = own.kvs[0].create_revision, False
-            elif is_at_risk and own.kvs[0].version == 1:
-                again = rpc_pb2.PutRequest(key=place.key, ignore_value=True, ignore_lease=True)
-                is_same = if_create_revision(place.key, place.revision)
-                await self.txn(
-                    call,
-                    rpc_pb2.TxnRequest(compare=[is_same], success=[rpc_pb2.RequestOp(request_put=again)]),
-                )
-            else:
+            if own.kvs[0].create_revision == place.revision:
                 return own.header
-
-    def _creator_may_leave(self, place: Place) -> bool:
-        """Return whether another call may have created the key, and may still give up.
-
-        If not, the key isn't written again, so that a repeated call makes no revision, as in etcd.
-        """
-        return not place.is_creator and place.revision not in self._granted
+            self.note_lost_place()  # another call has put the key at the end again
+            await self._share(call, place, own.kvs[0], None)
 
     def note_lost_place(self) -> None:
         """Warn that etcd would have let a call succeed whose key was deleted."""
         self._context.etcd_bugs.avoided(EtcdBug.LOST_PLACE)
-
-    async def enter(self, call: Call, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
-        """Call KV/Txn with a ``request`` that puts a key into a queue."""
-        async with self._turn_to_enter():
-            return await self.txn(call, request)
 
     @asynccontextmanager
     async def _turn_to_enter(self) -> AsyncIterator[None]:
