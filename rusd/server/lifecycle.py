@@ -154,6 +154,7 @@ class Lifecycle:
             nursery.start_soon(
                 checker.run_of_compactions, config.compact_hash_check_time, name="compaction hash check"
             )
+        nursery.start_soon(self._components.services.abandoned_keys.run, name="abandoned lock keys")
         nursery.start_soon(watch.report_progress, name="watch progress")
         nursery.start_soon(watch.pump_rest, name="watchers that are behind")
 

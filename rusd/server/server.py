@@ -92,6 +92,7 @@ class Server:
         async with trio.open_nursery() as nursery:
             for server in self.components.servers_with_calls:
                 nursery.start_soon(server.drain, deadline)
+        await self.components.services.abandoned_keys.finish(max(0.0, deadline - clock.monotonic()))
         await self._lifecycle.hand_over()
 
 

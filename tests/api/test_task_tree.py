@@ -19,6 +19,8 @@ ONLY_FOR_TESTS = re.compile(r"crash points|Lane\.run|accept at")
 """The tasks of crash points and of named addresses, which a plain server doesn't have."""
 LEADER_WITH_A_WATCH = """\
 server
+├─ abandoned lock keys
+│  └─ try again
 ├─ clients at 127.0.0.1:2379
 │  ├─ connection of 127.0.0.1:34030
 │  │  └─ watch stream of 127.0.0.1:34030
