@@ -26,7 +26,7 @@ from rusd.api.services.encoding import (
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.header import HeaderWriter
 from rusd.api.services.long_message import LongMessage
-from rusd.api.services.open_deletes import Guarded, guard_steps
+from rusd.api.services.open_deletes import needs_guards_steps, run_guarded
 from rusd.api.services.quota import put_cost, txn_cost, txn_cost_steps
 from rusd.base.steps import ENDLESS, Steps, Turn, finish, start
 from rusd.base.tasks.long_work import LongWork
@@ -58,7 +58,6 @@ from rusd.store.mvcc.requests import (
     decode_delete_range,
     decode_put,
     decode_range,
-    decode_txn,
     decode_txn_lazily,
     pieces,
 )
@@ -296,12 +295,9 @@ class KVService:
             cost = txn_cost(request)
             if cost and (refused := context.check_quota(cost)) is not None:
                 return refused
-        if validate.check_txn(request, context.limits.max_txn_ops):
-            guarded = finish(guard_steps(context, request, ENDLESS))
-            if guarded is not None:
-                return context.propose(
-                    call, _TXN, decode_txn(guarded.encoded), partial(self._guarded_answer, guarded)
-                )
+        has_open_delete = validate.check_txn(request, context.limits.max_txn_ops)
+        if has_open_delete and finish(needs_guards_steps(context, request, ENDLESS)):
+            return LongAnswer(partial(self._send_guarded_txn, call, request))
         if not read_only(request):
             return context.propose(call, _TXN, request, self._txn_answer)
         return self._read(request, partial(self._read_txn, call, request))
@@ -320,8 +316,10 @@ class KVService:
             return self._context.long_answer(lambda turn: long_txn_response(header, txn, turn))
         return txn_response(header, txn)
 
-    def _guarded_answer(self, guarded: Guarded, txn: TxnResult) -> Answer:
-        return self._txn_answer(guarded.hide_guards(txn), in_parts=True)
+    async def _send_guarded_txn(self, call: Call, request: TxnRequest, out: AnswerParts) -> None:
+        answer = self._txn_answer(await run_guarded(self._context, call, request), in_parts=True)
+        assert isinstance(answer, LongAnswer)
+        await answer.send(out)
 
     # -- transactions with thousands of operations -------------------------------------
 
@@ -343,12 +341,9 @@ class KVService:
             cost = yield from txn_cost_steps(request, turn)
             if cost and (refused := context.check_quota(cost)) is not None:
                 return refused
-        answer: Callable[[TxnResult], Answer] = partial(self._txn_answer, in_parts=True)
-        if (yield from validate.check_txn_steps(request, context.limits.max_txn_ops, turn)):
-            guarded = yield from guard_steps(context, request, turn)
-            if guarded is not None:
-                wide = WideTxn(guarded.encoded, request.depth)
-                answer = partial(self._guarded_answer, guarded)
+        has_open_delete = yield from validate.check_txn_steps(request, context.limits.max_txn_ops, turn)
+        if has_open_delete and (yield from needs_guards_steps(context, request, turn)):
+            return LongAnswer(partial(self._send_guarded_txn, call, request))
         yield
         if read_only(request):
             yield
@@ -359,7 +354,7 @@ class KVService:
             for piece in pieces(request):
                 context.check_empty_ranges(RequestKind.TXN, piece, identity)
                 yield
-        return context.propose(call, _TXN, wide, answer)
+        return context.propose(call, _TXN, wide, partial(self._txn_answer, in_parts=True))
 
     def _read_wide_steps(self, call: Call, wide: WideTxn, turn: Turn) -> Steps[LongMessage]:
         request = yield from wide.decode_steps(turn)

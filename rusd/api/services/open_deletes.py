@@ -3,131 +3,189 @@
 etcd's check for duplicate keys overlooks such an *open* delete, and clients rely on that to replace all data.
 But a put with ``ignore_value`` or ``ignore_lease`` has nothing to keep then, so it must fail.
 
-The state machine can't refuse it, because it must apply an entry as older releases do.  A refusal before the
-proposal would be wrong if the put's branch is not taken.  So that branch gets one more put, which keeps the
-value of a key that doesn't exist.  Every release refuses this with "key not found", and changes nothing.
+The state machine can't refuse it, because it must apply an entry as older releases do.  And before the
+proposal, it is not certain which branches will be taken.  So the member predicts them from its own data, and
+proposes a changed transaction:
 
-If the delete is in an earlier nested transaction, this guard stands behind a copy of that one's comparisons.
-They give the same result, because all comparisons see the state before the transaction.
+* If such a put is predicted to follow such a delete, its branch gets one more put, which keeps the value of a
+  key that doesn't exist.  Every release refuses this with "key not found", and changes nothing.
+* Each other branch that could change this verdict gets a *guard*: a read of a future revision.  Every release
+  refuses that too.  The member then tries again.
+
+So a transaction succeeds only if it reaches no added operation, and its answer shows none.  It gets no
+deeper, and each branch gets at most one operation longer.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from etcdpb import rpc_pb2
+from rusd.api.services import errors
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.base.steps import Steps, Turn
+from rusd.member.peers.context import LARGE_REQUEST_BYTES
+from rusd.rpc.grpc import Call, StatusError
 from rusd.store.auth.permissions import OPEN_END
-from rusd.store.mvcc import TxnResult
+from rusd.store.mvcc import FutureRevisionError, TxnResult
 from rusd.store.mvcc.nesting import parse
-from rusd.store.mvcc.requests import DeleteRangeRequest, PutRequest, TxnRequest
+from rusd.store.mvcc.operations import comparisons_steps
+from rusd.store.mvcc.requests import DeleteRangeRequest, Operation, PutRequest, TxnRequest, WideTxn
+from rusd.store.state import RequestKind
 
 if TYPE_CHECKING:
     from rusd.api.services.context import Context
+    from rusd.store.mvcc.ranges import View
 
-_Path = tuple[tuple[str, int], ...]
-"""The place of an operation: for each level, the name of the branch and the position in it."""
+_FAR_REVISION = 1 << 62
 
-
-_MOST_CONDITIONS = 4
-"""A guard is exact for this many nested deletes, levels and guarded branches.  Beyond that, a delete counts
-whatever its comparisons say, because the copies could make the request huge."""
+_SPARE_BYTES = 1 << 20
+"""Members accept entries that are this much larger than the largest request."""
 
 
-class Guarded:
-    """The ``encoded`` transaction to propose in place of a client's."""
-
-    def __init__(self, encoded: bytes, guards: list[_Path]) -> None:
-        self.encoded = encoded
-        self._guards = guards
-
-    def hide_guards(self, result: TxnResult) -> TxnResult:
-        """Remove the answers of the guards that have let the transaction pass."""
-        for path in self._guards:
-            txn: object = result
-            for level, (name, position) in enumerate(path, 1):
-                if not isinstance(txn, TxnResult) or txn.succeeded != (name == "success"):
-                    break
-                if level == len(path):
-                    txn.responses.pop()
-                else:
-                    txn = txn.responses[position]
-        return result
+def needs_guards_steps(context: Context, request: TxnRequest, turn: Turn) -> Steps[bool]:
+    """Return whether an open delete can precede a put in its range that keeps a value or lease."""
+    found: set[EtcdBug] = set()
+    yield from _search(request, None, found, turn)
+    if EtcdBug.KEPT_AFTER_DELETE in found:
+        context.etcd_bugs.avoided(EtcdBug.KEPT_AFTER_DELETE)
+        return True
+    if found:
+        context.etcd_bugs.avoided(EtcdBug.PUT_AFTER_DELETE)
+    return False
 
 
-def guard_steps(context: Context, request: TxnRequest, turn: Turn) -> Steps[Guarded | None]:
-    """Return what to propose in place of ``request``, or None if it needs no guard."""
-    search = _Search(turn)
-    yield from search.steps(request, (), {})
-    if not search.keeping:
-        if search.puts_again:
-            context.etcd_bugs.avoided(EtcdBug.PUT_AFTER_DELETE)
-        return None
-    context.etcd_bugs.avoided(EtcdBug.KEPT_AFTER_DELETE)
+def _search(txn: TxnRequest, before: bytes | None, found: set[EtcdBug], turn: Turn) -> Steps[bytes | None]:
+    """Return the lowest key from which all may be deleted after ``txn``.  ``before`` is that before it."""
+    after = before
+    for branch in (txn.success, txn.failure) if txn.compare else (txn.success,):
+        start = before
+        for op in branch:
+            if isinstance(op, TxnRequest):
+                start = yield from _search(op, start, found, turn)
+            elif isinstance(op, DeleteRangeRequest) and _is_open(op):
+                start = _lower(start, op.key)
+            elif isinstance(op, PutRequest) and start is not None and start <= op.key:
+                found.add(EtcdBug.KEPT_AFTER_DELETE if _keeps(op) else EtcdBug.PUT_AFTER_DELETE)
+            if turn.spend(1):
+                yield
+        after = _lower(after, start)
+    return after
+
+
+def _lower(one: bytes | None, other: bytes | None) -> bytes | None:
+    return one if other is None or (one is not None and one <= other) else other
+
+
+def _is_open(delete: DeleteRangeRequest) -> bool:
+    return delete.range_end == OPEN_END
+
+
+def _keeps(put: PutRequest) -> bool:
+    return put.ignore_value or put.ignore_lease
+
+
+async def run_guarded(context: Context, call: Call, request: TxnRequest) -> TxnResult:
+    """Carry out a ``request`` that needs guards.  Raises :class:`~rusd.rpc.grpc.StatusError`."""
+    deadline = context.clock.monotonic() + context.request_timeout
+    revision = _FAR_REVISION + context.random.getrandbits(60)  # random, to tell it from the client's reads
+    turn = Turn(0, context.work.sizes)
+    guarded = b""
+    while context.clock.monotonic() < deadline:
+        # If another client toggles a key between each two attempts, a new prediction is always wrong.
+        if not guarded or context.random.getrandbits(1):
+            guarded = await context.work.run(_guarded_steps(context, request, revision, turn), turn)
+        in_log = WideTxn(guarded, request.depth)
+        try:
+            return cast("TxnResult", await context.propose_and_wait(call, RequestKind.TXN, request, in_log))
+        except StatusError as error:
+            if not isinstance(error.__cause__, FutureRevisionError) or error.__cause__.revision != revision:
+                raise
+    raise errors.TIMEOUT()
+
+
+def _guarded_steps(context: Context, request: TxnRequest, revision: int, turn: Turn) -> Steps[bytes]:
+    """Return the encoded transaction to propose in place of ``request``."""
     message = parse(rpc_pb2.TxnRequest, request.encoded)
-    is_exact = max(request.depth, len(search.keeping)) <= _MOST_CONDITIONS
-    for put, delete in search.keeping:
-        name, position = put[-1]
-        branch = getattr(_txn_at(message, put[:-1]), name)
-        # This key is in the deleted range too, so the user needs no other permission.
-        missing = branch[position].request_put.key + context.random.randbytes(16)
-        guard = branch.add()
-        for level in range(1, len(delete) if is_exact else 0):
-            guard.request_txn.compare.extend(_txn_at(message, delete[:level]).compare)
-            guard = getattr(guard.request_txn, delete[level][0]).add()
-        guard.request_put.CopyFrom(rpc_pb2.PutRequest(key=missing, ignore_value=True))
-        yield
-    return Guarded(message.SerializeToString(), [put for put, _ in search.keeping])
+    yield
+    store = context.machine.store
+    prediction = _Prediction(store.begin(), revision, context.random.randbytes(16), turn)
+    pin = store.pin(store.current_revision)
+    try:
+        yield from prediction.steps(request, message)
+    finally:
+        pin.release()
+    # Each guard repeats a key, so this needs keys of many megabytes, and a raised --max-request-bytes.
+    if message.ByteSize() > max(context.limits.max_request_bytes, LARGE_REQUEST_BYTES) + _SPARE_BYTES:
+        raise errors.REQUEST_TOO_LARGE()
+    return message.SerializeToString()
 
 
-def _txn_at(txn: rpc_pb2.TxnRequest, path: _Path) -> rpc_pb2.TxnRequest:
-    for name, position in path:
-        txn = getattr(txn, name)[position].request_txn
-    return txn
+class _Prediction:
+    """Follows the branches that a transaction takes in ``view``, and changes its message.
 
-
-class _Search:
-    """Finds the puts that an open delete can precede.
-
-    ``keeping`` has the places of such a put that keeps a value or lease, and of that delete.  One put of a
-    branch is enough for each delete.
+    The guards read ``revision``.  ``suffix`` turns a key into one that doesn't exist.
     """
 
-    def __init__(self, turn: Turn) -> None:
-        self.puts_again = False
-        self.keeping: list[tuple[_Path, _Path]] = []
+    def __init__(self, view: View, revision: int, suffix: bytes, turn: Turn) -> None:
+        self._view = view
+        self._revision = revision
+        self._suffix = suffix
         self._turn = turn
+        self._unguarded: list[tuple[rpc_pb2.TxnRequest, bool]] = []  # around the current operation
+        self._deleted_from: bytes | None = None
+        self._around_delete: list[tuple[rpc_pb2.TxnRequest, bool]] = []  # the same for that delete
 
-    def steps(
-        self, request: TxnRequest, path: _Path, before: dict[_Path, bytes]
-    ) -> Steps[dict[_Path, bytes]]:
-        """Return the open deletes that may have run after ``request``, each with its first key."""
-        after = before
-        for name, branch in (("success", request.success), ("failure", request.failure)):
-            deletes = before
-            keeping: dict[_Path, _Path] = {}
-            for position, op in enumerate(branch):
-                here = (*path, (name, position))
-                if isinstance(op, TxnRequest):
-                    deletes = yield from self.steps(op, here, deletes)
-                elif isinstance(op, DeleteRangeRequest) and op.range_end == OPEN_END:
-                    deletes = _merged(deletes, {here: op.key})
-                elif isinstance(op, PutRequest):
-                    earlier = [delete for delete, first in deletes.items() if first <= op.key]
-                    self.puts_again = self.puts_again or bool(earlier)
-                    if op.ignore_value or op.ignore_lease:
-                        keeping |= dict.fromkeys(earlier, here)
-                if self._turn.spend(2):
-                    yield
-            self.keeping += [(put, delete) for delete, put in keeping.items()]
-            after = _merged(after, deletes)
-            if not request.compare:  # the other branch is never taken
-                break
-        return after
+    def steps(self, txn: TxnRequest, message: rpc_pb2.TxnRequest) -> Steps[None]:
+        """Change ``message``, which is the same transaction as ``txn``."""
+        succeeded = yield from comparisons_steps(self._view, txn, self._turn)
+        depth = len(self._unguarded)
+        if txn.compare and (yield from self._matters(txn.failure if succeeded else txn.success)):
+            self._guard(message, succeeded)
+        elif txn.compare:
+            self._unguarded.append((message, succeeded))
+        branch, messages = (txn.success, message.success) if succeeded else (txn.failure, message.failure)
+        refused_key = b""
+        for op, op_message in zip(branch, messages, strict=True):
+            if isinstance(op, TxnRequest):
+                yield from self.steps(op, op_message.request_txn)
+            elif isinstance(op, DeleteRangeRequest) and _is_open(op):
+                if not self._is_deleted(op.key):
+                    self._deleted_from, self._around_delete = op.key, list(self._unguarded)
+            elif isinstance(op, PutRequest) and _keeps(op) and self._is_deleted(op.key):
+                refused_key = op.key
+                while self._around_delete:  # if the delete is not reached, one of these guards fails first
+                    self._guard(*self._around_delete.pop())
+            if self._turn.spend(3):
+                yield
+        if refused_key:
+            # This key is in the deleted range too, so the user needs no other permission.
+            missing = rpc_pb2.PutRequest(key=refused_key + self._suffix, ignore_value=True)
+            messages.add().request_put.CopyFrom(missing)
+        del self._unguarded[depth:]
 
+    def _is_deleted(self, key: bytes) -> bool:
+        return self._deleted_from is not None and self._deleted_from <= key
 
-def _merged(some: dict[_Path, bytes], others: dict[_Path, bytes]) -> dict[_Path, bytes]:
-    """Return the deletes of both.  Too many become one without a place, which always counts."""
-    both = some | {place: min(first, some.get(place, first)) for place, first in others.items()}
-    return both if len(both) <= _MOST_CONDITIONS else {(): min(both.values())}
+    def _matters(self, branch: list[Operation]) -> Steps[bool]:
+        """Return whether a branch has an open delete, or keeps something that is predicted to be deleted."""
+        for op in branch:
+            if isinstance(op, TxnRequest):
+                matters = (yield from self._matters(op.success)) or (yield from self._matters(op.failure))
+            elif isinstance(op, PutRequest):
+                matters = _keeps(op) and self._is_deleted(op.key)
+            else:
+                matters = isinstance(op, DeleteRangeRequest) and _is_open(op)
+            if matters:
+                return True
+            if self._turn.spend(1):
+                yield
+        return False
+
+    def _guard(self, message: rpc_pb2.TxnRequest, succeeded: bool) -> None:
+        """Add a guard to the branch that is not predicted, unless it has one."""
+        other = message.failure if succeeded else message.success
+        if not other or other[-1].request_range.revision != self._revision:
+            key = message.compare[0].key  # the user may read it
+            other.add().request_range.CopyFrom(rpc_pb2.RangeRequest(key=key, revision=self._revision))
+            self._turn.left -= 3

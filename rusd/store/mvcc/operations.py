@@ -282,6 +282,12 @@ def _choose(view: View, request: TxnRequest, turn: Turn) -> Steps[_Plan]:
     return _Plan(succeeded, operations, nested)
 
 
+def comparisons_steps(view: View, request: TxnRequest, turn: Turn) -> Steps[bool]:
+    """Return whether all comparisons of a Txn hold.  Those of nested ones are not evaluated."""
+    plan = yield from _choose(view, TxnRequest(request.compare, [], []), turn)
+    return plan.succeeded
+
+
 def compare_holds(view: View, compare: Compare) -> bool:
     """Return whether a comparison holds for every key of its range.
 
