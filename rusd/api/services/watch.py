@@ -25,7 +25,6 @@ from rusd.base.tasks.lane import Lane
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
 from rusd.rpc.grpc import Call, Code, EndOfRequests, Registry, Requests, Responses, StatusError
-from rusd.store.mvcc.index import contains
 from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 from rusd.store.watch.encoding import message_size
 
@@ -274,10 +273,11 @@ class OpenStream:
                 if not self._service.budget.make_room(share, watcher_bytes(key, range_end)):
                     self.stream.reject(OVER_BUDGET)
                     return
+                self._note_partial_revision(create)
                 self.stream.create(
                     key,
                     range_end,
-                    self._start_revision(create),
+                    create.start_revision,
                     progress_notify=create.progress_notify,
                     filters=create.filters,
                     prev_kv=create.prev_kv,
@@ -290,19 +290,13 @@ class OpenStream:
                 self.stream.request_progress()
         self._service.budget.report(share, self.stream.held_bytes)
 
-    def _start_revision(self, create: rpc_pb2.WatchCreateRequest) -> int:
-        """Return where a watch starts.  It skips a partly compacted revision that has none of its keys."""
+    def _note_partial_revision(self, create: rpc_pb2.WatchCreateRequest) -> None:
+        """Warn if the stream will cancel a watch because its first revision has lost one of its events."""
         context, start = self._service.context, create.start_revision
         store = context.machine.store
-        if not start == store.compact_revision < store.first_whole_revision:
-            return start
-        most = store.sizes.large_records
-        changes = store.changes_since(start, 0, start, most)
-        key = create.key or b"\0"
-        if len(changes) < most and not any(contains(key, create.range_end, each.key) for each in changes):
-            return start + 1
-        context.etcd_bugs.avoided(EtcdBug.PARTIAL_REVISION)
-        return start  # the stream cancels it as compacted
+        first = store.first_whole_revision_of(create.key or b"\0", create.range_end)
+        if start == store.compact_revision and start < first:
+            context.etcd_bugs.avoided(EtcdBug.PARTIAL_REVISION)
 
     def _refusal(self, request: rpc_pb2.WatchCreateRequest) -> str | None:
         """Return why the user may not watch a range, or None if it is allowed.

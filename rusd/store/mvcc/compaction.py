@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from rusd.base.steps import CHEAP
 from rusd.store.mvcc.hashing import KvHasher, remember
-from rusd.store.mvcc.history import Cursor, Slot
+from rusd.store.mvcc.history import Cursor, LostChanges, Slot
 from rusd.store.mvcc.record import Record
 
 if TYPE_CHECKING:
@@ -38,6 +38,7 @@ class Compaction:
         self._store = store
         self._cursor: Cursor | None = None
         self._base: list[Record] = []
+        self._lost = LostChanges(revision)
         self._rest_position: int | None = None
         self._garbage: list[list[Slot]] | None = None
         self._hasher = None if store.compactions else KvHasher(previous_revision, revision)
@@ -81,6 +82,7 @@ class Compaction:
             self._hasher.feed(records, keep)
         self._base += [record for record, kept in zip(records, keep, strict=True) if kept]
         dropped = [record for record, kept in zip(records, keep, strict=True) if not kept]
+        self._lost.note_dropped(dropped)
         store.bytes_in_use -= store.account(dropped)
         self.removed += len(dropped)
         self.examined += len(records)
@@ -94,6 +96,9 @@ class Compaction:
             self._rest_position = start + budget
             return
         self._garbage = history.compacted(self.revision, self._base)
+        # A snapshot of this compaction may have lacked the lost changes already.
+        if self._lost.keys or history.lost.revision != self.revision:
+            history.lost = self._lost
         self._base = []
         self._cursor = None
         if self._hasher is not None:

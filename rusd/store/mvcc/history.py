@@ -16,7 +16,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
+from sortedcontainers import SortedList
+
 from rusd.base.sizes import SIZES, Sizes
+from rusd.store.mvcc.keys import span
 from rusd.store.mvcc.record import Record
 
 # The changes of one revision.  Most revisions have one change, which needs no list.
@@ -29,6 +32,41 @@ by_mod_revision = attrgetter("mod_revision")
 by_place = attrgetter("mod_revision", "sub")
 
 
+class LostChanges:
+    """The keys of which a compaction at ``revision`` has dropped a change of that very revision.
+
+    That happens if a transaction changes a key twice, because a compaction keeps only the last change.
+    """
+
+    def __init__(self, revision: int) -> None:
+        self.revision = revision
+        self.keys: SortedList[bytes] = SortedList()
+        self._loaded = 0  # changes of the revision
+
+    def note_dropped(self, records: list[Record]) -> None:
+        """Note the next records that the compaction drops."""
+        if records and records[-1].mod_revision == self.revision:
+            self.keys.update([record.key for record in records if record.mod_revision == self.revision])
+
+    def note_loaded(self, records: list[Record]) -> None:
+        """Note the next records of a snapshot.
+
+        It shows only the gap that a lost change has left in the numbers.  So each key after the gap counts.
+        """
+        start = bisect_left(records, self.revision, key=by_mod_revision)
+        for record in records[start : bisect_right(records, self.revision, key=by_mod_revision)]:
+            if record.sub != self._loaded:
+                self.keys.add(record.key)
+            self._loaded += 1
+
+    def concern(self, revision: int, key: bytes, range_end: bytes) -> bool:
+        """Return whether a key of a range may have lost a change of ``revision``.  O(log n)."""
+        if revision != self.revision:
+            return False
+        start, stop = span(self.keys, key, range_end)
+        return start < stop
+
+
 class History:
     """The changes by revision.
 
@@ -39,6 +77,7 @@ class History:
     def __init__(self, base: list[Record], base_revision: int) -> None:
         self.base = base
         self.base_revision = base_revision
+        self.lost = LostChanges(0)
         self._chunks: dict[int, list[Slot]] = {}
 
     def append(self, revision: int, records: list[Record]) -> None:
@@ -101,15 +140,6 @@ class History:
             revision += 1
             sub = 0
         return found
-
-    def is_whole(self, revision: int) -> bool:
-        """Return whether the compact revision ``revision`` still has all its changes.  O(log n).
-
-        A compaction keeps only the last change of each key.  So a missing one leaves a gap in the numbers.
-        """
-        start = bisect_left(self.base, revision, key=by_mod_revision)
-        stop = bisect_right(self.base, revision, key=by_mod_revision)
-        return start == stop or self.base[stop - 1].sub == stop - 1 - start
 
     def compacted(self, revision: int, base: list[Record]) -> list[list[Slot]]:
         """Replace the changes up to ``revision`` by ``base``.

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 from rusd.base.sizes import SIZES, Sizes
 from rusd.base.steps import Steps, Turn
 from rusd.store.mvcc.errors import SnapshotFormatError
-from rusd.store.mvcc.history import Cursor, History
+from rusd.store.mvcc.history import Cursor, History, LostChanges
 from rusd.store.mvcc.record import Record
 
 if TYPE_CHECKING:
@@ -136,6 +136,7 @@ class Loader:
         self._store: Store | None = None
         self._records: list[Record] = []
         self._last = (0, 0)
+        self._lost = LostChanges(0)
         self._complete = False
         self.leased: dict[bytes, int] = {}
         """The lease of each key that has one."""
@@ -164,6 +165,7 @@ class Loader:
         # Sorting all keys once is faster than inserting each key at its place.
         yield from store.index.order_steps(turn)
         store.history = History(self._records, store.current_revision)
+        store.history.lost = self._lost
         return store
 
     def _begin(self, chunk: bytes) -> None:
@@ -181,6 +183,7 @@ class Loader:
         self._store = Store(self._sizes)
         self._store.current_revision = current_revision
         self._store.compact_revision = compact_revision
+        self._lost = LostChanges(compact_revision)
 
     def _add(self, chunk: bytes, store: Store) -> None:
         records = _decode_records(chunk)
@@ -196,6 +199,7 @@ class Loader:
         self._records += records
         store.bytes_in_use += store.account(records)
         self._note_leases(records)
+        self._lost.note_loaded(records)
         store.index.load(records)
 
     def _note_leases(self, records: list[Record]) -> None:

@@ -28,6 +28,7 @@ from rusd.store.mvcc.errors import CompactedError, FutureRevisionError
 from rusd.store.mvcc.hashing import HashKv, HashKvJob
 from rusd.store.mvcc.history import Cursor, History
 from rusd.store.mvcc.index import Garbage, KeyIndex
+from rusd.store.mvcc.keys import FROM_KEY
 from rusd.store.mvcc.ranges import RangeResult, fetch_limit, read_steps
 from rusd.store.mvcc.record import Record, next_record
 from rusd.store.mvcc.requests import RangeRequest
@@ -112,8 +113,12 @@ class Store:
     @property
     def first_whole_revision(self) -> int:
         """The compact revision, or the next one if it has changed a key twice and has lost one of the two."""
+        return self.first_whole_revision_of(b"", FROM_KEY)
+
+    def first_whole_revision_of(self, key: bytes, range_end: bytes) -> int:
+        """Return the same as :attr:`first_whole_revision` for the keys of a range."""
         revision = self.compact_revision
-        return revision if self.history.is_whole(revision) else revision + 1
+        return revision + 1 if self.history.lost.concern(revision, key, range_end) else revision
 
     def get(self, key: bytes, revision: int = 0) -> Record | None:
         """Return the record of ``key``, or ``None`` if it doesn't exist.

@@ -214,9 +214,9 @@ class CatchUp:
     ) -> tuple[list[Message], list[Watcher]]:
         """Read one slice.  Returns messages to send, and the watchers that are no longer behind.
 
-        The caller must make these watchers live at once.  ``current`` and ``compacted`` are the store's
-        revisions.  The messages have about ``budget`` bytes.  If there are none, there may still be more to
-        read.  Large responses end early once :attr:`held` has reached ``room``.
+        The caller must make these watchers live at once.  ``current`` is the store's revision, and
+        ``compacted`` its first whole one.  The messages have about ``budget`` bytes.  If there are none,
+        there may still be more to read.  Large responses end early once :attr:`held` has reached ``room``.
         """
         messages: list[Message] = []
         done: list[Watcher] = []
@@ -229,7 +229,8 @@ class CatchUp:
             budget -= sum(map(message_size, messages))
             if self.steps >= self._slice_steps or budget <= 0:
                 return messages, done
-        self._drop_overtaken(current, compacted, messages)
+        if self._cursor < compacted:
+            self._pass_compaction(history, current, messages)
         if self._batches and self._cursor <= current:
             self._read(history, current, budget, messages)
         if self._cursor > current:
@@ -249,9 +250,10 @@ class CatchUp:
                 break
             self.steps += COPY_STEPS
             batch = self._copying[watcher]
-            if watcher.next < compacted:
+            first = _first_whole_revision(watcher, history) if watcher.next < compacted else compacted
+            if watcher.next < first:
                 self._send(watcher, batch, current, messages)
-                self._drop(watcher, compacted, messages)
+                self._drop(watcher, first, messages)
             elif not self._fill(watcher, batch, history, current):
                 del self._copying[watcher]
                 self._join_walk(watcher, batch)
@@ -302,20 +304,21 @@ class CatchUp:
 
     # -- the walk -----------------------------------------------------------
 
-    def _drop_overtaken(self, current: int, compacted: int, messages: list[Message]) -> None:
-        if self._cursor >= compacted:
-            return
-        for watcher in list(self._batches):
-            if max(watcher.next, self._cursor) >= compacted:
-                continue
-            self._flush(watcher, current, messages)
-            self._drop(watcher, compacted, messages)
-        if self._sub:  # the watchers that were reading this revision have been dropped
+    def _pass_compaction(self, history: History, current: int, messages: list[Message]) -> None:
+        """Drop the watchers that need compacted changes, and go on at the compact revision."""
+        compacted = history.compact_revision
+        self._drop_overtaken(history, current, messages)
+        if self._sub and self._cursor < compacted:  # the watchers that were reading it have been dropped
             self._end_revision(compacted, current, messages)
-        self._cursor = max(self._cursor, compacted)  # all remaining watchers need only what comes after it
-        for watcher in [watcher for watcher in self._batches if watcher.next < compacted]:
-            self._flush(watcher, current, messages)  # these were newcomers until now
-            self._drop(watcher, compacted, messages)
+        self._drop_overtaken(history, current, messages)  # those that were newcomers until now
+        self._cursor = max(self._cursor, compacted)
+
+    def _drop_overtaken(self, history: History, current: int, messages: list[Message]) -> None:
+        for watcher in list(self._batches):
+            first = _first_whole_revision(watcher, history)
+            if max(watcher.next, self._cursor) < first:
+                self._flush(watcher, current, messages)
+                self._drop(watcher, first, messages)
 
     def _drop(self, watcher: Watcher, compacted: int, messages: list[Message]) -> None:
         self.remove(watcher)
@@ -460,3 +463,7 @@ class CatchUp:
         for watcher in [*self._newcomers, *self._copying]:
             assert watcher.state is WatcherState.CATCHING_UP
         assert not any(batch.events for batch in islice(self._copying.values(), 1, None))
+
+
+def _first_whole_revision(watcher: Watcher, history: History) -> int:
+    return history.first_whole_revision_of(watcher.key, watcher.range_end)

@@ -52,6 +52,9 @@ class History(Protocol):
     def first_whole_revision(self) -> int:
         """The oldest revision that can be watched, because none of its changes was compacted."""
 
+    def first_whole_revision_of(self, key: bytes, range_end: bytes, /) -> int:
+        """Return the oldest revision from which a range can be watched."""
+
     def changes_since(self, revision: int, sub: int, last_revision: int, limit: int, /) -> Sequence[Any]:
         """Return the next ``limit`` changes, beginning with change ``sub`` of ``revision``.
 
