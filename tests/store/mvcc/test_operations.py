@@ -1,4 +1,7 @@
-"""Put, DeleteRange and Txn requests: comparisons, order of operations, headers and errors."""
+"""Put, DeleteRange and Txn requests: comparisons, order of operations, headers and errors.
+
+They are applied by the state machine, as in a server.  It has several paths for a Txn.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,9 @@ import pytest
 
 from etcdpb import rpc_pb2
 from etcdpb.rpc_pb2 import Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from rusd.api.services.encoding import txn_response
 from rusd.base.sizes import SIZES
+from rusd.base.steps import Turn, finish, is_steps
 from rusd.store.lease import LeaseNotFoundError
 from rusd.store.mvcc import (
     CompactedError,
@@ -18,14 +23,38 @@ from rusd.store.mvcc import (
     RangeResult,
     TxnResult,
     apply_delete,
-    apply_put,
     apply_txn,
 )
-from rusd.store.mvcc.operations import compare_holds, read_only, txn_steps
+from rusd.store.mvcc.operations import compare_holds, is_short, read_only, txn_steps
+from rusd.store.mvcc.requests import WideTxn
+from rusd.store.state import RequestKind, StateMachine
 from tests.support.requests import decoded, decoded_compare
 from tests.support.slices import Sliced, run_sliced
 
 LEASES = {7, 8}
+
+
+@pytest.fixture(params=["at once", "in steps", "wide"])
+def apply(request, player):
+    """Return a function that applies a message to the store of ``player``, and returns the result."""
+    machine = StateMachine()
+    machine.store = player.store
+    for lease in LEASES:
+        machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=60))
+    kinds = {
+        PutRequest: RequestKind.PUT,
+        DeleteRangeRequest: RequestKind.DELETE_RANGE,
+        TxnRequest: RequestKind.TXN,
+    }
+
+    def apply(message):
+        is_wide = request.param == "wide" and isinstance(message, TxnRequest)
+        entry = WideTxn(message.SerializeToString()) if is_wide else decoded(message)
+        turn = Turn(1000 if request.param == "at once" else 0)
+        result = machine.apply(kinds[type(message)], entry, turn)
+        return finish(result) if is_steps(result) else result
+
+    return apply
 
 
 def put(key, value=b"", **more) -> RequestOp:
@@ -44,77 +73,62 @@ def nested(compare=(), success=(), failure=()) -> RequestOp:
     return RequestOp(request_txn=TxnRequest(compare=compare, success=success, failure=failure))
 
 
-def run(player, success=(), *, compare=(), failure=()) -> TxnResult:
-    transaction = player.store.begin()
-    request = TxnRequest(compare=compare, success=success, failure=failure)
-    result = apply_txn(transaction, decoded(request), LEASES.__contains__)
-    transaction.publish()
-    return result
+def run(apply, success=(), *, compare=(), failure=()) -> TxnResult:
+    return apply(TxnRequest(compare=compare, success=success, failure=failure))
 
 
-def refused(player, error: type[MvccError], success) -> MvccError:
+def refused(apply, error: type[MvccError], success) -> MvccError:
     """Check that the transaction is refused and has changed nothing."""
-    transaction = player.store.begin()
+    revision = run(apply).revision
     with pytest.raises(error) as caught:
-        apply_txn(transaction, decoded(TxnRequest(success=success)), LEASES.__contains__)
-    assert not transaction.changed
+        run(apply, success)
+    assert run(apply).revision == revision
     return caught.value
 
 
-def holds(player, **compare) -> bool:
-    return compare_holds(player.store, decoded_compare(Compare(**compare)))
+def holds(apply, **compare) -> bool:
+    return run(apply, compare=[Compare(**compare)]).succeeded
 
 
 # -- single requests ------------------------------------------------------------
 
 
-def test_a_put_returns_the_old_value_only_with_prev_kv(player) -> None:
+def test_a_put_returns_the_old_value_only_with_prev_kv(player, apply) -> None:
     player.put(b"a", b"1")
-    transaction = player.store.begin()
-    result = apply_put(
-        transaction, decoded(PutRequest(key=b"a", value=b"2", prev_kv=True)), LEASES.__contains__
-    )
+    result = apply(PutRequest(key=b"a", value=b"2", prev_kv=True))
     assert (result.revision, result.record.value, result.previous.value) == (3, b"2", b"1")
-    result = apply_put(transaction, decoded(PutRequest(key=b"b", prev_kv=True)), LEASES.__contains__)
-    assert result.previous is None
-    assert apply_put(transaction, decoded(PutRequest(key=b"a")), LEASES.__contains__).previous is None
+    assert apply(PutRequest(key=b"b", prev_kv=True)).previous is None
+    assert apply(PutRequest(key=b"a")).previous is None
 
 
-def test_ignore_value_and_ignore_lease_keep_the_old_ones(player) -> None:
-    player.put(b"a", b"kept", 7)
-    transaction = player.store.begin()
-    request = PutRequest(key=b"a", ignore_value=True, lease=8)
-    assert apply_put(transaction, decoded(request), LEASES.__contains__).record.value == b"kept"
-    request = PutRequest(key=b"a", value=b"new", ignore_lease=True)
-    record = apply_put(transaction, decoded(request), LEASES.__contains__).record
+def test_ignore_value_and_ignore_lease_keep_the_old_ones(apply) -> None:
+    apply(PutRequest(key=b"a", value=b"kept", lease=7))
+    assert apply(PutRequest(key=b"a", ignore_value=True, lease=8)).record.value == b"kept"
+    record = apply(PutRequest(key=b"a", value=b"new", ignore_lease=True)).record
     assert (record.value, record.lease) == (b"new", 8)
 
 
 @pytest.mark.parametrize("flag", ["ignore_value", "ignore_lease"])
-def test_ignore_value_and_ignore_lease_need_an_existing_key(player, flag) -> None:
-    transaction = player.store.begin()
+def test_ignore_value_and_ignore_lease_need_an_existing_key(player, apply, flag) -> None:
     with pytest.raises(KeyNotFoundError):
-        apply_put(transaction, decoded(PutRequest(key=b"a", **{flag: True})), LEASES.__contains__)
-    assert not transaction.changed
+        apply(PutRequest(key=b"a", **{flag: True}))
+    refused(apply, KeyNotFoundError, [put(b"a", **{flag: True})])
+    assert player.store.current_revision == 1
 
 
-def test_a_put_checks_the_lease_before_the_key(player) -> None:
-    transaction = player.store.begin()
+def test_a_put_checks_the_lease_before_the_key(apply) -> None:
     with pytest.raises(LeaseNotFoundError) as caught:
-        apply_put(
-            transaction, decoded(PutRequest(key=b"a", ignore_value=True, lease=99)), LEASES.__contains__
-        )
+        apply(PutRequest(key=b"a", ignore_value=True, lease=99))
     assert caught.value.lease_id == 99
 
 
-def test_a_delete_returns_the_current_revision(player) -> None:
+def test_a_delete_returns_the_current_revision(player, apply) -> None:
     player.put(b"a", b"1")
-    transaction = player.store.begin()
-    result = apply_delete(transaction, decoded(DeleteRangeRequest(key=b"x", prev_kv=True)))
+    result = apply(DeleteRangeRequest(key=b"x", prev_kv=True))
     assert (result.revision, result.deleted, list(result.previous)) == (2, 0, [])
-    result = apply_delete(transaction, decoded(DeleteRangeRequest(key=b"a", prev_kv=True)))
+    result = apply(DeleteRangeRequest(key=b"a", prev_kv=True))
     assert (result.revision, result.deleted, result.previous[0].value) == (3, 1, b"1")
-    assert apply_delete(transaction, decoded(DeleteRangeRequest(key=b"a"))).deleted == 0
+    assert apply(DeleteRangeRequest(key=b"a")).deleted == 0
 
 
 # -- compares -------------------------------------------------------------------
@@ -129,80 +143,80 @@ def test_a_delete_returns_the_current_revision(player) -> None:
         ("LEASE", "lease", 7),
     ],
 )
-def test_numbers_are_compared(player, target, operand, actual) -> None:
+def test_numbers_are_compared(player, apply, target, operand, actual) -> None:
     player.put(b"a", b"", 7)
     player.put(b"a", b"", 7)
     for offset, expected in ((-1, {"GREATER", "NOT_EQUAL"}), (0, {"EQUAL"}), (1, {"LESS", "NOT_EQUAL"})):
         for result in ("EQUAL", "GREATER", "LESS", "NOT_EQUAL"):
             compare = {"key": b"a", "target": target, "result": result, operand: actual + offset}
-            assert holds(player, **compare) == (result in expected)
+            assert holds(apply, **compare) == (result in expected)
 
 
-def test_values_are_compared_as_bytes(player) -> None:
+def test_values_are_compared_as_bytes(player, apply) -> None:
     player.put(b"a", b"b")
-    assert holds(player, key=b"a", target="VALUE", value=b"b")
-    assert holds(player, key=b"a", target="VALUE", result="GREATER", value=b"aa")
-    assert holds(player, key=b"a", target="VALUE", result="LESS", value=b"b\x00")
-    assert holds(player, key=b"a", target="VALUE", result="GREATER")
+    assert holds(apply, key=b"a", target="VALUE", value=b"b")
+    assert holds(apply, key=b"a", target="VALUE", result="GREATER", value=b"aa")
+    assert holds(apply, key=b"a", target="VALUE", result="LESS", value=b"b\x00")
+    assert holds(apply, key=b"a", target="VALUE", result="GREATER")
 
 
 @pytest.mark.parametrize("result", ["EQUAL", "GREATER", "LESS", "NOT_EQUAL"])
-def test_a_comparison_with_the_value_of_a_missing_key_is_false(player, result) -> None:
-    assert not holds(player, key=b"a", target="VALUE", result=result, value=b"")
-    assert not holds(player, key=b"a", range_end=b"b", target="VALUE", result=result, value=b"x")
+def test_a_comparison_with_the_value_of_a_missing_key_is_false(apply, result) -> None:
+    assert not holds(apply, key=b"a", target="VALUE", result=result, value=b"")
+    assert not holds(apply, key=b"a", range_end=b"b", target="VALUE", result=result, value=b"x")
 
 
 @pytest.mark.parametrize("target", ["VERSION", "CREATE", "MOD", "LEASE"])
-def test_a_missing_key_counts_as_zero(player, target) -> None:
-    assert holds(player, key=b"a", target=target)
-    assert not holds(player, key=b"a", target=target, result="GREATER")
+def test_a_missing_key_counts_as_zero(apply, target) -> None:
+    assert holds(apply, key=b"a", target=target)
+    assert not holds(apply, key=b"a", target=target, result="GREATER")
 
 
-def test_an_operand_for_another_target_counts_as_zero(player) -> None:
+def test_an_operand_for_another_target_counts_as_zero(player, apply) -> None:
     player.put(b"a", b"")
-    assert holds(player, key=b"a", target="VERSION", result="GREATER", mod_revision=9)
-    assert holds(player, key=b"a", target="VALUE", result="EQUAL", version=1)
+    assert holds(apply, key=b"a", target="VERSION", result="GREATER", mod_revision=9)
+    assert holds(apply, key=b"a", target="VALUE", result="EQUAL", version=1)
 
 
-def test_a_comparison_of_a_range_must_hold_for_every_key(player) -> None:
+def test_a_comparison_of_a_range_must_hold_for_every_key(player, apply) -> None:
     player.put(b"a", b"1")
     player.put(b"b", b"1")
     player.put(b"b", b"1")
-    assert holds(player, key=b"a", range_end=b"\x00", target="VALUE", value=b"1")
-    assert not holds(player, key=b"a", range_end=b"c", target="VERSION", version=1)
-    assert holds(player, key=b"a", range_end=b"b", target="VERSION", version=1)
-    assert holds(player, key=b"\x00", range_end=b"\x00", target="VERSION", result="GREATER")
+    assert holds(apply, key=b"a", range_end=b"\x00", target="VALUE", value=b"1")
+    assert not holds(apply, key=b"a", range_end=b"c", target="VERSION", version=1)
+    assert holds(apply, key=b"a", range_end=b"b", target="VERSION", version=1)
+    assert holds(apply, key=b"\x00", range_end=b"\x00", target="VERSION", result="GREATER")
 
 
-def test_unknown_targets_and_operators_are_accepted(player) -> None:
+def test_unknown_targets_and_operators_are_accepted(player, apply) -> None:
     player.put(b"a", b"1")
-    assert holds(player, key=b"a", result=9, version=77)
-    assert holds(player, key=b"a", target=9, version=77)
-    assert not holds(player, key=b"a", target=9, result="NOT_EQUAL")
-    assert holds(player, key=b"missing", target=9)
+    assert holds(apply, key=b"a", result=9, version=77)
+    assert holds(apply, key=b"a", target=9, version=77)
+    assert not holds(apply, key=b"a", target=9, result="NOT_EQUAL")
+    assert holds(apply, key=b"missing", target=9)
 
 
 # -- operations -----------------------------------------------------------------
 
 
-def test_a_transaction_without_comparisons_succeeds(player) -> None:
-    assert run(player).succeeded
-    assert run(player).revision == 1
+def test_a_transaction_without_comparisons_succeeds(apply) -> None:
+    assert run(apply).succeeded
+    assert run(apply).revision == 1
 
 
-def test_all_comparisons_must_hold(player) -> None:
+def test_all_comparisons_must_hold(player, apply) -> None:
     player.put(b"a", b"1")
     good = Compare(key=b"a", target="VALUE", value=b"1")
     bad = Compare(key=b"a", target="VALUE", value=b"2")
-    result = run(player, [put(b"x")], compare=[good, bad], failure=[put(b"y")])
+    result = run(apply, [put(b"x")], compare=[good, bad], failure=[put(b"y")])
     assert not result.succeeded
     assert player.keys() == [b"a", b"y"]
 
 
-def test_the_header_of_an_operation_has_the_revision_that_it_saw(player) -> None:
+def test_the_header_of_an_operation_has_the_revision_that_it_saw(player, apply) -> None:
     player.put(b"a")
     result = run(
-        player,
+        apply,
         [get(b"a"), delete(b"none"), put(b"b"), get(b"b"), delete(b"none"), nested(success=[get(b"a")])],
     )
     kinds = [RangeResult, DeleteResult, PutResult, RangeResult, DeleteResult, TxnResult]
@@ -212,30 +226,28 @@ def test_the_header_of_an_operation_has_the_revision_that_it_saw(player) -> None
     assert result.revision == 3
 
 
-def test_reads_see_earlier_changes_of_the_transaction(player) -> None:
+def test_reads_see_earlier_changes_of_the_transaction(player, apply) -> None:
     player.put(b"a", b"old")
-    result = run(
-        player, [put(b"a", b"new"), get(b"a"), delete(b"a"), get(b"a", b"\x00"), put(b"a", b"again")]
-    )
+    result = run(apply, [put(b"a", b"new"), get(b"a"), delete(b"a"), get(b"a", b"\x00"), put(b"a", b"again")])
     assert [record.value for record in result.responses[1].records] == [b"new"]
     assert result.responses[2].deleted == 1
     assert result.responses[3].count == 0
     assert player.store.get(b"a").version == 1
 
 
-def test_a_read_with_a_revision_sees_the_old_state(player) -> None:
+def test_a_read_with_a_revision_sees_the_old_state(player, apply) -> None:
     player.put(b"a", b"old")
-    result = run(player, [put(b"a", b"new"), get(b"a", revision=2), get(b"a", b"b", revision=1)])
+    result = run(apply, [put(b"a", b"new"), get(b"a", revision=2), get(b"a", b"b", revision=1)])
     assert [record.value for record in result.responses[1].records] == [b"old"]
     assert result.responses[2].count == 0
     assert result.responses[1].revision == 3
 
 
-def test_nested_comparisons_see_the_state_before_the_transaction(player) -> None:
+def test_nested_comparisons_see_the_state_before_the_transaction(player, apply) -> None:
     player.put(b"a", b"1")
     is_one = Compare(key=b"a", target="VALUE", value=b"1")
     result = run(
-        player,
+        apply,
         [
             put(b"a", b"2"),
             nested([is_one], [nested([is_one], [put(b"b")], [put(b"no")])], [put(b"no")]),
@@ -248,57 +260,57 @@ def test_nested_comparisons_see_the_state_before_the_transaction(player) -> None
     assert [player.store.get(key).mod_revision for key in (b"a", b"b", b"c")] == [3, 3, 3]
 
 
-def test_an_empty_operation_is_ignored(player) -> None:
-    assert run(player, [RequestOp(), put(b"a")]).responses[0] is None
+def test_an_empty_operation_is_ignored(player, apply) -> None:
+    assert run(apply, [RequestOp(), put(b"a")]).responses[0] is None
     assert player.keys() == [b"a"]
 
 
 # -- refusals -------------------------------------------------------------------
 
 
-def test_a_refused_transaction_changes_nothing(player) -> None:
+def test_a_refused_transaction_changes_nothing(player, apply) -> None:
     player.put(b"a")
     player.put(b"a")
     player.compact(3)
-    refused(player, FutureRevisionError, [put(b"b"), get(b"a", revision=4)])
-    refused(player, CompactedError, [put(b"b"), get(b"a", revision=2)])
-    refused(player, LeaseNotFoundError, [put(b"b"), put(b"c", lease=9)])
-    refused(player, KeyNotFoundError, [put(b"b"), put(b"c", ignore_value=True)])
-    refused(player, KeyNotFoundError, [put(b"b"), nested(success=[put(b"c", ignore_lease=True)])])
+    refused(apply, FutureRevisionError, [put(b"b"), get(b"a", revision=4)])
+    refused(apply, CompactedError, [put(b"b"), get(b"a", revision=2)])
+    refused(apply, LeaseNotFoundError, [put(b"b"), put(b"c", lease=9)])
+    refused(apply, KeyNotFoundError, [put(b"b"), put(b"c", ignore_value=True)])
+    refused(apply, KeyNotFoundError, [put(b"b"), nested(success=[put(b"c", ignore_lease=True)])])
     assert player.keys() == [b"a"]
     assert player.store.current_revision == 3
 
 
-def test_the_error_is_that_of_the_first_refused_operation(player) -> None:
+def test_the_error_is_that_of_the_first_refused_operation(apply) -> None:
     future = get(b"a", revision=9)
     no_lease = put(b"a", lease=9)
-    refused(player, FutureRevisionError, [future, no_lease])
-    refused(player, LeaseNotFoundError, [no_lease, future])
+    refused(apply, FutureRevisionError, [future, no_lease])
+    refused(apply, LeaseNotFoundError, [no_lease, future])
 
 
-def test_a_put_in_a_transaction_checks_the_lease_before_the_key(player) -> None:
-    refused(player, LeaseNotFoundError, [put(b"a", ignore_value=True, lease=9)])
+def test_a_put_in_a_transaction_checks_the_lease_before_the_key(apply) -> None:
+    refused(apply, LeaseNotFoundError, [put(b"a", ignore_value=True, lease=9)])
 
 
-def test_only_the_selected_branch_is_checked(player) -> None:
+def test_only_the_selected_branch_is_checked(player, apply) -> None:
     never = Compare(key=b"a", target="VERSION", version=1)
-    run(player, [put(b"a", lease=9)], compare=[never], failure=[nested([never], [put(b"a", lease=9)])])
+    run(apply, [put(b"a", lease=9)], compare=[never], failure=[nested([never], [put(b"a", lease=9)])])
     assert player.keys() == []
 
 
-def test_revisions_below_minus_1_are_refused_in_a_transaction(player) -> None:
-    assert refused(player, CompactedError, [get(b"a", revision=-2)]).compact_revision == -1
-    assert run(player, [get(b"a", revision=-1)]).responses[0].count == 0
+def test_revisions_below_minus_1_are_refused_in_a_transaction(apply) -> None:
+    assert refused(apply, CompactedError, [get(b"a", revision=-2)]).compact_revision == -1
+    assert run(apply, [get(b"a", revision=-1)]).responses[0].count == 0
 
 
-def test_ignore_value_needs_a_key_that_existed_before_the_transaction(player) -> None:
-    refused(player, KeyNotFoundError, [put(b"a"), put(b"a", ignore_value=True)])
+def test_ignore_value_needs_a_key_that_existed_before_the_transaction(apply) -> None:
+    refused(apply, KeyNotFoundError, [put(b"a"), put(b"a", ignore_value=True)])
 
 
-def test_ignore_value_after_a_delete_stores_an_empty_value(player) -> None:
+def test_ignore_value_after_a_delete_stores_an_empty_value(player, apply) -> None:
     # The validation accepts this, because it overlooks deletes "from key on".
-    player.put(b"a", b"old", 7)
-    run(player, [delete(b"a", b"\x00"), put(b"a", ignore_value=True), put(b"a", b"x", ignore_lease=True)])
+    apply(PutRequest(key=b"a", value=b"old", lease=7))
+    run(apply, [delete(b"a", b"\x00"), put(b"a", ignore_value=True), put(b"a", b"x", ignore_lease=True)])
     record = player.store.get(b"a")
     assert (record.value, record.lease, record.version) == (b"x", 0, 2)
 
@@ -332,12 +344,49 @@ def test_a_large_transaction_runs_in_steps(player) -> None:
     assert player.keys() == [b"z"]
 
 
-def test_a_comparison_of_a_large_range_checks_every_key(player) -> None:
+def test_a_comparison_of_a_large_range_checks_every_key(player, apply) -> None:
     player.write(lambda t: [t.put(b"k%06d" % number, b"v") for number in range(3 * SIZES.page)])
-    compare = Compare(key=b"k", range_end=b"l", target=Compare.VALUE, value=b"v")
-    assert compare_holds(player.store, decoded_compare(compare))
+    compare = {"key": b"k", "range_end": b"l", "target": "VALUE", "value": b"v"}
+    assert holds(apply, **compare)
     player.put(b"k000777", b"other")
-    assert not compare_holds(player.store, decoded_compare(compare))
+    assert not holds(apply, **compare)
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        put(b"a", b"2", prev_kv=True),
+        put(b"b"),
+        get(b"a"),
+        get(b"b"),
+        delete(b"a", prev_kv=True),
+        delete(b"b"),
+        RequestOp(),
+    ],
+)
+@pytest.mark.parametrize("version", [0, 1])
+def test_the_short_path_answers_as_the_general_one(operation, version) -> None:
+    def answer(*more_compares):
+        machine = StateMachine()
+        machine.apply(RequestKind.PUT, decoded(PutRequest(key=b"a", value=b"1")))
+        compare = [Compare(key=b"a", version=version), *more_compares]
+        request = decoded(TxnRequest(compare=compare, success=[operation], failure=[operation]))
+        assert is_short(request) == (not more_compares)
+        result = machine.apply(RequestKind.TXN, request)
+        return txn_response(b"", result), result.revision, result.weight, machine.store.key_count
+
+    assert answer() == answer(Compare(key=b"x", range_end=b"y"))
+
+
+def test_the_functions_for_programs_work_on_a_transaction_of_the_caller(player) -> None:
+    transaction = player.store.begin()
+    for success in ([put(b"a")], [put(b"b"), put(b"c")]):
+        assert apply_txn(transaction, decoded(TxnRequest(success=success)), LEASES.__contains__).revision == 2
+    assert apply_delete(transaction, decoded(DeleteRangeRequest(key=b"b"))).deleted == 1
+    assert compare_holds(transaction, decoded_compare(Compare(key=b"a", version=1)))
+    assert player.keys() == []
+    transaction.publish()
+    assert player.keys() == [b"a", b"c"]
 
 
 def test_a_transaction_is_read_only_if_both_branches_only_have_ranges() -> None:
