@@ -6,7 +6,7 @@
 * ``remote``: requests that another member must answer, mostly the leader
 * ``kv``, ``watch``, ``lease``, ``cluster``, ``maintenance``, ``auth``, ``health``: the services
 * ``reconfiguration``, ``member_changes``, ``votes``: whether and how the members change
-* ``lock``, ``election``: services on top of KV; ``recipes`` is what both need
+* ``lock``, ``election``: services on top of KV; ``recipes`` and ``abandoned_keys`` are what both need
 """
 
 from rusd.api.services.assembly import Services

@@ -123,7 +123,7 @@ class AbandonedKeys:
     replica refuse writes.  A key is remembered only as long as it is in the store, which bounds the memory.
     """
 
-    def __init__(self, context: Context, *, most_at_once: int = 64) -> None:
+    def __init__(self, context: Context, *, most_at_once: int = 32) -> None:
         self._context = context
         self._room = trio.Semaphore(most_at_once)
         self._keys: dict[tuple[bytes, int], _Key] = {}

@@ -32,6 +32,7 @@ from rusd.api.services.context import settled
 from rusd.api.services.etcd_bugs import EtcdBug
 from rusd.api.services.long_message import collect
 from rusd.base.steps import Steps, Turn
+from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
 from rusd.rpc.grpc import Call, Code, LongAnswer, PendingAnswer, StatusError
 from rusd.rpc.grpc.status import deadline_exceeded
 from rusd.store.mvcc import Record, Store, evaluate_steps
@@ -119,6 +120,7 @@ class Recipes:
         self._kv = kv
         self._leases = leases
         self._abandoned = abandoned
+        self._pacer = Pacer()
         self._entering = trio.Semaphore(most_entering)
         self._entered_at = 0.0  # when a call last used its turn with success
         self._queues: WeakValueDictionary[bytes, _Queue] = WeakValueDictionary()  # kept by the waiting calls
@@ -287,21 +289,23 @@ class Recipes:
         Raises :class:`~rusd.rpc.grpc.StatusError` if the client may not read the range.
         """
         self._context.access.require_read(call, key, range_end)
-        return Followed(self._context, key, range_end, start_revision)
+        return Followed(self._context, key, range_end, start_revision, self._pacer)
 
 
 class Followed:
     """A watch inside the server.  Use it with ``async with``."""
 
-    def __init__(self, context: Context, key: bytes, range_end: bytes, start_revision: int) -> None:
-        self._wake = trio.Event()
+    def __init__(
+        self, context: Context, key: bytes, range_end: bytes, start_revision: int, pacer: Pacer
+    ) -> None:
+        self._sleeper = Sleeper(pacer)
         self._on_wait = ON_WAIT.get()
         self._stream = context.hub.open_stream(self._woken, header_prefix=context.header.at)
         self._stream.create(key, range_end, start_revision=start_revision)
         self._events: list[kv_pb2.Event] = []
 
     def _woken(self) -> None:
-        self._wake.set()
+        self._sleeper.wake()
         if self._on_wait is not None:
             self._on_wait(False)
 
@@ -315,12 +319,11 @@ class Followed:
         """Wait for the next event.  Raises :class:`~rusd.rpc.grpc.StatusError` if it was compacted."""
         await trio.lowlevel.checkpoint()
         while not self._events:
-            self._wake = trio.Event()
             answers = self._stream.pull(_PULL_BYTES)
             if not answers and not self._stream.has_output:
                 if self._on_wait is not None:
                     self._on_wait(True)
-                await self._wake.wait()
+                await self._sleeper.sleep()
                 continue
             await trio.lowlevel.checkpoint()
             for answer in answers:

@@ -192,7 +192,7 @@ async def test_a_call_that_wins_after_its_deadline_leaves(autojump_clock):
 
 @pytest.mark.parametrize("stopped", [0, 1], ids=["leader", "follower"])
 async def test_a_member_that_stops_deletes_the_keys_of_its_waiters_first(autojump_clock, stopped):
-    leases = range(1, 100)  # more than are deleted at once
+    leases = range(1, 50)  # more than are deleted at once
     async with running_cluster("a", "b", "c") as cluster, trio.open_nursery() as nursery:
         machines = await roles(cluster, leases)
         member, other = machines[stopped], machines[2]
@@ -207,7 +207,7 @@ async def test_a_member_that_stops_deletes_the_keys_of_its_waiters_first(autojum
 
 
 async def test_many_calls_leave_a_few_at_a_time(autojump_clock):
-    leases = range(1, 201)
+    leases = range(1, 101)
     async with running_cluster("a") as cluster:
         (etcd,) = await roles(cluster, leases)
         async with trio.open_nursery() as nursery:
@@ -220,4 +220,4 @@ async def test_many_calls_leave_a_few_at_a_time(autojump_clock):
         while len(queue(etcd)) > 1:
             most_pending = max(most_pending, etcd.replica.core.pending_calls)
             await trio.lowlevel.checkpoint()
-        assert 0 < most_pending <= 64
+        assert 0 < most_pending <= 32

@@ -1,0 +1,68 @@
+"""Let thousands of tasks that are cancelled together end a few at a time.
+
+Trio runs all cancelled tasks in the same pass of the event loop.  If a connection with 3,000 waiting Lock
+calls is closed, that pass takes 190 ms.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import NoReturn
+
+import trio
+
+
+class Pacer:
+    """Lets at most ``most_at_once`` of its sleepers see their cancellation in one pass of the event loop."""
+
+    def __init__(self, most_at_once: int = 16) -> None:
+        self._room = most_at_once
+        self._delayed: deque[trio.lowlevel.Task] = deque()
+
+    def cancelled(self, task: trio.lowlevel.Task) -> trio.lowlevel.Abort:
+        """Wake a cancelled ``task`` now or later.  It must call :meth:`woke` then."""
+        if self._room:
+            self._room -= 1
+            return trio.lowlevel.Abort.SUCCEEDED
+        self._delayed.append(task)
+        return trio.lowlevel.Abort.FAILED
+
+    def woke(self) -> None:
+        """Wake the next cancelled task."""
+        if self._delayed:
+            trio.lowlevel.reschedule(self._delayed.popleft())
+        else:
+            self._room += 1
+
+
+class Sleeper:
+    """The place at which one task waits until it is woken, or until ``pacer`` delivers its cancellation."""
+
+    def __init__(self, pacer: Pacer) -> None:
+        self._pacer = pacer
+        self._task: trio.lowlevel.Task | None = None
+        self._raise_cancelled: Callable[[], NoReturn] | None = None
+
+    def wake(self) -> None:
+        """Wake the task.  This has no effect if it doesn't sleep."""
+        task, self._task = self._task, None
+        if task is not None:
+            trio.lowlevel.reschedule(task)
+
+    async def sleep(self) -> None:
+        """Wait for :meth:`wake`.  This is a checkpoint."""
+        self._task = trio.lowlevel.current_task()
+        try:
+            await trio.lowlevel.wait_task_rescheduled(self._abort)
+            if self._raise_cancelled is not None:
+                self._raise_cancelled()
+        finally:
+            if self._raise_cancelled is not None:
+                self._raise_cancelled = None
+                self._pacer.woke()
+
+    def _abort(self, raise_cancelled: Callable[[], NoReturn]) -> trio.lowlevel.Abort:
+        task, self._task, self._raise_cancelled = self._task, None, raise_cancelled
+        assert task is not None
+        return self._pacer.cancelled(task)

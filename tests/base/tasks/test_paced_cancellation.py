@@ -1,0 +1,34 @@
+"""Tasks that are cancelled together end a few at a time."""
+
+from __future__ import annotations
+
+import trio
+import trio.testing
+
+from rusd.base.tasks.paced_cancellation import Pacer, Sleeper
+
+
+async def test_only_a_few_tasks_end_in_one_pass_also_if_they_are_woken_meanwhile() -> None:
+    pacer = Pacer(most_at_once=3)
+    for _ in range(2):  # the pacer has all its room again afterwards
+        sleepers = [Sleeper(pacer) for _ in range(10)]
+        async with trio.open_nursery() as nursery:
+            for sleeper in sleepers:
+                nursery.start_soon(sleeper.sleep)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+            for sleeper in sleepers:
+                sleeper.wake()
+            assert trio.lowlevel.current_statistics().tasks_runnable == 3
+            while nursery.child_tasks:
+                await trio.lowlevel.cancel_shielded_checkpoint()
+                assert trio.lowlevel.current_statistics().tasks_runnable <= 3
+
+
+async def test_a_sleeper_can_be_woken_again_and_again() -> None:
+    sleeper = Sleeper(Pacer())
+    for _ in range(2):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(sleeper.sleep)
+            await trio.testing.wait_all_tasks_blocked()
+            sleeper.wake()
