@@ -1,6 +1,6 @@
 """Deletes the keys of Lock and Campaign calls that have failed or were cancelled.
 
-Such a key would hold the lock for nobody until its lease ends.  The deletion is the server's own request, so
+Such a key would block all other clients until its lease ends.  The deletion is the server's own request, so
 it needs neither the call nor the caller's permissions.  It is repeated until it succeeds or the key is gone.
 
 Calls with the same lease share one key, for example a call that has timed out and its retry at another

@@ -21,7 +21,7 @@ class EtcdBug(Enum):
     LOST_PLACE = "grant a lock or the leadership to a caller whose key was deleted while it waited"
     SHARED_KEY = "delete the key of a lock or a leader, which another call with the same lease may hold"
     """To keep the key, the second call writes it once more."""
-    LEFTOVER_KEY = "leave the key of a Lock or Campaign that has ended, so that it holds the lock for nobody"
+    LEFTOVER_KEY = "leave the key of a Lock or Campaign that has ended, so that it blocks other clients"
     STALE_COMPARISON = "answer a transaction without operations from the member's own data, which can be old"
     LOWERED_PERMISSION = "keep the former permission for this range beside the new one"
     """rusd revokes the range and grants it again, so the auth revision rises by three."""
