@@ -6,7 +6,6 @@ import itertools
 import random
 
 import pytest
-import trio
 
 from etcdpb.rpc_pb2 import Compare, RequestOp, TxnRequest, TxnResponse
 from rusd.rpc.grpc import StatusError
@@ -160,12 +159,13 @@ async def test_a_valid_transaction_succeeds_while_another_client_toggles_the_com
         ]
     )
 
-    async def toggle():
-        for value in itertools.cycle([b"set", b""]):
-            await etcd.put(b"a", value)
+    values = itertools.islice(itertools.cycle([b"set", b""]), 100)  # one for each attempt
 
-    async with running() as etcd, trio.open_nursery() as nursery:
-        nursery.start_soon(toggle)
-        for _ in range(20):
-            await etcd.call("KV/Txn", request)
-        nursery.cancel_scope.cancel()
+    def toggle_and_propose(kind, *arguments, **options):
+        propose(kind, TxnRequest(success=[put(b"a", value=next(values))]), lambda _result, _error: None)
+        propose(kind, *arguments, **options)
+
+    async with running() as etcd:
+        replica = etcd.server.components.replication.replica
+        propose, replica.propose = replica.propose, toggle_and_propose
+        await etcd.call("KV/Txn", request)
