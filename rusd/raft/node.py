@@ -144,6 +144,15 @@ class Node(Elections):
         self.log.append(Entry(term, index, _NORMAL, data))
         return term, index
 
+    def propose_pair(self, first: bytes, second: bytes) -> None:
+        """Append two entries or none.  ``second`` is the :attr:`sequel` of ``first``.
+
+        Raises the same exceptions as :meth:`propose`.
+        """
+        self._admit(len(first) + len(second))
+        for data in (first, second):
+            self.log.append(Entry(self.term, self.log.last_index + 1, _NORMAL, data))
+
     def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
         """Append the configuration that results from ``change``.  Return the (term, index) of its entry.
 

@@ -15,6 +15,7 @@ Previous module: ``progress``.  Next: ``node``.
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
@@ -191,6 +192,10 @@ class State:
         message fewer: it announces a new commit index with the next entries or heartbeat, instead of at once.
 
         This is safe, because followers only apply later.
+        """
+        self.sequel: Callable[[bytes], bytes] | None = None
+        """A function that the caller sets if some entries come in pairs.  It gets the data of a normal entry,
+        and returns that of the entry that must directly follow it, or b"".  A leader never splits a pair.
         """
 
     def _invariants(self, configuration: Configuration) -> list[tuple[bool, str]]:
