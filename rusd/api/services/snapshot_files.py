@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -70,9 +70,10 @@ class SnapshotFiles:
         self.seconds = Histogram(doubling(0.01, 17))
         """How long it took to send each snapshot."""
 
-    async def send(self, responses: Responses) -> None:
+    async def send(self, responses: Responses, check: Callable[[], None] = lambda: None) -> None:
         """Send the present state, and the SHA-256 of the file at the end.
 
+        ``check`` is called in the turn in which the state is taken, and may refuse it with an error.
         Raises :class:`~rusd.rpc.grpc.StatusError` if too many other snapshots are being sent for too long.
         """
         clock = self._context.clock
@@ -83,13 +84,13 @@ class SnapshotFiles:
             except trio.TooSlowError:
                 text = f"etcdserver: {self._most_files} snapshots are being sent already; try again later"
                 raise StatusError(Code.RESOURCE_EXHAUSTED, text) from None
-            await self._send_file(responses)
+            await self._send_file(responses, check)
 
     async def _take_place(self, held: contextlib.ExitStack) -> None:
         await self._places.acquire()
         held.callback(self._places.release)
 
-    async def _send_file(self, responses: Responses) -> None:
+    async def _send_file(self, responses: Responses, check: Callable[[], None]) -> None:
         context = self._context
         replica, machine, work = context.replica, context.machine, context.work
         started = context.clock.monotonic()
@@ -98,6 +99,7 @@ class SnapshotFiles:
         from rusd.etcd_files.backend import Contents
 
         await replica.wait_between_entries()
+        check()
         version = storage_version(machine.cluster_version)
         members = machine.members.all()
         state = state_snapshot.cut(
