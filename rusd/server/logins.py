@@ -21,7 +21,8 @@ class Logins:
     """Follows the entries about access control.
 
     ``last_replayed`` is the index of the last entry that was in the log when the server started.  Tokens
-    don't survive a restart, because they may have expired since.
+    don't survive a restart, because they may have expired since.  But a later leader can replace the end of
+    that log, and its entries are new even if they have a lower index.
     """
 
     def __init__(
@@ -31,12 +32,13 @@ class Logins:
         self._replica = replica
         self._machine = machine
         self._log = log
-        self._last_replayed = last_replayed
+        self._entries = replica.core.node.log
+        self._last_replayed = (self._entries.term(last_replayed) or 0, last_replayed)
 
     def access_changed(self, kind: RequestKind, request: Message) -> None:
         """Handle an entry that is being applied."""
         index = self._replica.applied_index + 1
-        if index <= self._last_replayed:
+        if (self._entries.term(index) or 0, index) <= self._last_replayed:
             return
         match kind:
             case RequestKind.TOKEN_GRANT:
@@ -50,7 +52,7 @@ class Logins:
         self._log_change(kind, request)
 
     def password_changed(self, user: str) -> None:
-        """Refuse the tokens of a user who has another password in a snapshot from the leader."""
+        """Refuse the tokens of a user that a snapshot from the leader makes doubtful."""
         self.tokens.drop_user(user)
 
     def state_replaced(self) -> None:
