@@ -22,7 +22,7 @@ from rusd.rpc.grpc import Call, Code, PendingAnswer, Registry, StatusError
 from rusd.store.auth.errors import LoginFailedError
 from rusd.store.auth.passwords import PasswordTooLongError
 from rusd.store.auth.tokens import Login, NoTokensError, TokenError
-from rusd.store.state import RequestKind
+from rusd.store.state import RequestKind, replacement
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -85,29 +85,37 @@ class AuthService:
         self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest
     ) -> PendingAnswer:
         """Give a permission to a role, in place of the one that it has for the same range."""
+        return self._grant(call, request, replaces=self._auth.would_keep(request))
+
+    def _grant(
+        self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest, *, replaces: bool
+    ) -> PendingAnswer:
+        """Propose a grant.  With ``replaces``, the leader revokes the range in the same step."""
         context = self._context
 
         def applied(_result: object) -> Answer:
-            if not self._auth.exceeds(request):
+            if replaces:
+                context.etcd_bugs.avoided(EtcdBug.LOWERED_PERMISSION)
+            if not self._auth.would_keep(request):
                 return context.header.now()
-            context.etcd_bugs.avoided(EtcdBug.LOWERED_PERMISSION)
-            return context.answer_later(partial(self._replace_permission, call, request))
+            # Either another grant came first, or the leader is of a release that ignores the mark.
+            return context.answer_later(partial(self._grant_again, call, request, revokes=replaces))
 
-        return context.propose(call, RequestKind.ROLE_GRANT_PERMISSION, request, applied)
+        proposed = replacement.marked(request) if replaces else request
+        return context.propose(call, RequestKind.ROLE_GRANT_PERMISSION, proposed, applied)
 
-    async def _replace_permission(self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> bytes:
-        """Revoke all permissions for the range of ``request``, and grant it again.
+    async def _grant_again(
+        self, call: Call, request: rpc_pb2.AuthRoleGrantPermissionRequest, *, revokes: bool
+    ) -> bytes:
+        """Repeat a grant that has left the former permission in place.
 
-        Members of older releases apply these two entries alike, which a new kind of entry would not allow.
-        Both are proposed in one turn, so that they are written together.  If the first one is lost, the grant
-        notices that and comes here again.
+        With ``revokes``, the revocation is a proposal of its own.  Both are made in one turn, so that they
+        usually arrive together.  If the first one is lost, the grant notices that and comes here again.
         """
-        perm = request.perm
-        revoke = rpc_pb2.AuthRoleRevokePermissionRequest(
-            role=request.name, key=perm.key, range_end=perm.range_end
-        )
-        self._context.propose(call, RequestKind.ROLE_REVOKE_PERMISSION, revoke, lambda _result: b"")
-        return await wait_for_answer(self.role_grant_permission(call, request))
+        if revokes:
+            revoke = replacement.revocation_of(request)
+            self._context.propose(call, RequestKind.ROLE_REVOKE_PERMISSION, revoke, lambda _result: b"")
+        return await wait_for_answer(self._grant(call, request, replaces=True))
 
     async def user_add(self, call: Call, request: rpc_pb2.AuthUserAddRequest) -> bytes:
         """Add a user, with or without a password.  As in etcd, a hash in the request is ignored."""

@@ -7,6 +7,7 @@ that has proposed it, if that caller waits on this member.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from rusd.base.sizes import SIZES, Sizes
@@ -16,7 +17,7 @@ from rusd.member.replica.errors import RequestTimeoutError, SupersededError
 from rusd.member.replica.future import Callback
 from rusd.member.replica.machine import Machine
 from rusd.raft import Configuration, Entry, EntryType, Node, Snapshot, decode_configuration
-from rusd.store.state import STATE_ERRORS, RequestKind, proposal
+from rusd.store.state import STATE_ERRORS, RequestKind, proposal, replacement
 
 if TYPE_CHECKING:
     from rusd.store.auth.tokens import Identity
@@ -121,7 +122,8 @@ class Applier:
         self.applied_index = node.applied_index
         self.applied_term = node.log.term(node.applied_index) or 0
         self.committed: deque[Entry] = deque()
-        """The committed entries that are not applied yet."""
+        """The committed entries that are not applied yet, but may be."""
+        self._first_half: Entry | None = None  # the last committed entry, while it waits for the next one
         self.long_entry: LongEntry | None = None
         """The entry that is partly applied, or None."""
         self.installing: Snapshot | None = None
@@ -145,6 +147,21 @@ class Applier:
         if self.long_entry is not None:
             self.long_entry.fail(error)
 
+    def add(self, entries: Sequence[Entry]) -> None:
+        """Queue one or more newly committed entries.
+
+        The first entry of a pair is held back until the next one is committed, because no read and no
+        snapshot may see the state between them (:mod:`rusd.store.state.replacement`).
+        """
+        committed = self.committed
+        if self._first_half is not None:
+            committed.append(self._first_half)
+            self._first_half = None
+        committed.extend(entries)
+        last = entries[-1]
+        if replacement.is_first_half(last.data) and last.type != _CONFIGURATION:
+            self._first_half = committed.pop()
+
     def installed(self) -> None:
         """Continue after the snapshot :attr:`installing`, whose state the state machine has by now."""
         snapshot, self.installing = self.installing, None
@@ -152,6 +169,8 @@ class Applier:
         assert snapshot.index > self.applied_index, "a snapshot never takes the state back"
         while self.committed and self.committed[0].index <= snapshot.index:
             self.committed.popleft()
+        if self._first_half is not None and self._first_half.index <= snapshot.index:
+            self._first_half = None
         long_entry, self.long_entry = self.long_entry, None
         if long_entry is not None:
             # The snapshot contains the changes of this entry, but not the result for the caller.
@@ -229,6 +248,8 @@ class Applier:
             self._results.append((entry.index, pending.callback, result, failure))
             if pending.kind not in _ANSWERED_TOGETHER:
                 self._answer()
+        elif self._turn.left <= 0 and replacement.is_first_half(entry.data):
+            self._turn.left = 1.0  # so that the second half is applied in this turn
 
     def _answer(self) -> None:
         """Give the results so far to their callers, in the order of the log."""

@@ -53,7 +53,7 @@ from rusd.raft import (
     Snapshot,
     TransferInProgress,
 )
-from rusd.store.state import MemberError, RequestKind, proposal
+from rusd.store.state import MemberError, RequestKind, proposal, replacement
 
 if TYPE_CHECKING:
     from rusd.store.auth.tokens import Identity
@@ -66,6 +66,8 @@ MAX_UNAPPLIED_ENTRIES: Final = 5000
 
 MAX_FOLLOWED_PROPOSALS: Final = 50_000
 """How many proposals :meth:`Core.follow` remembers.  A lost one stays until newer ones push it out."""
+
+_GRANT_PERMISSION: Final = RequestKind.ROLE_GRANT_PERMISSION  # an enum member costs as much as a call
 
 
 class RaftStatus(NamedTuple):
@@ -103,6 +105,8 @@ class Core:
         sizes: Sizes = SIZES,
     ) -> None:
         self.node = node
+        node.sequel = replacement.second_half
+        self.election_timeout = election_timeout
         self.timeout_causes = TimeoutCauses(node, election_timeout)
         self.status = RaftStatus(node.role, node.term, node.leader_id)
         """The status at the last call of :meth:`ready`.  Every change creates a new object.
@@ -165,7 +169,10 @@ class Core:
         if data[0] & ~proposal.WITH_IDENTITY in KINDS:  # saves two calls for each ordinary write
             self._agree_on_format(EntryType.NORMAL, data)
         try:
-            node.propose(data)
+            if kind is _GRANT_PERMISSION:
+                self._append(EntryType.NORMAL, data)
+            else:
+                node.propose(data)
         except ProposalDropped as error:
             if term:
                 raise refusal_of(error) from error
@@ -287,7 +294,10 @@ class Core:
         node = self.node
         self._agree_on_format(entry_type, data)
         if entry_type != EntryType.CONFIGURATION:
-            node.propose(data)
+            if replacement.is_marked(data):
+                node.propose_pair(replacement.first_half(data), data)
+            else:
+                node.propose(data)
             return
         change = rusd_pb2.ConfigurationChange.FromString(data)
         if node.role is Role.LEADER:
@@ -457,7 +467,8 @@ class Core:
         if not node.has_ready():
             return None
         ready = node.ready()
-        self._applier.committed.extend(ready.committed)
+        if ready.committed:
+            self._applier.add(ready.committed)
         if ready.reads:
             self._reads.confirm(ready.reads)
         if ready.snapshot is not None:

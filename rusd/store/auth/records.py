@@ -81,7 +81,7 @@ class Role:
 
         As in etcd, a permission is found only if it is the first one with its key.  For example, a role has
         permissions for ``a`` and for ``[a, c)``, in this order.  If ``[a, c)`` is granted again, the role has
-        it twice.  Old logs rely on this, so it is the Auth service that repairs it (see :meth:`exceeds`).
+        it twice.  Old logs rely on this, so it is the Auth service that repairs it (:meth:`would_keep`).
         """
         permission = auth_pb2.Permission()
         permission.CopyFrom(granted)  # a part of a request would keep all of it in memory
@@ -95,10 +95,11 @@ class Role:
             self._keys.insert(end, key)
         self.size += _size_of_permission(permission)
 
-    def exceeds(self, granted: auth_pb2.Permission) -> bool:
-        """Return whether a permission for exactly the range of ``granted`` allows something else."""
+    def would_keep(self, granted: auth_pb2.Permission) -> bool:
+        """Return whether, after :meth:`grant`, a permission for the same range would allow something else."""
         first, end = bisect_left(self._keys, granted.key), bisect_right(self._keys, granted.key)
-        types = {each.permType for each in self.permissions[first:end] if each.range_end == granted.range_end}
+        hidden = self.permissions[first + 1 : end]
+        types = {each.permType for each in hidden if each.range_end == granted.range_end}
         return granted.permType != READWRITE and bool(types & ({READ, WRITE, READWRITE} - {granted.permType}))
 
     def revoke(self, key: bytes, range_end: bytes) -> bool:
@@ -109,6 +110,14 @@ class Role:
                 self.size -= _size_of_permission(self.permissions.pop(position))
                 del self._keys[position]
         return len(self._keys) < before
+
+    def ranges(self) -> set[tuple[bytes, bytes]]:
+        """Return the key and the range end of each permission."""
+        return {(each.key, each.range_end) for each in self.permissions}
+
+    def grants(self) -> set[tuple[bytes, bytes, int]]:
+        """Return the key, the range end and the type of each permission."""
+        return {(each.key, each.range_end, each.permType) for each in self.permissions}
 
     def message(self) -> auth_pb2.Role:
         """Return the role as etcd stores it."""

@@ -55,16 +55,25 @@ class AuthStore:
     The methods for changes take the requests of the API, and raise an
     :class:`~rusd.store.auth.errors.AuthError` if a change is impossible.  ``bytes_in_use`` is about what
     etcd's database would need.
+
+    ``is_prepared`` tells whether the user "root" exists.  If so, access control may be enabled on other
+    members, even if it is not here.
     """
 
     def __init__(self) -> None:
         self.enabled = False
+        self.is_prepared = False
         self.revision = FIRST_REVISION
         self.bytes_in_use = 0
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
         self._holders: dict[str, set[str]] = {}  # the names of the users who have a role
         self._shared_rights: dict[tuple[str, ...], Rights] = {}  # by roles, valid for this revision
+
+    @property
+    def version(self) -> int:
+        """A number that rises with each change.  Unlike the revision, it also rises with ``auth enable``."""
+        return 2 * self.revision + int(self.enabled)
 
     # -- checks ------------------------------------------------------------------------
 
@@ -292,10 +301,13 @@ class AuthStore:
         self._changed(role.size - before)
         role.changed_at = self.revision
 
-    def exceeds(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> bool:
-        """Return whether the role has kept a right that this grant should have replaced."""
-        role = self._roles.get(request.name)
-        return role is not None and role.exceeds(request.perm)
+    def would_keep(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> bool:
+        """Return whether the role would keep a right that this grant should replace.
+
+        The answer is the same before and after the grant.
+        """
+        role, perm = self._roles.get(request.name), request.perm
+        return role is not None and is_valid_range(perm.key, perm.range_end) and role.would_keep(perm)
 
     def revoke_permission(self, request: rpc_pb2.AuthRoleRevokePermissionRequest) -> None:
         """Take the permission for exactly this range from a role."""
@@ -314,6 +326,7 @@ class AuthStore:
     def _changed(self, growth_bytes: int = 0) -> None:
         self.revision += 1
         self.bytes_in_use += growth_bytes
+        self.is_prepared = ROOT in self._users
         self._shared_rights.clear()
 
     # -- snapshots -------------------------------------------------------------------------
@@ -330,21 +343,55 @@ class AuthStore:
     def load(self, state: rusd_pb2.AuthState) -> list[str]:
         """Replace everything by the state of a snapshot.
 
-        Returns the users who were deleted or have another password now, because their tokens are invalid.
+        Returns the users whose tokens must be refused, because they were deleted or have another password.
+        Access control may also have been disabled and enabled again, which ends all tokens, but shows only in
+        the revision.  So if the visible changes don't explain the new revision, all users are returned.
         """
-        former = self._users
+        former, former_roles, former_revision = self._users, self._roles, self.revision
         self.enabled = state.enabled
         self.revision = state.revision or FIRST_REVISION
         self._users = {user.name.decode(): User(user) for user in state.users}
         self._roles = {role.name.decode(): Role(role) for role in state.roles}
         self._holders = self._find_holders()
         self.bytes_in_use = self._add_up_sizes()
+        self.is_prepared = ROOT in self._users
         self._shared_rights.clear()
+        if self.enabled and self.revision > former_revision + self._fewest_changes(former, former_roles):
+            return list(former)
         return [
             name
             for name, user in former.items()
             if name not in self._users or self._users[name].account.password != user.account.password
         ]
+
+    def _fewest_changes(self, users: dict[str, User], roles: dict[str, Role]) -> int:
+        """Return a lower bound for the number of changes since there were these ``users`` and ``roles``.
+
+        All roles and permissions that were taken away count as one change, because deleting a role or a user
+        and adding it again takes away any number of them.
+        """
+        deleted_roles = roles.keys() - self._roles.keys()
+        changes = len(deleted_roles) + len(users.keys() - self._users.keys())
+        has_lost = False
+        for name, user in self._users.items():
+            old_user = users.get(name)
+            if old_user is None:
+                changes += 1 + len(user.roles)
+                continue
+            changes += len(user.roles - old_user.roles)
+            if user.account.password != old_user.account.password:
+                changes += 1
+            if old_user.roles - user.roles - deleted_roles:
+                has_lost = True
+        for name, role in self._roles.items():
+            old_role = roles.get(name)
+            if old_role is None:
+                changes += 1 + len(role.permissions)
+            elif role.permissions != old_role.permissions:
+                changes += len(role.grants() - old_role.grants())
+                if old_role.ranges() - role.ranges():
+                    has_lost = True
+        return changes + int(has_lost)
 
     def _find_holders(self) -> dict[str, set[str]]:
         holders: dict[str, set[str]] = {}

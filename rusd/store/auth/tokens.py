@@ -185,9 +185,9 @@ class SimpleTokens:
         return account.identity
 
     async def verify(self, token: bytes, revision: int, wait_applied: WaitApplied) -> Identity | None:
-        _, _, digits = token.partition(b".")
-        if digits.isdigit() and len(digits) <= _MAX_INDEX_DIGITS:
-            await wait_applied(int(digits))
+        index = login_index(token)
+        if index is not None:
+            await wait_applied(index)
         return self.identify(token, revision)
 
     def keep(self, token: bytes) -> object:
@@ -226,6 +226,12 @@ class SimpleTokens:
 
 def _simple_token(login: Login) -> str:
     return f"{login.prefix}.{login.index}"
+
+
+def login_index(token: bytes) -> int | None:
+    """Return the log index in a simple token, or None for any other text."""
+    _, _, digits = token.partition(b".")
+    return int(digits) if digits.isdigit() and len(digits) <= _MAX_INDEX_DIGITS else None
 
 
 class NoTokens:

@@ -117,7 +117,7 @@ class Observer:
         """A request about users, roles or permissions was applied, or a user has logged in."""
 
     def password_changed(self, user: str) -> None:
-        """A user was deleted or has another password, so the user's tokens are invalid."""
+        """A snapshot shows that a user's tokens may be invalid, for example because of a new password."""
 
 
 @frozen

@@ -180,3 +180,21 @@ def test_after_any_changes_size_and_rights_are_those_of_a_loaded_copy(changes: l
         assert (copy.state(), copy.bytes_in_use) == (auth.state(), auth.bytes_in_use)
         for user in USERS:
             assert [may_read(auth, user, key) for key in KEYS] == [may_read(copy, user, key) for key in KEYS]
+
+
+@given(*[st.lists(st.tuples(*map(st.sampled_from, (CHANGES, USERS, ROLES, KEYS))), max_size=8)] * 2)
+def test_no_other_changes_hide_that_access_control_was_disabled(known: list[Any], missed: list[Any]) -> None:
+    auth, behind = enabled_store(), AuthStore()
+    for role, key in zip(ROLES, KEYS, strict=False):
+        add_role(auth, role)
+        grant(auth, role, key)
+    for user in USERS:
+        add_user(auth, user, *ROLES)
+    for changes in (known, missed):
+        behind.load(auth.state())
+        for change, *arguments in changes:
+            with suppress(AuthError):
+                change(auth, *arguments)
+    auth.disable(rpc_pb2.AuthDisableRequest())
+    auth.enable(rpc_pb2.AuthEnableRequest())
+    assert "root" in behind.load(auth.state())

@@ -1,0 +1,82 @@
+"""Replaces a permission with a pair of entries, a revocation and a grant, that act as one.
+
+A grant alone can leave the former permission in place (:meth:`rusd.store.auth.records.Role.grant`).  A new
+kind of entry would mend that, but it could be used only when all members read it.  Every release applies the
+pair alike.  Four rules keep the state between its entries from clients:
+
+1. A member proposes only the grant, with a mark.  So the pair can't break on its way to the leader.
+2. The leader appends the revocation and the grant together.
+3. A message or a write can still end between them.  So a new leader whose log ends with the revocation
+   appends the grant before anything else.
+4. A member applies the revocation only in one turn with the next entry, also as far as snapshots go.
+
+Both entries end with a protobuf field that their requests don't have.  Releases up to 0.4.0 ignore it, so
+such a leader appends the grant alone.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import Final, cast
+
+from etcdpb import auth_pb2, rpc_pb2
+from rusd.base.wire import LENGTH_DELIMITED, length_delimited, tag
+from rusd.store.state import proposal
+from rusd.store.state.proposal import WITH_IDENTITY, RequestKind
+
+_FIELD: Final = tag(1000, LENGTH_DELIMITED)
+_MARK: Final = length_delimited(_FIELD, b"replace")
+_REST_OF_GRANT: Final = struct.Struct("<Qi")
+"""The end of the revocation: the number in the grant's request id, and the type of its permission."""
+
+_NO_CALLER: Final = 0
+"""The number in the revocation's request id.  All other requests are counted from 1."""
+
+_GRANT: Final = int(RequestKind.ROLE_GRANT_PERMISSION)
+_REVOKE: Final = int(RequestKind.ROLE_REVOKE_PERMISSION)
+
+
+def marked(grant: rpc_pb2.AuthRoleGrantPermissionRequest) -> rpc_pb2.AuthRoleGrantPermissionRequest:
+    """Return a copy of ``grant`` that asks the leader to revoke its range first."""
+    return rpc_pb2.AuthRoleGrantPermissionRequest.FromString(grant.SerializeToString() + _MARK)
+
+
+def revocation_of(grant: rpc_pb2.AuthRoleGrantPermissionRequest) -> rpc_pb2.AuthRoleRevokePermissionRequest:
+    """Return the request that revokes all permissions for the range of ``grant``."""
+    return rpc_pb2.AuthRoleRevokePermissionRequest(
+        role=grant.name, key=grant.perm.key, range_end=grant.perm.range_end
+    )
+
+
+def is_marked(data: bytes) -> bool:
+    """Return whether the proposal ``data`` is a grant with the mark."""
+    return data[0] & ~WITH_IDENTITY == _GRANT and data.endswith(_MARK)
+
+
+def first_half(data: bytes) -> bytes:
+    """Return the data of the entry that goes before the marked grant ``data``."""
+    _, member, boot, number, _ = proposal.read_head(data)
+    decoded = proposal.decode(data)
+    grant = cast("rpc_pb2.AuthRoleGrantPermissionRequest", decoded.request)
+    entry = proposal.encode(
+        _REVOKE, member, boot, _NO_CALLER, revocation_of(grant), identity=decoded.identity
+    )
+    return entry + length_delimited(_FIELD, _REST_OF_GRANT.pack(number, grant.perm.permType))
+
+
+def is_first_half(data: bytes) -> bool:
+    """Return whether :func:`first_half` has made the data of a normal entry."""
+    return bool(data) and data[0] & ~WITH_IDENTITY == _REVOKE and proposal.read_head(data)[3] == _NO_CALLER
+
+
+def second_half(data: bytes) -> bytes:
+    """Return the data of the entry that must follow the normal entry ``data``, or b"" if any may follow."""
+    if not is_first_half(data):
+        return b""
+    _, member, boot, _, _ = proposal.read_head(data)
+    decoded = proposal.decode(data)
+    revoke = cast("rpc_pb2.AuthRoleRevokePermissionRequest", decoded.request)
+    number, kind = _REST_OF_GRANT.unpack(data[-_REST_OF_GRANT.size :])
+    permission = auth_pb2.Permission(permType=kind, key=revoke.key, range_end=revoke.range_end)
+    grant = rpc_pb2.AuthRoleGrantPermissionRequest(name=revoke.role, perm=permission)
+    return proposal.encode(_GRANT, member, boot, number, grant, identity=decoded.identity)
