@@ -2,21 +2,26 @@
 
 A client logs in with :mod:`rusd.api.services.auth`, and then sends its token with each call.  With
 ``--client-cert-auth``, the common name of its certificate is enough.
+
+A member that lags knows old users and rights.  It can catch up before it checks a call
+(:mod:`rusd.api.services.login_checks`).
 """
 
 from __future__ import annotations
 
-import contextlib
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+import trio
+
 from rusd.api.services import errors
-from rusd.member.replica import ReplicaError
+from rusd.member.replica import LeaderChangedError, ReplicaError
+from rusd.rpc.grpc import Call, StatusError
 from rusd.store.auth.errors import AuthError
-from rusd.store.auth.tokens import Identity
+from rusd.store.auth.tokens import Identity, login_index
 
 if TYPE_CHECKING:
     from rusd.member.replica import Replica
-    from rusd.rpc.grpc import Call
     from rusd.store.auth.passwords import Passwords
     from rusd.store.auth.tokens import Tokens
     from rusd.store.state import StateMachine
@@ -82,16 +87,27 @@ class Access:
         token = _token(call)
         if token is None:
             return True
-        call.user = self.tokens.identify(token, self.machine.auth.revision)
-        return call.user is not None
+        auth = self.machine.auth
+        if not auth.enabled:
+            return not self._may_be_newer(token)
+        call.user = identity = self.tokens.identify(token, auth.revision)
+        return identity is not None and identity.revision <= auth.revision
+
+    def _may_be_newer(self, token: bytes) -> bool:
+        """Return whether ``token`` may come from a login that this member has not applied yet."""
+        index = login_index(token)
+        return (index is None or index > self.replica.applied_index) and not self.is_current()
 
     def verify_nowait(self, call: Call) -> bool:
         """Do what :meth:`verify` does if that takes no time; return whether it is done."""
         auth = self.machine.auth
-        token = _token(call) if auth.enabled else None
+        token = _token(call) if auth.is_prepared else None
         if token is None:
             return True
-        if self.tokens.identify(token, auth.revision) is None:
+        if not auth.enabled:
+            return not self._may_be_newer(token)
+        identity = self.tokens.identify(token, auth.revision)
+        if identity is None or identity.revision > auth.revision:
             return False
         call.login = self.tokens.keep(token)
         return True
@@ -100,24 +116,68 @@ class Access:
         """Take the time that is necessary to judge the token of ``call``.
 
         For example, a client logs in at one member, and sends the next request to another one, which has not
-        applied the login yet.
+        applied the login yet, or not even ``auth enable``.  Raises :class:`~rusd.rpc.grpc.StatusError` if the
+        token can't be judged without a quorum.
         """
-        token, revision = _token(call), self.machine.auth.revision
+        token, auth = _token(call), self.machine.auth
         if token is None:
             return
-        if self.tokens.identify(token, revision) is None:
-            await self.tokens.verify(token, revision, self._catch_up)
+        if not auth.enabled and self._may_be_newer(token):
+            await self.try_to_catch_up()
+        if not auth.enabled:
+            return
+        identity = self.tokens.identify(token, auth.revision)
+        if identity is None:
+            identity = await self.tokens.verify(token, auth.revision, self._wait_for_login)
         call.login = self.tokens.keep(token)
+        if identity is not None and identity.revision > auth.revision:  # a signed token names its revision
+            await self.try_to_catch_up()
 
-    async def _catch_up(self, index: int) -> None:
+    async def _wait_for_login(self, index: int) -> None:
         """Wait until the entry at ``index`` is applied.
 
         The index is a part of the client's token, so there may be no such entry.  Then apply the entries that
         are committed now.  etcd would wait until the client gives up.
         """
         if index > self.replica.applied_index:
-            with contextlib.suppress(ReplicaError):
+            await self.catch_up()
+
+    # -- members that lag ----------------------------------------------------------------------
+
+    def is_current(self) -> bool:
+        """Return whether this member knows all acknowledged changes without asking, as a lone member does."""
+        try:
+            return self.replica.may_read_now()
+        except ReplicaError:  # the server is stopping
+            return False
+
+    async def catch_up(self) -> None:
+        """Wait until this member has applied all acknowledged changes.  Raises :class:`StatusError`.
+
+        A leader asks too, because it may have been deposed.  Unlike a read, this outlasts an election.
+        """
+        while True:
+            try:
                 await self.replica.wait_linearizable()
+            except LeaderChangedError:
+                continue
+            except ReplicaError as error:
+                raise errors.from_state(error) from error
+            return
+
+    async def try_to_catch_up(self) -> bool:
+        """Catch up for a call that must also work without a quorum, and return whether that has succeeded.
+
+        This takes at most an election timeout, and no time while this member knows no leader.
+        """
+        if self.is_current():
+            return True
+        if self.replica.leader_id:
+            # In Trio's time, because the call must be answered while a test's clock stands still.
+            with trio.move_on_after(self.replica.core.election_timeout), suppress(StatusError):
+                await self.catch_up()
+                return True
+        return False
 
     # -- permissions ---------------------------------------------------------------------------
 

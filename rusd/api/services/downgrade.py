@@ -7,6 +7,8 @@ the other.  Rules and texts are etcd's (``server/etcdserver/v3_server.go`` and `
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
@@ -29,17 +31,22 @@ class Downgrade:
         self._log = context.log
         self._etcd_bugs = context.etcd_bugs
 
-    async def answer(self, request: rpc_pb2.DowngradeRequest) -> rpc_pb2.DowngradeResponse:
-        """Carry out a request.  The answer has the cluster version, and no header."""
+    async def answer(
+        self, request: rpc_pb2.DowngradeRequest, check: Callable[[], None] = lambda: None
+    ) -> rpc_pb2.DowngradeResponse:
+        """Carry out a request.  The answer has the cluster version, and no header.
+
+        ``check`` is called when this member has caught up, and may refuse the request with an error.
+        """
         match request.action:
             case rpc_pb2.DowngradeRequest.VALIDATE:
                 version = self._machine.cluster_version
-                await self._validate(_target(request.version))
+                await self._validate(_target(request.version), check)
                 return rpc_pb2.DowngradeResponse(version=short(version))
             case rpc_pb2.DowngradeRequest.ENABLE:
-                await self._enable(request.version)
+                await self._enable(request.version, check)
             case rpc_pb2.DowngradeRequest.CANCEL:
-                await self._cancel()
+                await self._cancel(check)
             case _:
                 raise errors.UNKNOWN_METHOD()
         return rpc_pb2.DowngradeResponse(version=short(self._machine.cluster_version))
@@ -49,32 +56,42 @@ class Downgrade:
         await self._catch_up()
         return bool(self._machine.downgrade_target)
 
-    async def _validate(self, target: str) -> None:
+    async def _validate(self, target: str, check: Callable[[], None]) -> None:
         """Raise an error if a downgrade to ``target`` can't be enabled."""
         if not self._machine.cluster_version:
             raise errors.NO_CLUSTER_VERSION()
         is_enabled = await self.is_enabled()
+        check()
         if target != downgrade_target(self._machine.cluster_version):
             raise errors.INVALID_DOWNGRADE_TARGET()
         if is_enabled:
             raise errors.DOWNGRADE_IN_PROGRESS()
 
-    async def _enable(self, version: str) -> None:
+    async def _enable(self, version: str, check: Callable[[], None]) -> None:
         try:
             target = _target(version)
-            await self._validate(target)
+            await self._validate(target, check)
             await self._propose(rpc_pb2.DowngradeInfo(enabled=True, targetVersion=target))
         except StatusError as error:
             self._log.warn("reject downgrade request", error=error.message)
             raise
 
-    async def _cancel(self) -> None:
+    async def _cancel(self, check: Callable[[], None]) -> None:
         """Cancel the downgrade.  As in etcd, it is no error if none is enabled."""
+        with self._cancelling():
+            is_enabled = await self.is_enabled()
+        check()
+        if not is_enabled:
+            self._log.warn("failed to cancel downgrade", error="etcdserver: no inflight downgrade job")
+            return
+        with self._cancelling():
+            await self._propose(rpc_pb2.DowngradeInfo())
+
+    @contextmanager
+    def _cancelling(self) -> Iterator[None]:
+        """Log an error that etcd would hide from the client."""
         try:
-            if await self.is_enabled():
-                await self._propose(rpc_pb2.DowngradeInfo())
-            else:
-                self._log.warn("failed to cancel downgrade", error="etcdserver: no inflight downgrade job")
+            yield
         except StatusError as error:
             self._log.warn("failed to cancel downgrade", error=error.message)
             self._etcd_bugs.avoided(EtcdBug.FAILED_CANCEL)

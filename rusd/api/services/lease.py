@@ -19,7 +19,16 @@ from rusd.api.services.remote import Handler, NotLeaderHereError
 from rusd.base.steps import Steps, Turn, discard_steps
 from rusd.base.wire import LENGTH_DELIMITED, VARINT, length_delimited, tag, varint_field
 from rusd.member.replica.future import Future
-from rusd.rpc.grpc import Call, EndOfRequests, PendingAnswer, Registry, Requests, Responses, Shortcut
+from rusd.rpc.grpc import (
+    Call,
+    EndOfRequests,
+    PendingAnswer,
+    Registry,
+    Requests,
+    Responses,
+    Shortcut,
+    StatusError,
+)
 from rusd.store.auth.errors import AuthError
 from rusd.store.lease import LeaseError, LeaseExpiredError, LeaseNotFoundError, NotPrimaryError
 from rusd.store.mvcc.requests import Request
@@ -38,6 +47,12 @@ _LEASES = tag(2, LENGTH_DELIMITED)  # of LeaseLeasesResponse
 _LEASE_ID = tag(1, VARINT)  # of LeaseStatus
 _RENEWED_ID: Final = tag(2, VARINT)  # of LeaseKeepAliveResponse
 _RENEWED_TTL: Final = tag(3, VARINT)
+
+_AUTH_VERSION: Final = tag(15, 1)
+"""A fixed64 field at the end of a forwarded renewal: the version of the rights with which it was checked.
+
+It saves catching up before each renewal.  Releases up to 0.4.0 neither send nor read it.
+"""
 
 
 class Renewal(Request):
@@ -116,10 +131,23 @@ class LeaseService:
                 return
             # If the lease is revoked meanwhile, the answer must not name a revision after the revocation.
             before = header.now()
+            ttl = await self._check_and_renew(call, lease_id)
+            await responses.send(before + _renewed(lease_id, ttl))
+
+    async def _check_and_renew(self, call: Call, lease_id: int) -> int:
+        """Renew a lease for a client.  If this member's rights turn out to be old, it catches up first."""
+        access = self._context.access
+        if self._auth.enabled and not self._may_renew(call, lease_id):
+            await access.try_to_catch_up()
+        while True:
             if self._auth.enabled:
                 self._check_renewal(call, lease_id)
-            ttl = await self.renew(lease_id)
-            await responses.send(before + _renewed(lease_id, ttl))
+            try:
+                return await self.renew(lease_id)
+            except StatusError as error:
+                if error.message != errors.OLD_AUTH_REVISION.text:
+                    raise
+            await access.catch_up()
 
     def _send_at_once(self, call: Call, responses: Responses, request: Renewal) -> bool:
         """Renew a lease and answer, if this is possible without waiting.  Return whether it was."""
@@ -132,12 +160,19 @@ class LeaseService:
     def _answer_nowait(self, call: Call, request: Renewal) -> bytes | None:
         """Renew a lease and return the answer.  Return None if that has to wait for something."""
         lease_id = request.lease_id
-        if self._auth.enabled:
-            self._check_renewal(call, lease_id)
+        if self._auth.enabled and not self._may_renew(call, lease_id):
+            return None
         ttl = self._renew_at_once(lease_id)
         if ttl is None:
             return None
         return self._context.header.now() + _renewed(lease_id, ttl)
+
+    def _may_renew(self, call: Call, lease_id: int) -> bool:
+        try:
+            self._check_renewal(call, lease_id)
+        except StatusError:
+            return False
+        return True
 
     def _check_renewal(self, call: Call, lease_id: int) -> None:
         """Raise an error unless the user may write all keys of a lease, because a renewal keeps them."""
@@ -173,20 +208,27 @@ class LeaseService:
         await clock.sleep_until(clock.monotonic() + seconds)
 
     async def renew(self, lease_id: int) -> int:
-        """Renew a lease, here or on the leader.  Return its TTL, or 0 if there is no such lease."""
-        leader = self._context.leader
+        """Renew a lease, here or on the leader.  Return its TTL, or 0 if there is no such lease.
+
+        The leader answers "revision of auth store is old" if it knows newer rights than this member.
+        """
+        leader, version = self._context.leader, self._auth.version
         if leader.is_here:
             try:
                 return await self.renew_here(lease_id)
             except NotLeaderHereError:  # another member has become the leader
                 pass
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
+        request += _AUTH_VERSION + version.to_bytes(8, "little")
         answer = await leader.answer(RENEW, request, self._renew_for_peer)
         return rpc_pb2.LeaseKeepAliveResponse.FromString(answer).TTL
 
     async def _renew_for_peer(self, payload: bytes) -> bytes:
         await self._context.pass_point("beforeServeHTTPLeaseRenew")
         request = rpc_pb2.LeaseKeepAliveRequest.FromString(payload)
+        has_version = payload[-9:-8] == _AUTH_VERSION
+        if has_version and self._auth.enabled and int.from_bytes(payload[-8:], "little") < self._auth.version:
+            raise errors.OLD_AUTH_REVISION()
         return _renewed(request.ID, await self.renew_here(request.ID))
 
     async def renew_here(self, lease_id: int) -> int:

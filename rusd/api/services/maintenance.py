@@ -73,13 +73,18 @@ class MaintenanceService:
 
     def alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> Answer | PendingAnswer:
         """List, raise or disarm alarms.  All of this goes through the log, as in etcd."""
+        context, access = self._context, self._context.access
         if request.action == rpc_pb2.AlarmRequest.GET:
-            self._context.access.require_user(call)
-        else:
-            self._context.access.require_admin(call)
-            if self._context.machine.auth.enabled:
-                return self._context.answer_later(partial(self._change_alarm, call, request))
-        return self._context.propose(call, RequestKind.ALARM, request, self._alarm_answer)
+            access.require_user(call)
+            return context.propose(call, RequestKind.ALARM, request, partial(self._list_alarms, call))
+        access.require_admin(call)
+        if not access.is_current():
+            return context.answer_later(partial(self._change_alarm, call, request))
+        return context.propose(call, RequestKind.ALARM, request, self._alarm_answer)
+
+    def _list_alarms(self, call: Call, result: object) -> bytes:
+        self._context.access.require_user(call)  # again, because this member may have lagged
+        return self._alarm_answer(result)
 
     async def _change_alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> bytes:
         await self._context.confirm_admin(call)
@@ -119,8 +124,8 @@ class MaintenanceService:
 
     async def defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest) -> bytes:
         """Give freed space back, in the quota, in memory and on the disk.  The answer has no header."""
-        self._context.access.require_admin(call)
         context = self._context
+        await context.require_local_admin(call)
         context.log.info("starting defragment")
         began = context.clock.monotonic()
         self.defragmenting += 1
@@ -152,7 +157,7 @@ class MaintenanceService:
     async def hash(self, call: Call, _request: rpc_pb2.HashRequest) -> bytes:
         """Hash the whole state.  Only hashes of rusd servers can be compared with each other."""
         context = self._context
-        context.access.require_admin(call)
+        await context.require_local_admin(call)
         machine = context.machine
         leases = machine.leases.cut()
         state = repr((machine.members.all(), machine.alarms.active()))
@@ -170,13 +175,19 @@ class MaintenanceService:
     async def snapshot(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Send the whole state as a file that ``etcdutl snapshot restore`` accepts."""
         await requests.receive()
-        self._context.access.require_admin(call)
-        await self.snapshots.send(responses)
+        await self._context.require_local_admin(call)
+        version = self._context.machine.auth.version
+        await self.snapshots.send(responses, partial(self._check_again, call, version))
+
+    def _check_again(self, call: Call, version: int) -> None:
+        """Raise an error if the user has lost the role "root" since this ``version`` of the rights."""
+        if self._context.machine.auth.version != version:
+            self._context.recheck_admin(call)
 
     async def move_leader(self, call: Call, request: rpc_pb2.MoveLeaderRequest) -> bytes:
         """Transfer leadership to another voter, and wait until it leads.  The answer has no header."""
         context = self._context
-        context.access.require_admin(call)
+        await context.require_local_admin(call)  # without a quorum, the transfer fails anyway
         replica, clock, log = context.replica, context.clock, context.log
         if not context.leader.is_here:
             raise errors.NOT_LEADER()
@@ -209,8 +220,7 @@ class MaintenanceService:
     async def downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest) -> bytes:
         """Validate, enable or cancel a downgrade of the cluster."""
         self._context.access.require_admin(call)
-        await self._context.confirm_admin(call)
-        response = await self.downgrading.answer(request)
+        response = await self.downgrading.answer(request, partial(self._context.recheck_admin, call))
         return self._context.header.now() + response.SerializeToString()
 
     async def _hash_kv_for_peer(self, payload: bytes) -> bytes:
@@ -221,7 +231,7 @@ class MaintenanceService:
 
     async def hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest) -> bytes:
         """Hash the history up to a revision.  Members with the same history have the same hash."""
-        self._context.access.require_admin(call)
+        await self._context.require_local_admin(call)
         return await self._hash_kv(request)
 
     async def _hash_kv(self, request: rpc_pb2.HashKVRequest, *, for_any_release: bool = False) -> bytes:
