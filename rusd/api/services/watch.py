@@ -21,6 +21,7 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.api.services.etcd_bugs import EtcdBug
+from rusd.api.services.watch_checks import WatchChecks
 from rusd.base.tasks.lane import Lane
 from rusd.base.tasks.signal import Signal
 from rusd.base.tasks.together import with_background
@@ -94,6 +95,7 @@ class OpenStream:
             header_prefix=context.header.at,
             max_response_bytes=context.limits.max_request_bytes + RESPONSE_OVERHEAD_BYTES,
         )
+        self._checks = WatchChecks(context.access, call, self.stream)
         responses.on_writable(self._writable_again)
 
     async def run(self, requests: Requests) -> None:
@@ -121,6 +123,8 @@ class OpenStream:
                 request = await requests.receive_rest(self._take_at_once)
             except EndOfRequests:
                 return
+            if self._checks.must_catch_up(request):
+                await self._checks.catch_up()
             if self._failure is not None:  # for example, the stream was evicted while this task waited
                 return
             self._service.spent_at_once = 0
@@ -141,6 +145,8 @@ class OpenStream:
         if self._failure is not None or self.stream.congested:
             return False
         if request.HasField("progress_request"):  # takes long in a stream with many watchers
+            return False
+        if self._auth.is_prepared and self._checks.must_catch_up(request):
             return False
         self._carry_out(request)
         service.spent_at_once += REQUEST_MICROSECONDS + service.pump()
@@ -166,6 +172,8 @@ class OpenStream:
         if lane is not None and lane.is_asleep:
             return 1  # or when it wakes
         try:
+            if self._checks.is_behind:
+                self._checks.check_again()
             messages = stream.pull(self._pull_bytes, self._service.backlog_room + self._backlog_bytes)
             if lane is not None:
                 lane.do(self._send_steps(messages))
@@ -274,7 +282,7 @@ class OpenStream:
                     self.stream.reject(OVER_BUDGET)
                     return
                 self._note_partial_revision(create)
-                self.stream.create(
+                watch_id = self.stream.create(
                     key,
                     range_end,
                     create.start_revision,
@@ -284,6 +292,8 @@ class OpenStream:
                     watch_id=create.watch_id,
                     fragment=create.fragment,
                 )
+                if self._checks.is_behind:
+                    self._checks.note(watch_id)
             case "cancel_request":
                 self.stream.cancel(request.cancel_request.watch_id)
             case "progress_request":

@@ -164,7 +164,7 @@ class WatchStream:
         self._answer(control_response(header, NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason))
         return NO_WATCH_ID
 
-    def cancel(self, watch_id: int) -> bool:
+    def cancel(self, watch_id: int, reason: str = "") -> bool:
         """End a watch and queue the answer.  No events of the watch follow it.
 
         Returns False, without an answer, if there is no such watch.
@@ -173,7 +173,8 @@ class WatchStream:
         if watcher is None:
             return False
         self._forget(watcher)
-        self._answer(control_response(self._header(self._hub.current_revision), watch_id, canceled=True))
+        header = self._header(self._hub.current_revision)
+        self._answer(control_response(header, watch_id, canceled=True, cancel_reason=reason))
         return True
 
     def lose_history(self) -> int:
