@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -9,11 +12,14 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, v3lock_pb2
-from tests.support.access import READWRITE, add_role, add_user, enable, log_in
-from tests.support.cluster import running_cluster
+from rusd.rpc.grpc import StatusError
+from rusd.store.state import replacement
+from tests.support.access import READ, READWRITE, WRITE, add_role, add_user, enable, log_in
+from tests.support.cluster import Cluster, Machine, running_cluster
 
 DENIED = ("PERMISSION_DENIED", "etcdserver: permission denied")
 INVALID_TOKEN = ("UNAUTHENTICATED", "etcdserver: invalid auth token")
+NO_USER = ("INVALID_ARGUMENT", "etcdserver: user name is empty")
 
 
 @pytest.mark.parametrize(
@@ -78,3 +84,290 @@ async def test_a_new_member_gets_the_users_with_a_snapshot(autojump_clock: Any) 
         user = await log_in(second, "u")
         await second.call("KV/Put", rpc_pb2.PutRequest(key=b"own"), **user)
         assert await second.refused("KV/Put", rpc_pb2.PutRequest(key=b"k"), **user) == DENIED
+
+
+async def test_a_former_leader_that_has_lost_entries_accepts_new_tokens(autojump_clock: Any) -> None:
+    async with running_cluster("a", "b", "c", bcrypt_cost=4) as cluster:
+        former = await cluster.leader()
+        await enable(former)
+        old = await log_in(former, "root", "r")
+        cluster.isolate(former)
+        with trio.move_on_after(0.5):
+            async with trio.open_nursery() as nursery:
+                for _ in range(20):
+                    nursery.start_soon(lambda: former.call("KV/Put", rpc_pb2.PutRequest(key=b"k"), **old))
+        await former.stop()
+        await cluster.until(
+            lambda: any(each.replica.is_leader for each in cluster.machines.values() if each is not former)
+        )
+        cluster.heal()
+        await cluster.start(former.name)
+        await former.call("KV/Range", rpc_pb2.RangeRequest(key=b"k"), **await log_in(former, "root", "r"))
+        assert await former.refused("KV/Range", rpc_pb2.RangeRequest(key=b"k"), **old) == INVALID_TOKEN
+
+
+@pytest.mark.parametrize("was_disabled", [False, True])
+async def test_a_snapshot_ends_tokens_if_access_control_was_disabled_meanwhile(
+    autojump_clock: Any, was_disabled: bool
+) -> None:
+    async with running_cluster(
+        "a", "b", "c", bcrypt_cost=4, snapshot_count=5, snapshot_catchup_entries=2
+    ) as cluster:
+        leader, (behind, _) = await cluster.leader(), await cluster.followers()
+        await enable(leader)
+        old = await log_in(behind, "root", "r")
+        cluster.isolate(behind)
+        await leader.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="r"), **old)
+        if was_disabled:
+            await leader.call("Auth/AuthDisable", rpc_pb2.AuthDisableRequest(), **old)
+            await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        root, get = await log_in(leader, "root", "r"), rpc_pb2.RangeRequest(key=b"k")
+        await trio.sleep(10)
+        for _ in range(30):
+            await leader.call("KV/Put", rpc_pb2.PutRequest(key=b"k"), **root)
+        cluster.network.reset_connections(leader.name, behind.name)
+        cluster.heal()
+        await cluster.agree()
+        assert await behind.refused("KV/Range", get, **root) == INVALID_TOKEN, "it got no snapshot"
+        if was_disabled:
+            assert await behind.refused("KV/Range", get, **old) == INVALID_TOKEN
+        else:
+            await behind.call("KV/Range", get, **old)
+
+
+# -- members that lag
+
+
+@asynccontextmanager
+async def deaf_follower(**settings: Any) -> AsyncIterator[tuple[Cluster, Machine, Machine]]:
+    """Yield a cluster with users, its leader, and a follower that hears nothing from now on."""
+    async with running_cluster(
+        "a", "b", "c", bcrypt_cost=4, strict_reconfig_check=False, **settings
+    ) as cluster:
+        leader, (behind, _) = await cluster.leader(), await cluster.followers()
+        await add_role(leader, "r", (READWRITE, b"k", b""))
+        await add_user(leader, "u", roles=("r",))
+        await add_user(leader, "root", "r", ("root",))
+        await leader.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
+        await cluster.agree()
+        deafen(cluster, behind)
+        yield cluster, leader, behind
+
+
+def deafen(cluster: Cluster, machine: Machine) -> None:
+    cluster.network.part([(name, machine.name) for name in cluster.machines if name != machine.name])
+
+
+async def outcomes(
+    cluster: Cluster, machine: Machine, requests: dict[str, Message], **login: Any
+) -> dict[str, str]:
+    """Send requests, and heal the network a moment later.  Return the error of each one, or ""."""
+    found = {}
+
+    async def send(name: str, request: Message) -> None:
+        try:
+            if name == "Maintenance/Snapshot":
+                async with machine.open(name, request, **login) as stream:
+                    await stream.receive()
+                    found[name] = ""
+            elif name in ("Lease/LeaseKeepAlive", "Watch/Watch"):
+                async with machine.open(name, **login) as stream:
+                    await stream.send(request)
+                    found[name] = getattr(await stream.receive(), "cancel_reason", "").rpartition("= ")[2]
+            else:
+                await machine.call(name, request, **login)
+                found[name] = ""
+        except* StatusError as group:
+            found[name] = first_error(group).message
+
+    async with trio.open_nursery() as nursery:
+        for name, request in requests.items():
+            nursery.start_soon(send, name, request)
+        await trio.sleep(0.1)
+        cluster.heal()
+    return found
+
+
+def first_error(error: Any) -> Any:
+    return first_error(error.exceptions[0]) if isinstance(error, ExceptionGroup) else error
+
+
+WATCH = rpc_pb2.WatchRequest(create_request={"key": b"k"})
+WITHOUT_QUORUM: dict[str, Message] = {
+    "Maintenance/Defragment": rpc_pb2.DefragmentRequest(),
+    "Maintenance/Hash": rpc_pb2.HashRequest(),
+    "Maintenance/HashKV": rpc_pb2.HashKVRequest(),
+    "Maintenance/Snapshot": rpc_pb2.SnapshotRequest(),
+    "Watch/Watch": WATCH,
+}
+HARMLESS: dict[str, Message] = WITHOUT_QUORUM | {
+    "Auth/RoleAdd": rpc_pb2.AuthRoleAddRequest(name="new"),
+    "Auth/UserAdd": rpc_pb2.AuthUserAddRequest(name="new", password="p"),
+    "KV/Compact": rpc_pb2.CompactionRequest(revision=1),
+    "KV/Range": rpc_pb2.RangeRequest(key=b"k"),
+    "Lease/LeaseGrant": rpc_pb2.LeaseGrantRequest(TTL=60),
+    "Lease/LeaseKeepAlive": rpc_pb2.LeaseKeepAliveRequest(ID=7),
+    "Lease/LeaseRevoke": rpc_pb2.LeaseRevokeRequest(ID=7),
+    "Lease/LeaseTimeToLive": rpc_pb2.LeaseTimeToLiveRequest(ID=7),
+    "Maintenance/Alarm": rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.DEACTIVATE),
+    "Maintenance/Downgrade": rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.CANCEL),
+}
+
+
+def member_changes(member: int) -> dict[str, Message]:
+    return {
+        "Cluster/MemberAdd": rpc_pb2.MemberAddRequest(peerURLs=["http://127.0.0.1:1"]),
+        "Cluster/MemberPromote": rpc_pb2.MemberPromoteRequest(ID=member),
+        "Cluster/MemberRemove": rpc_pb2.MemberRemoveRequest(ID=member),
+        "Cluster/MemberUpdate": rpc_pb2.MemberUpdateRequest(ID=member),
+        "Maintenance/MoveLeader": rpc_pb2.MoveLeaderRequest(targetID=member),
+    }
+
+
+async def test_a_follower_that_has_missed_auth_enable_needs_a_login(autojump_clock: Any) -> None:
+    async with deaf_follower() as (cluster, leader, behind):
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        requests = HARMLESS | member_changes(leader.id)
+        assert await outcomes(cluster, behind, requests) == dict.fromkeys(requests, NO_USER[1])
+
+
+async def test_a_follower_that_has_missed_all_users_keeps_the_members(autojump_clock: Any) -> None:
+    async with running_cluster("a", "b", "c", bcrypt_cost=4, strict_reconfig_check=False) as cluster:
+        leader, (behind, _) = await cluster.leader(), await cluster.followers()
+        deafen(cluster, behind)
+        await enable(leader)
+        requests = member_changes(leader.id) | {"Maintenance/Alarm": rpc_pb2.AlarmRequest()}
+        del requests["Maintenance/MoveLeader"]  # a follower refuses it anyway
+        assert await outcomes(cluster, behind, requests) == dict.fromkeys(requests, NO_USER[1])
+
+
+async def test_a_follower_that_has_missed_a_new_password_refuses_the_token(autojump_clock: Any) -> None:
+    async with deaf_follower() as (cluster, leader, behind):
+        cluster.heal()
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        old = await log_in(behind, "root", "r")
+        deafen(cluster, behind)
+        change = rpc_pb2.AuthUserChangePasswordRequest(name="root", password="new")
+        await leader.call("Auth/UserChangePassword", change, **old)
+        requests = HARMLESS | member_changes(leader.id)
+        assert await outcomes(cluster, behind, requests, **old) == dict.fromkeys(requests, INVALID_TOKEN[1])
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+async def test_a_follower_that_has_missed_auth_enable_accepts_a_token(
+    autojump_clock: Any, tmp_path: Path, is_signed: bool
+) -> None:
+    (tmp_path / "key").write_bytes(b"secret")
+    tokens = f"jwt,sign-method=HS256,priv-key={tmp_path / 'key'}" if is_signed else "simple"
+    async with deaf_follower(auth_token=tokens) as (cluster, leader, behind):
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        requests = {
+            "KV/Put": rpc_pb2.PutRequest(key=b"k"),
+            "KV/Range": HARMLESS["KV/Range"],
+            "Watch/Watch": WATCH,
+        }
+        found = await outcomes(cluster, behind, requests, **await log_in(leader, "u"))
+        assert found == dict.fromkeys(requests, "")
+
+
+async def test_a_follower_that_has_missed_a_new_right_does_not_deny_it(autojump_clock: Any) -> None:
+    async with deaf_follower() as (cluster, leader, behind):
+        cluster.heal()
+        await add_user(leader, "late")
+        await leader.put(b"k", lease=7)
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        root, late = await log_in(leader, "root", "r"), await log_in(behind, "late")
+        deafen(cluster, behind)
+        await leader.call(
+            "Auth/UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="late", role="root"), **root
+        )
+        requests = {name: request for name, request in HARMLESS.items() if not name.startswith("Auth")}
+        requests["KV/Range"] = rpc_pb2.RangeRequest(key=b"k", serializable=True)
+        assert await outcomes(cluster, behind, requests, **late) == dict.fromkeys(requests, "")
+
+
+async def test_a_member_without_a_quorum_serves_what_etcd_serves(autojump_clock: Any) -> None:
+    async with deaf_follower() as (cluster, leader, behind):
+        cluster.heal()
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        root = await log_in(behind, "root", "r")
+        for other in cluster.machines.values():
+            if other is not behind:
+                await other.stop()
+        requests = WITHOUT_QUORUM | {
+            "Cluster/MemberList": rpc_pb2.MemberListRequest(),
+            "KV/Range": rpc_pb2.RangeRequest(key=b"k", serializable=True),
+            "Maintenance/Status": rpc_pb2.StatusRequest(),
+        }
+        for seconds in (1.5, 0.5):  # while it still knows a leader, and afterwards
+            with trio.fail_after(seconds):
+                assert await outcomes(cluster, behind, requests, **root) == dict.fromkeys(requests, "")
+            await trio.sleep(2)
+
+
+@pytest.mark.parametrize("is_withdrawn_first", [False, True])
+async def test_a_watch_that_began_without_a_quorum_is_checked_again(
+    autojump_clock: Any, is_withdrawn_first: bool
+) -> None:
+    async def withdraw() -> None:
+        await leader.call(
+            "Auth/UserRevokeRole", rpc_pb2.AuthUserRevokeRoleRequest(name="u", role="r"), **root
+        )
+        await leader.call("KV/Put", rpc_pb2.PutRequest(key=b"k"), **root)
+
+    async with deaf_follower() as (cluster, leader, behind):
+        cluster.heal()
+        await leader.call("Auth/AuthEnable", rpc_pb2.AuthEnableRequest())
+        root, user = await log_in(leader, "root", "r"), await log_in(behind, "u")
+        cluster.isolate(behind)
+        if is_withdrawn_first:
+            await withdraw()
+        async with behind.open("Watch/Watch", **user) as stream:
+            await stream.send(WATCH)
+            assert not (await stream.receive()).canceled
+            await trio.sleep(10)  # longer than a read waits
+            cluster.heal()
+            if not is_withdrawn_first:
+                await trio.sleep(5)
+                await withdraw()
+            answer = await stream.receive()
+            assert (answer.canceled, len(answer.events)) == (is_withdrawn_first, not is_withdrawn_first)
+            assert answer.cancel_reason.endswith(DENIED[1]) == is_withdrawn_first
+
+
+# -- lowering a permission
+
+
+async def test_a_permission_is_lowered_in_one_proposal(autojump_clock: Any) -> None:
+    async with running_cluster("a", "b", "c") as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await add_role(leader, "r", (READ, b"a", b""), (READWRITE, b"a", b"c"))
+        await cluster.agree()
+        deafen(cluster, follower)
+        lowered = rpc_pb2.AuthRoleGrantPermissionRequest(
+            name="r", perm={"permType": READ, "key": b"a", "range_end": b"c"}
+        )
+        with trio.move_on_after(0.1):
+            await follower.call("Auth/RoleGrantPermission", lowered)
+        await follower.stop()
+        role = await leader.call("Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="r"))
+        assert [each.permType for each in role.perm] == [READ, READ]
+
+
+@pytest.mark.parametrize("ignores_mark", [False, True])
+async def test_administrators_can_lower_a_permission_at_once(
+    autojump_clock: Any, monkeypatch: pytest.MonkeyPatch, ignores_mark: bool
+) -> None:
+    if ignores_mark:  # as a leader of release 0.4.0 does
+        monkeypatch.setattr(replacement, "is_marked", lambda _data: False)
+    async with running_cluster("a", "b", "c") as cluster:
+        leader = await cluster.leader()
+        await add_role(leader, "r", (READ, b"a", b""))
+        async with trio.open_nursery() as nursery:
+            for machine, kind in zip(cluster.machines.values(), (READ, WRITE, READ), strict=True):
+                request = rpc_pb2.AuthRoleGrantPermissionRequest(
+                    name="r", perm={"permType": kind, "key": b"a", "range_end": b"c"}
+                )
+                nursery.start_soon(machine.call, "Auth/RoleGrantPermission", request)
+        role = await leader.call("Auth/RoleGet", rpc_pb2.AuthRoleGetRequest(role="r"))
+        assert {each.permType for each in role.perm[1:]} in ({READ}, {WRITE})
