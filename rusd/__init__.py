@@ -8,18 +8,18 @@ Run it as the command ``rusd``, or inside a Trio program::
 CONTRIBUTING.md lists the packages, and docs/reference/python.md says which names are public.
 """
 
-import _signal  # type: ignore[import-not-found]  # built in, while `signal` takes milliseconds to import
 import sys
 
-# In rusd's own commands, Ctrl-C during the imports ends the process at once, without a traceback.  This comes
-# first, because main() runs only after more imports.  Other programs that import rusd keep their handler.
+# In rusd's own commands, a signal during the imports ends the process at once, without a traceback.  This is
+# first, because main() runs only after more imports.  Other programs that import rusd keep their handlers.
 if (
     # The name of the program, or with `python -m` that of the module.
     "".join((sys.orig_argv[-len(sys.argv) :] if sys.argv[:1] == ["-m"] else sys.argv)[:1]).rpartition("/")[2]
     in ("rusd", "rusdutl", "rusd.rusdutl", "etcd", "etcdutl")
 ):
-    if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
-        _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
+    from rusd.base.default_signals import GO_STATUS, use_default_actions
+
+    use_default_actions(status=GO_STATUS)
     from rusd.isolation import isolate
 
     isolate(sys.argv[1:])

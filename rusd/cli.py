@@ -17,6 +17,7 @@ from importlib.util import find_spec
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, NoReturn
 
+from rusd.base.default_signals import GO_STATUS, end_at, unblock, use_default_actions
 from rusd.isolation import restart
 from rusd.version import platform_problem, version_text
 
@@ -49,12 +50,12 @@ def main(
     """
     if problem := platform_problem():
         sys.exit(problem)
-    if _is_command() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # see the top of rusd/__init__.py
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see restart() and scripts/launcher.c
-    _open_standard_streams()
     argv = list(sys.argv if arguments is None else arguments)
     first, *rest = argv[1:] or [""]
+    if _is_command():  # see the top of rusd/__init__.py
+        use_default_actions(status=None if first in MODULES else GO_STATUS)
+    unblock()
+    _open_standard_streams()
     if first == "help" or (first == "version" and rest in (["-h"], ["--help"])):
         _help(rest)
     if first in MODULES:
@@ -74,8 +75,9 @@ def main(
 
             listening = open_ports(argv[1:], os.environ)
         _show_name_of_command()
-        if _is_command():  # a shell ignores it for a job in the background, but etcd doesn't
-            signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+        if _is_command():  # etcd heeds these even if its caller ignores them
+            end_at(signal.SIGTERM, status=GO_STATUS)
+            signal.signal(signal.SIGQUIT, _quit)
     # Imports make many objects and no garbage.  Collections would take a tenth of the time of a start.
     gc.disable()
     from rusd.config import ExitRequest, UsageError, parse
@@ -90,6 +92,14 @@ def main(
     from rusd.server.process import run
 
     run(parsed, argv, listening, make_hooks() if make_hooks else None)
+
+
+def _quit(_number: int, _frame: object) -> NoReturn:
+    """Print the stack and exit, as etcd does.  :mod:`rusd.server.stack_dump` takes over after the imports."""
+    import faulthandler
+
+    faulthandler.dump_traceback(2)
+    os._exit(GO_STATUS)
 
 
 def _import_command(name: str) -> ModuleType:

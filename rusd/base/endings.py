@@ -11,6 +11,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from rusd.base.default_signals import end_at, has_default_action
+
 
 @contextmanager
 def quiet_endings() -> Iterator[None]:
@@ -23,12 +25,12 @@ def quiet_endings() -> Iterator[None]:
     is_closed = False
     try:
         try:
-            if signal.getsignal(signal.SIGINT) is signal.SIG_DFL:
+            if has_default_action(signal.SIGINT):
                 signal.signal(signal.SIGINT, signal.default_int_handler)
             yield
         finally:
             if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-                signal.signal(signal.SIGINT, signal.SIG_DFL)
+                end_at(signal.SIGINT)
             is_closed = is_output_closed()
             _flush()
     except SystemExit:

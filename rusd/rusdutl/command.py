@@ -11,12 +11,12 @@ import io
 import json
 import os
 import re
-import signal
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NoReturn
 
 from rusd.base.arguments import Parser, completion_script, describe_completion, offer, seconds
+from rusd.base.default_signals import unblock
 from rusd.base.endings import quiet_endings
 from rusd.base.printable import printable
 from rusd.rusdutl.output import Value, format_result, readable_size
@@ -32,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if arguments is not None:
         return _run(arguments)
     with quiet_endings():
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])  # see scripts/launcher.c
+        unblock()
         return _run(sys.argv[1:])
 
 

@@ -2,7 +2,8 @@
 
 Only this module and ``stack_dump`` install signal handlers, tune the garbage collector and end the process.
 The exit codes are etcd's: 0 for a server that ended as it should, 1 for one that could not start or had to
-give up.  After SIGINT or SIGTERM, the process dies by that signal.
+give up.  After SIGINT or SIGTERM, the process dies by that signal.  Process 1 can't, so it exits with 0 if
+it has served, and otherwise with 2.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import attrs
 import trio
 
 from rusd.base.collector import Collector, release_memory
+from rusd.base.default_signals import GO_STATUS, end_at, use_default_actions
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Config, Parsed, parse_url, with_default_host, without_secrets
 from rusd.environment import Environment, Hooks, LogOutputs, RealClock, SocketTransport, real_environment
@@ -108,7 +110,8 @@ def run(
     sys.setswitchinterval(THREAD_SWITCH_SECONDS)
     remove_stale_ready_file(config.ready_file)
     # Until the server runs, a signal ends the process at once.  That loses nothing.
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    use_default_actions(status=GO_STATUS)
+    end_at(*_SIGNAL_NAMES, status=GO_STATUS)
     for number in _LEVEL_SIGNALS:  # by default, they would end the process while Trio starts or ends
         signal.signal(number, signal.SIG_IGN)
     try:
@@ -182,6 +185,7 @@ async def _serve_until_signal(config: Config, environment: Environment, log: Log
                 await helpers.start(partial(control.serve, more=restart), running, name="control API")
             except OSError as error:
                 raise StartError(f"cannot listen at --control {config.control}: {error}") from error
+        end_at(*_SIGNAL_NAMES, status=0)  # for a further signal after this block, while the server closes
         with trio.open_signal_receiver(*_SIGNAL_NAMES) as signals:
             _announce(config, running.server, log, control)
             if sys.stderr.isatty():

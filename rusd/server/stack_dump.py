@@ -39,6 +39,8 @@ def dump_stacks_at_signals(root: trio.lowlevel.Task) -> None:
     libc = ctypes.CDLL(None)
     for number in numbers:
         libc.signal(number, libc.alarm)
+    if os.getpid() == 1:  # Linux would drop the signal that faulthandler passes on
+        libc.signal(signal.SIGALRM, libc._exit)
     faulthandler.register(signal.SIGALRM, 2, chain=True)
     threading.Thread(target=_wait_and_dump, args=(root, numbers), name="stack dump", daemon=True).start()
 
