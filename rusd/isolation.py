@@ -119,6 +119,8 @@ def allow_imports_of_project() -> None:
 def restart(options: list[str], variables: dict[str, str]) -> None:
     """Replace the process.  Ctrl-C waits for main(), because a starting Python would print a traceback."""
     _signal.pthread_sigmask(_signal.SIG_BLOCK, [_signal.SIGINT])
+    if os.getpid() == 1:  # Linux would drop these until the new Python has handlers
+        _signal.pthread_sigmask(_signal.SIG_BLOCK, [_signal.SIGHUP, _signal.SIGQUIT, _signal.SIGTERM])
     os.execve(sys.executable, [sys.executable, *options, *sys.orig_argv[1:]], variables)  # noqa: S606
 
 

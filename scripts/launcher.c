@@ -47,6 +47,11 @@ int main(int argc, char **argv) {
     sigset_t interrupt;
     sigemptyset(&interrupt);
     sigaddset(&interrupt, SIGINT);
+    if (getpid() == 1) { /* Linux would drop these until Python has handlers. */
+        sigaddset(&interrupt, SIGHUP);
+        sigaddset(&interrupt, SIGQUIT);
+        sigaddset(&interrupt, SIGTERM);
+    }
     sigprocmask(SIG_BLOCK, &interrupt, NULL);
     execv(python, arguments);
     fprintf(stderr, "%s: cannot run %s: %s\n", argv[0], python, strerror(errno));

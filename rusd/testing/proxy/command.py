@@ -17,6 +17,7 @@ import attrs
 import trio
 
 from rusd.base.arguments import Parser
+from rusd.base.default_signals import end_at
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Url, parse_url
 from rusd.control.api import ControlPort
@@ -53,7 +54,7 @@ def main(arguments: Sequence[str]) -> NoReturn:
         control = ControlPort(options.control, options.control_token, hosts, environment, log)
     except ValueError as error:
         parser.error(str(error))
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    end_at(signal.SIGINT)
     remove_stale_ready_file(options.ready_file)
     dialer = TlsDialer(tls, environment, log)
     try:

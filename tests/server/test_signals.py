@@ -1,0 +1,100 @@
+"""How the commands end at a signal, also as process 1 of a container.  The server's statuses are etcd's."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from signal import SIGHUP, SIGINT, SIGQUIT, SIGTERM
+
+import pytest
+
+from tests.support.client import eventually
+from tests.support.tools import program
+
+pytestmark = pytest.mark.full  # /proc and namespaces
+
+ANY = "http://127.0.0.1:0"
+SERVER = ["rusd", "--data-dir=:memory:", f"--listen-client-urls={ANY}", "--listen-peer-urls=unix://a:1"]
+STAGES = {
+    "reads its settings": (["rusd", "--config-file=pipe"], ""),
+    "waits for a quorum": (
+        [
+            *SERVER,
+            "--initial-advertise-peer-urls=unix://a:1",
+            "--initial-cluster=default=unix://a:1,b=unix://b:1",
+        ],
+        "now serving peer",
+    ),
+    "serves": ([*SERVER, "--ready-file=ready"], "client_urls"),
+    "cluster": (["rusd", "cluster", "--members=1", "--ready-file=ready"], "control_url"),
+    "proxy": (["rusd", "fault-proxy", "--upstream=unix://b:1", "--ready-file=ready"], "control_url"),
+}
+"""A command, and the text in its log or ready file that shows the stage.  Without one, it opens the pipe."""
+
+
+def reset_signals() -> None:
+    for number in (SIGHUP, SIGINT, SIGQUIT, SIGTERM):
+        signal.signal(number, signal.SIG_DFL)
+
+
+@contextlib.contextmanager
+def at_stage(stage: str, folder: Path, wrapper: list[str]) -> Iterator[subprocess.Popen[bytes]]:
+    command, text = STAGES[stage]
+    os.mkfifo(folder / "pipe")
+    (folder / "ready").touch()
+    with contextlib.ExitStack() as stack:
+        process = subprocess.Popen(
+            [*wrapper, sys.executable, "-m", *command],
+            cwd=folder,
+            env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
+            stderr=stack.enter_context((folder / "log").open("wb")),
+            preexec_fn=reset_signals,  # noqa: PLW1509 - the run may be a job in the background
+        )
+        stack.callback(process.wait)
+        stack.callback(process.kill)
+
+        def has_got_there() -> bool:
+            try:
+                if text:
+                    return text in (folder / "log").read_text() or text in (folder / "ready").read_text()
+                stack.callback(os.close, os.open(folder / "pipe", os.O_WRONLY | os.O_NONBLOCK))
+            except OSError:
+                return False
+            return True
+
+        eventually(has_got_there, stage)
+        yield process
+
+
+@pytest.mark.parametrize(
+    ("stage", "number", "status"),
+    [
+        ("reads its settings", SIGINT, 2),
+        ("waits for a quorum", SIGTERM, 2),
+        ("serves", SIGTERM, 0),
+        ("serves", SIGHUP, 2),
+        ("cluster", SIGHUP, 129),
+        ("proxy", SIGINT, 130),
+    ],
+)
+def test_process_1_ends_at_a_signal(stage: str, number: int, status: int, tmp_path: Path) -> None:
+    unshare = [program("unshare"), "--user", "--map-root-user", "--pid", "--fork", "--kill-child"]
+    if subprocess.run([*unshare, "true"], capture_output=True, check=False, timeout=100).returncode:
+        pytest.skip("this system does not allow namespaces")
+    with at_stage(stage, tmp_path, unshare) as process:
+        os.kill(int(Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()), number)
+        assert process.wait(60) == status
+
+
+@pytest.mark.parametrize(("number", "status"), [(SIGTERM, -SIGTERM), (SIGQUIT, 2)])
+def test_a_server_that_has_not_started_yet_ends_as_etcd_does(
+    number: int, status: int, tmp_path: Path
+) -> None:
+    with at_stage("reads its settings", tmp_path, []) as process:
+        process.send_signal(number)
+        assert process.wait(60) == status
