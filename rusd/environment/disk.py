@@ -69,11 +69,18 @@ class Disk(Protocol):
         """
 
 
-def sync_all(fd: int) -> None:
-    """Wait until a file or directory is on stable storage.
+def sync_all(fd: int, name: str = "a file") -> None:
+    """Wait until a file or directory is on stable storage.  ``name`` is for the text of an error.
 
     Use this instead of ``os.fsync``, which on macOS leaves the data in the drive's cache.
     """
+    try:
+        _sync_all(fd)
+    except OSError as error:
+        raise _failed_sync(error, name) from error
+
+
+def _sync_all(fd: int) -> None:
     if sys.platform == "darwin":
         try:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
@@ -85,19 +92,31 @@ def sync_all(fd: int) -> None:
         os.fsync(fd)
 
 
-def sync_data(fd: int) -> None:
+def sync_data(fd: int, name: str = "a file") -> None:
     """Do the same as :meth:`DiskFile.sync` for a descriptor.  Unlike ``os.fdatasync``, it exists on macOS."""
     if sys.platform == "darwin":
-        sync_all(fd)
+        sync_all(fd, name)
     else:
-        os.fdatasync(fd)
+        try:
+            os.fdatasync(fd)
+        except OSError as error:
+            raise _failed_sync(error, name) from error
+
+
+def _failed_sync(error: OSError, name: str) -> OSError:
+    """Return ``error`` with the call and the file, because the system says only "Invalid argument"."""
+    text = f"cannot sync {name}: {error.strerror}"
+    if error.errno in (errno.EINVAL, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP):
+        text += "; this file system does not support fsync, so use a folder on a local disk"
+    return OSError(error.errno, text)
 
 
 class RealFile:
-    """A file of the operating system."""
+    """A file of the operating system.  ``name`` is for the text of an error."""
 
-    def __init__(self, fd: int, *, fsync: bool) -> None:
+    def __init__(self, fd: int, *, fsync: bool, name: str = "a file") -> None:
         self._fd = fd
+        self._name = name
         self._fsync = fsync
 
     def size(self) -> int:
@@ -127,7 +146,7 @@ class RealFile:
 
     def sync(self) -> None:
         if self._fsync:
-            sync_data(self._fd)
+            sync_data(self._fd, self._name)
 
     def close(self) -> None:
         fd, self._fd = self._fd, -1
@@ -161,7 +180,8 @@ class RealDisk:
         flags = os.O_RDWR | os.O_CLOEXEC
         if create:
             flags |= os.O_CREAT | os.O_EXCL
-        return RealFile(os.open(path, flags, 0o600), fsync=self._fsync)
+        name = f"a file in {os.path.dirname(path) or os.curdir}"  # most files are renamed while they are open
+        return RealFile(os.open(path, flags, 0o600), fsync=self._fsync, name=name)
 
     def rename(self, source: str, target: str) -> None:
         os.replace(source, target)
@@ -174,7 +194,7 @@ class RealDisk:
             return
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            sync_all(fd)
+            sync_all(fd, f"the folder {path}")
         finally:
             os.close(fd)
 

@@ -150,7 +150,7 @@ def create_log(
     with open(os.path.join(directory, _FIRST_FILE), "xb") as file:
         file.write(content)
         file.flush()
-        sync_all(file.fileno())
+        sync_all(file.fileno(), file.name)
 
 
 def _records(data: bytes) -> Iterator[tuple[int, bytes]]:

@@ -104,4 +104,4 @@ def _write_database(path: str, state: state_snapshot.Cut) -> None:
         file.seek(0)
         file.write(meta_pages)
         file.flush()
-        sync_all(file.fileno())
+        sync_all(file.fileno(), path)

@@ -1,4 +1,4 @@
-"""Syncs of the real disk on macOS, whose system calls are replaced here."""
+"""Syncs of the real disk, also on macOS, whose system calls are replaced here."""
 
 from __future__ import annotations
 
@@ -63,3 +63,20 @@ def test_a_full_sync_that_fails_is_not_replaced_by_a_weaker_one(tmp_path: Path, 
     with pytest.raises(OSError, match=os.strerror(errno.EIO)):
         sync_on(system, what, tmp_path)
     assert system.calls == ["full"]
+
+
+@pytest.mark.parametrize("number", [errno.EINVAL, errno.EIO])
+def test_a_failed_sync_names_the_call_and_the_folder(tmp_path: Path, monkeypatch, number: int) -> None:
+    def fail(*_: int) -> None:
+        raise OSError(number, os.strerror(number))
+
+    for module, name in ((os, "fsync"), (os, "fdatasync"), (fcntl, "fcntl")):
+        monkeypatch.setattr(module, name, fail, raising=False)
+    disk = RealDisk()
+    with closing(disk.open(str(tmp_path / "file"), create=True)) as file:
+        for sync in (file.sync, lambda: disk.sync_directory(str(tmp_path))):
+            with pytest.raises(OSError, match="cannot sync") as caught:
+                sync()
+            assert f"{tmp_path}: {os.strerror(number)}" in str(caught.value)
+            assert ("local disk" in str(caught.value)) == (number == errno.EINVAL)
+            assert caught.value.errno == number
