@@ -114,15 +114,29 @@ def parse(
         raise ExitRequest(version_text() + "\n")
     notices: list[Notice] = []
     path = given.pop(CONFIG_FILE, "") or environ.get(variable_of(CONFIG_FILE), "")
-    if path:
-        from rusd.config.yaml_file import read_settings  # only here, because importing yaml takes a while
-
-        given, values = {}, read_settings(path, read_file, KINDS, notices)
-    else:
+    if not path:
         values = given | read_variables(environ, given, notices)
         values |= _other_defaults(environ, values, exists)
-    _drop_unusable_old_names(values, given, notices, from_file=bool(path))
-    config = _merge(values, notices, from_file=bool(path))
+        return _checked(values, given, notices, exists, from_file=False)
+    from rusd.config.yaml_file import read_settings, with_likely_cause  # importing yaml takes a while
+
+    try:
+        return _checked(read_settings(path, read_file, KINDS, notices), (), notices, exists, from_file=True)
+    except UsageError as error:
+        raise with_likely_cause(error, notices) from None
+
+
+def _checked(
+    values: dict[str, Any],
+    on_command_line: Container[str],
+    notices: list[Notice],
+    exists: Callable[[str], bool],
+    *,
+    from_file: bool,
+) -> Parsed:
+    """Return the valid configuration with these ``values``, or raise :class:`UsageError`."""
+    _drop_unusable_old_names(values, on_command_line, notices, from_file=from_file)
+    config = _merge(values, notices, from_file=from_file)
     if not exists(f"{config.directory}/member"):
         check_new_member(values)
     if config.frozen_time and not config.control:

@@ -14,12 +14,16 @@ from rusd.base.durations import parse_duration
 from rusd.config.config import FLAGS
 from rusd.config.errors import Notice, UsageError, ignored, refusal
 from rusd.config.flags import BOOL, INT, STRING, Kind
+from rusd.config.invisible import describe_invisible
 from rusd.config.yaml_document import load
 
 LOADED = (
     "loaded server configuration, other configuration command line flags "
     "and environment variables will be ignored if provided"
 )
+
+INVISIBLE = "the configuration file has an invisible character, which YAML does not take for a space"
+MISPLACED = "etcd ignores this key at the top of the configuration file, although rusd obeys it"
 
 _RESPELLED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 
@@ -88,11 +92,16 @@ _ONLY_FLAGS = {
     ),
 }
 
-_UNCHECKED = {
-    *("client-crl-file", "peer-crl-file", "v2-deprecation"),
-    *(name for keys in _SECTIONS.values() for name in keys.values()),
+_PLACES = {
+    name: f"{section}.{key}" for section, keys in _SECTIONS.items() for key, name in keys.items() if name
 }
-"""Keys at the top of the file that etcd doesn't read.  rusd uses them if their value makes sense."""
+"""A flag → its key in a section."""
+
+_UNREAD = {*_PLACES, "client-crl-file", "peer-crl-file"}
+"""Keys at the top of the file that etcd doesn't read.  rusd obeys them, because its releases did."""
+
+_UNCHECKED = {*_UNREAD, "v2-deprecation"}
+"""Keys with which etcd starts whatever their value is.  rusd uses them if their value makes sense."""
 
 
 def read_settings(
@@ -108,22 +117,39 @@ def read_settings(
         raise refusal(f"open {path}: {(error.strerror or str(error)).lower()}") from None
     except UnicodeDecodeError:
         raise refusal(f"error converting YAML to JSON: yaml: {path} is not UTF-8 text") from None
+    if advice := describe_invisible(content, path):
+        notices.append(Notice("warn", INVISIBLE, {"advice": advice}))
     values: dict[str, Any] = {}
+    keys: dict[str, str] = {}  # by flag name, the key whose value counts
     entries = _entries(_load(path, content), kinds, notices)
     for key, name, value in sorted(entries, key=lambda entry: entry[0] != entry[1]):  # the sections win
         would_erase = key != name and name in values
         if value == "" and (kinds[name] is not STRING or would_erase):  # as good as not set, like `cors: ""`
             continue
         try:
-            values[name] = _read(key, kinds[name], value)
+            values[name], keys[name] = _read(key, kinds[name], value), key
         except UsageError as error:
             if name in FLAGS and key not in _UNCHECKED:
                 raise
             notices.append(ignored(key, error.message))
+    notices += [
+        _misplaced(key) for key in keys.values() if key in _UNREAD and values[key] != FLAGS[key].default
+    ]
     if values.get("self-signed-cert-validity") == 0:  # only in a file, 0 means the default
         del values["self-signed-cert-validity"]
     notices.append(Notice("info", LOADED, {"path": path}))
     return values
+
+
+def with_likely_cause(error: UsageError, notices: list[Notice]) -> UsageError:
+    """Return ``error`` with the advice about an invisible character, if the ``notices`` have any."""
+    advice = next((notice.fields["advice"] for notice in notices if notice.msg == INVISIBLE), None)
+    if advice is None:
+        return error
+    message = f"{error.message}; {advice}"
+    if not error.notices:
+        return UsageError(error.exit_code, message, stderr=f"{error.stderr}{advice}\n")
+    return refusal(message, level=error.notices[-1].level, log=error.notices[-1].msg)
 
 
 def _load(path: str, content: str | bytes) -> dict[Any, Any]:
@@ -175,12 +201,14 @@ def _section_entries(
 
 def _unknown(path: str) -> Notice:
     """Return the warning of an ignored key, with the right key if it is the name of a flag."""
-    fields = {"key": path}
-    for section, keys in _SECTIONS.items():
-        for key, name in keys.items():
-            if name and name == path:
-                fields["use"] = f"{section}.{key}"
-    return Notice("warn", "unknown key in configuration file", fields)
+    use = {"use": _PLACES[path]} if path in _PLACES else {}
+    return Notice("warn", "unknown key in configuration file", {"key": path, **use})
+
+
+def _misplaced(key: str) -> Notice:
+    """Return the warning of a key in :data:`_UNREAD`, with the way that also works for etcd."""
+    use = _PLACES.get(key, f"--{key} without a configuration file")
+    return Notice("warn", MISPLACED, {"key": key, "use": use})
 
 
 def _in_lower_case(mapping: dict[Any, Any]) -> list[tuple[str, object]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rusd.config import UsageError, parse
+from rusd.config.yaml_file import INVISIBLE, MISPLACED
 
 WHOLE = """
 name: a
@@ -361,3 +362,59 @@ def test_a_file_that_cannot_be_read_is_refused() -> None:
     with pytest.raises(UsageError) as caught:
         parse(["--config-file=x"], {}, binary)
     assert "not UTF-8" in caught.value.message
+
+
+def fields_of(parsed, message: str) -> list[dict[str, object]]:
+    return [notice.fields for notice in parsed.notices if notice.msg == message]
+
+
+@pytest.mark.parametrize(
+    ("line", "use"),
+    [
+        ("trusted-ca-file: ca.crt", "client-transport-security.trusted-ca-file"),
+        ("peer-cert-allowed-cn: [a]", "peer-transport-security.allowed-cn"),
+        ("socket-reuse-port: true", "socket-options.reuse-port"),
+        ("client-crl-file: a.crl", "--client-crl-file without a configuration file"),
+    ],
+)
+def test_a_key_that_only_rusd_obeys_causes_a_warning(ask, line: str, use: str) -> None:
+    parsed, key = ask(file=line), line.partition(":")[0]
+    assert getattr(parsed.config, key.replace("-", "_"))
+    assert fields_of(parsed, MISPLACED) == [{"key": key, "use": use}]
+
+
+@pytest.mark.parametrize(
+    "file", [WHOLE, "client-cert-auth: false", "auto-tls: true\nclient-transport-security: {auto-tls: true}"]
+)
+def test_a_file_that_means_the_same_to_etcd_causes_no_such_warning(ask, file: str) -> None:
+    assert not fields_of(ask(file=file), MISPLACED)
+
+
+@pytest.mark.parametrize(
+    ("file", "advice"),
+    [
+        ("name:\xa0a", "line 1, column 6 has a non-breaking space (U+00A0)"),
+        ("name: a\r\npre-vote: true\xa0", "line 2, column 15 has a non-breaking space"),
+        ("name: a\ndata-dir:\xa0b\nmax-txn-ops: 5".encode("utf-16"), "line 2, column 10 has a non-breaking"),
+        (b"name: a\xa0", "line 1, column 8 has a non-breaking space (the byte A0"),
+        (
+            "initial-cluster-state: new\u200b",
+            "column 27 has an invisible character (U+200B ZERO WIDTH SPACE)",
+        ),
+        ("log-level: info\u202f", "U+202F"),
+    ],
+)
+def test_a_refusal_names_an_invisible_character(refuse, file: str | bytes, advice: str) -> None:
+    error = refuse(file=file)
+    assert advice in error.message
+    assert advice in (error.stderr or error.notices[-1].fields["error"])
+
+
+@pytest.mark.parametrize("file", ["client-transport-security:\n\xa0\xa0auto-tls: true", "\ndata-dir: a\xa0"])
+def test_an_invisible_character_with_which_etcd_starts_causes_a_warning(ask, file: str) -> None:
+    (fields,) = fields_of(ask(file=file), INVISIBLE)
+    assert "rusd.yml, line 2" in str(fields["advice"])
+
+
+def test_comments_tabs_and_a_byte_order_mark_are_no_invisible_characters(ask) -> None:
+    assert not fields_of(ask(file="\ufeff# a\xa0b\nname:\tZoë # \u200b".encode()), INVISIBLE)

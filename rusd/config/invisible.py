@@ -1,0 +1,55 @@
+"""Invisible characters in a configuration file.
+
+Text that was copied from a web page often has non-breaking spaces.  YAML takes them for letters, in etcd too.
+So a key becomes unknown, a value gets another meaning, or the syntax is wrong, and the file looks right.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+import unicodedata
+
+_COMMENT = re.compile(r"(^|[ \t])#.*")
+_LINE_END = re.compile(r"\r\n?|\n")
+
+_NAMES = {
+    "\u00a0": "a non-breaking space (U+00A0)",
+    "\udca0": "a non-breaking space (the byte A0 of Latin-1)",
+    "\ufeff": "a byte order mark (U+FEFF)",
+}
+
+_BLANK_LETTERS = "\u034f\u115f\u1160\u2800\u3164\ufe0e\ufe0f\uffa0"
+"""Characters that show nothing, although Python calls them printable."""
+
+
+def describe_invisible(content: str | bytes, path: str) -> str:
+    """Return advice about the first invisible character outside the comments, or "" if there is none."""
+    found = [
+        (number, column, character)
+        for number, line in enumerate(_LINE_END.split(_text(content)), 1)
+        for column, character in enumerate(_COMMENT.sub("", line), 1)
+        if _is_invisible(character)
+    ]
+    if not found:
+        return ""
+    number, column, character = found[0]
+    name = _NAMES.get(character) or (
+        f"an invisible character (U+{ord(character):04X} {unicodedata.name(character, 'CONTROL')})"
+    )
+    more = f" (the file has {len(found)} invisible characters)" if len(found) > 1 else ""
+    return f"{path}, line {number}, column {column} has {name}: delete it, or type a plain space{more}"
+
+
+def _text(content: str | bytes) -> str:
+    if isinstance(content, str):
+        return content.removeprefix("\ufeff")
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return content.decode("utf-16", "replace")
+    return content.decode("utf-8-sig", "surrogateescape")
+
+
+def _is_invisible(character: str) -> bool:
+    if character in _NAMES or character in _BLANK_LETTERS:
+        return True
+    return character not in " \t" and unicodedata.category(character) in ("Cc", "Cf", "Zl", "Zp", "Zs")
