@@ -51,6 +51,49 @@ class ReadOnlyDisk:
         return _PatchedFile(fd)
 
 
+class HeldFiles(ReadOnlyDisk):
+    """A view of the files in ``directory`` that end with ``suffix``, all opened at one moment.
+
+    They stay readable until :meth:`close`, even if a server deletes them.  Newer files are not listed.
+    """
+
+    def __init__(self, directory: str, suffix: str) -> None:
+        self._held: dict[str, int] = {}
+        try:
+            while not self._open_all(directory, suffix):
+                self.close()
+        except BaseException:
+            self.close()
+            raise
+
+    def _open_all(self, directory: str, suffix: str) -> bool:
+        """Open the files.  Return False if one has come or gone meanwhile."""
+        names = _names(directory, suffix)
+        try:
+            for name in names:
+                self._held[name] = os.open(os.path.join(directory, name), os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            if names == _names(directory, suffix):  # a broken link
+                raise
+            return False
+        return names == _names(directory, suffix)
+
+    def list_directory(self, path: str) -> list[str]:
+        return list(self._held)
+
+    def open(self, path: str, *, create: bool = False) -> _PatchedFile:
+        return _PatchedFile(os.dup(self._held[os.path.basename(path)]))
+
+    def close(self) -> None:
+        """Let the files go."""
+        while self._held:
+            os.close(self._held.popitem()[1])
+
+
+def _names(directory: str, suffix: str) -> list[str]:
+    return [name for name in ReadOnlyDisk().list_directory(directory) if name.endswith(suffix)]
+
+
 class _PatchedFile:
     """A file whose changes stay in memory."""
 

@@ -1,6 +1,6 @@
 """``rusdutl wal dump``: print the write-ahead log of rusd as readable lines.
 
-The log can be read while a server writes it.
+The log can be read while a server writes it.  The dump then shows the segments that existed at its start.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from google.protobuf.message import DecodeError
 
 from etcdpb import rpc_pb2, rusd_pb2
 from rusd.base.printable import printable
-from rusd.environment.read_only import ReadOnlyDisk
+from rusd.environment.read_only import HeldFiles
 from rusd.member.storage.record import decode_contents, decode_entries, read_prefix
 from rusd.member.storage.recovery import is_own_log, scan
 from rusd.member.storage.segment import read_batches
@@ -36,13 +36,17 @@ def dump(directory: str) -> Iterator[str]:
 
     Raises :class:`CommandError`, :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
     """
-    disk = ReadOnlyDisk()
     logs = os.path.join(directory, "member", "wal")
     if not os.path.isdir(logs):
         logs = directory
+    with contextlib.closing(HeldFiles(logs, ".wal")) as disk:
+        yield from _dump(disk, logs)
+
+
+def _dump(disk: HeldFiles, logs: str) -> Iterator[str]:
     if not is_own_log(disk, logs):
         raise CommandError(f"{logs}: no log of rusd here; give the --data-dir or the --wal-dir of a member")
-    log = scan(disk, logs)
+    log = scan(disk, logs, is_live=True)
     identity = rusd_pb2.Identity.FromString(log.identity)
     yield f"member {identity.member_id:x} of cluster {identity.cluster_id:x}"
     state = HardState()

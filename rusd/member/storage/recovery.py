@@ -19,6 +19,10 @@ These rules tell the two apart.  Let *n* be the first batch that is not intact:
   other data after the last batch is **damage**.
 * Only the last segment can end with a torn write.  A segment is begun after all batches of the
   previous one were synced.
+
+A tool may also scan the log of a running server.  Then batch *n* can be completed, and followed by others,
+between two reads or during one.  That looks like damage, but an intact batch never changes.  So *n* is
+damaged only if it is still not intact at a later look.
 """
 
 from __future__ import annotations
@@ -73,6 +77,8 @@ WINDOW_BYTES = 512 * 1024
 The memory of one window serves for the next.  With whole segments, a scan took five times as long, because
 of page faults (benchmark "growth").
 """
+
+_LOOKS_AT_LIVE_END = 3
 
 MARKERS_KEPT = 4
 """How many snapshot markers the log keeps.
@@ -138,11 +144,14 @@ def is_own_log(disk: Disk, directory: str) -> bool:
         return file.read_at(0, len(MAGIC_NAME)) == MAGIC_NAME
 
 
-def scan(disk: Disk, directory: str, *, window_bytes: int = WINDOW_BYTES) -> ScannedLog:
+def scan(
+    disk: Disk, directory: str, *, window_bytes: int = WINDOW_BYTES, is_live: bool = False
+) -> ScannedLog:
     """Read and verify the whole log.
 
-    ``window_bytes`` is a multiple of the size of a sector.  Raises :class:`CorruptionError`,
-    :class:`FormatError` or :class:`OSError`.
+    ``window_bytes`` is a multiple of the size of a sector.  With ``is_live``, a server may be appending, and
+    the result can lack its newest batches.  Raises :class:`CorruptionError`, :class:`FormatError` or
+    :class:`OSError`.
     """
     log = ScannedLog(directory)
     segments = segment_names(disk, directory)
@@ -152,7 +161,7 @@ def scan(disk: Disk, directory: str, *, window_bytes: int = WINDOW_BYTES) -> Sca
         _check_follows(log, segment)
         log.segments.append(segment)
         with contextlib.closing(disk.open(log.path)) as file:
-            _scan_segment(log, file, window_bytes, is_last=segment is segments[-1])
+            _scan_segment(log, file, window_bytes, is_last=segment is segments[-1], is_live=is_live)
         log.ends[segment.sequence] = log.tail
     if any(marker.index > log.positions.last_index for marker in log.markers):
         raise _corruption(log, log.tail, "the log notes a snapshot that is newer than its last entry")
@@ -174,7 +183,9 @@ def _read(file: DiskFile, offset: int, length: int) -> bytes:
     return data + bytes(-len(data) % SECTOR_BYTES)
 
 
-def _scan_segment(log: ScannedLog, file: DiskFile, window_bytes: int, *, is_last: bool) -> None:
+def _scan_segment(
+    log: ScannedLog, file: DiskFile, window_bytes: int, *, is_last: bool, is_live: bool
+) -> None:
     first_sector = _read(file, 0, SECTOR_BYTES)
     version = other_version(first_sector)
     if version is not None:
@@ -187,11 +198,10 @@ def _scan_segment(log: ScannedLog, file: DiskFile, window_bytes: int, *, is_last
         if not is_last:
             problem = "this batch is damaged, but was complete once, because there is a later segment"
             raise _corruption(log, log.tail, problem)
-        data = _read(file, 0, file.size())
-        header = read_header(data, log.tail)
-        if _last_batch_is_complete(log, data, log.tail, header):
-            assert header is not None
-            _add_batch(log, data.ljust(log.tail + header.size, b"\0"), log.tail, header)
+        if is_live:
+            _scan_live_end(log, file)
+        else:
+            _scan_end(log, _read(file, 0, file.size()))
     if is_last:
         _keep_last_batch(log, file)
 
@@ -297,6 +307,31 @@ def _add_opening(log: ScannedLog, opening: Opening) -> None:
 
 
 # -- the end of the last segment ------------------------------------------------------
+
+
+def _scan_end(log: ScannedLog, data: bytes) -> None:
+    """Judge what follows the intact batches in ``data``, which is the whole segment."""
+    header = read_header(data, log.tail)
+    if _last_batch_is_complete(log, data, log.tail, header):
+        assert header is not None
+        _add_batch(log, data.ljust(log.tail + header.size, b"\0"), log.tail, header)
+
+
+def _scan_live_end(log: ScannedLog, file: DiskFile) -> None:
+    """Do the same for a segment that a server may be writing.  Only damage that stays is reported."""
+    for looks_left in reversed(range(_LOOKS_AT_LIVE_END)):
+        data = _read(file, 0, file.size())
+        header = read_header(data, log.tail)
+        if header is not None and batch_is_intact(data, log.tail, header):
+            _add_batch(log, data, log.tail, header)  # the scan ends here, because the server may never pause
+            return
+        try:
+            _scan_end(log, data)
+        except CorruptionError:
+            if not looks_left:
+                raise
+        else:
+            return
 
 
 def _last_batch_is_complete(log: ScannedLog, data: bytes, tail: int, header: Header | None) -> bool:
