@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,7 +20,7 @@ from tests.support.tools import program
 pytestmark = pytest.mark.full  # /proc and namespaces
 
 ANY = "http://127.0.0.1:0"
-SERVER = ["rusd", "--data-dir=:memory:", f"--listen-client-urls={ANY}", "--listen-peer-urls=unix://a:1"]
+SERVER = ["rusd", "--unsafe-no-fsync", f"--listen-client-urls={ANY}", "--listen-peer-urls=unix://a:1"]
 STAGES = {
     "reads its settings": (["rusd", "--config-file=pipe"], ""),
     "waits for a quorum": (
@@ -32,7 +33,16 @@ STAGES = {
     ),
     "serves": ([*SERVER, "--ready-file=ready"], "client_urls"),
     "cluster": (["rusd", "cluster", "--members=1", "--ready-file=ready"], "control_url"),
-    "proxy": (["rusd", "fault-proxy", "--upstream=unix://b:1", "--ready-file=ready"], "control_url"),
+    "proxy": (
+        [
+            "rusd",
+            "fault-proxy",
+            f"--listen={ANY}",
+            "--upstream=http://127.0.0.1:{port}",
+            "--ready-file=ready",
+        ],
+        "control_url",
+    ),
 }
 """A command, and the text in its log or ready file that shows the stage.  Without one, it opens the pipe."""
 
@@ -48,8 +58,9 @@ def at_stage(stage: str, folder: Path, wrapper: list[str]) -> Iterator[subproces
     os.mkfifo(folder / "pipe")
     (folder / "ready").touch()
     with contextlib.ExitStack() as stack:
+        port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
         process = subprocess.Popen(
-            [*wrapper, sys.executable, "-m", *command],
+            [*wrapper, sys.executable, "-m", *(word.format(port=port) for word in command)],
             cwd=folder,
             env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
             stderr=stack.enter_context((folder / "log").open("wb")),
@@ -59,6 +70,7 @@ def at_stage(stage: str, folder: Path, wrapper: list[str]) -> Iterator[subproces
         stack.callback(process.kill)
 
         def has_got_there() -> bool:
+            assert process.poll() is None, (folder / "log").read_text()
             try:
                 if text:
                     return text in (folder / "log").read_text() or text in (folder / "ready").read_text()
