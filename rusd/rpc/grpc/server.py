@@ -490,6 +490,7 @@ class ServerConnection:
         headers = status_trailers(error)
         if not call.headers_sent:
             headers = [(b":status", b"200"), (b"content-type", reply_type(call.content_type)), *headers]
+        call.failure = error.message
         self._close(call, error.code)
         self._send_last(call.stream_id, headers)
         if not call.ended:

@@ -72,6 +72,7 @@ class ServerCall(Call):
         "encoding",
         "ended",
         "entry",
+        "failure",
         "headers_sent",
         "method",
         "on_cancelled",
@@ -108,6 +109,7 @@ class ServerCall(Call):
         self.encoding = encoding
         self.block = block  # the encoded headers of a good answer
         self.open = True
+        self.failure = ""  # the message of the status with which the call has failed
         self.ended = False  # the client has sent its last byte
         self.headers_sent = False  # the answer has begun, and not ended
         self.entry: Deadline | None = None
