@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NoReturn
 
 from rusd.base.arguments import Parser, completion_script, describe_completion, offer, seconds
+from rusd.base.byte_sizes import readable_size
 from rusd.base.default_signals import unblock
 from rusd.base.endings import quiet_endings
 from rusd.base.printable import printable
-from rusd.rusdutl.output import Value, format_result, readable_size
+from rusd.rusdutl.output import Value, format_result
 from rusd.version import ETCD_VERSION, RUSD_VERSION, platform_problem
 
 FILE_HELP = "a file from 'etcdctl snapshot save', or member/snap/db of a stopped etcd"

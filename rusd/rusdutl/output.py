@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from rusd.base.byte_sizes import readable_size as readable_size  # noqa: PLC0414 - old path
 from rusd.base.printable import printable
 from rusd.rusdutl.errors import CommandError
 
@@ -46,18 +47,6 @@ def format_result(values: Sequence[Value], format_name: str) -> str:
         case "protobuf":
             raise CommandError("protobuf not supported as output format")
     raise CommandError(f"unsupported output format; use one of {', '.join(FORMATS)}")
-
-
-def readable_size(size: int) -> str:
-    """Return a number of bytes as etcd shows it: with two digits, or three, of the largest unit that fits."""
-    if size < 10:
-        return f"{size} B"
-    value, units = float(size), ["B", "kB", "MB", "GB", "TB", "PB", "EB"]
-    while value >= 1000:
-        value /= 1000
-        units.pop(0)
-    value = int(value * 10 + 0.5) / 10
-    return f"{value:.1f} {units[0]}" if value < 10 else f"{value:.0f} {units[0]}"
 
 
 def _table(values: Sequence[Value]) -> str:

@@ -33,6 +33,7 @@ from rusd.config import Config, Parsed, parse_url, with_default_host, without_se
 from rusd.environment import Environment, Hooks, LogOutputs, RealClock, SocketTransport, real_environment
 from rusd.member.storage import WalFailedError
 from rusd.raft import InvariantViolation
+from rusd.server.background.descriptors import watch_descriptors
 from rusd.server.listeners import StartError
 from rusd.server.ready_file import end_with_parent, remove_stale_ready_file, write_ready_file
 from rusd.server.restarts import Restartable, serve_restartable
@@ -195,6 +196,7 @@ async def _serve_until_signal(config: Config, environment: Environment, log: Log
             )
             _release_memory_of_start()
             helpers.start_soon(import_modules_for_later, name="import modules for later")
+            helpers.start_soon(watch_descriptors, environment, log, name="count file descriptors")
             first = await anext(signals)
             log.info("received signal; shutting down", signal=_SIGNAL_NAMES[signal.Signals(first)])
             async with trio.open_nursery() as nursery:

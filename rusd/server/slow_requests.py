@@ -18,6 +18,7 @@ from etcdpb import rpc_pb2
 from rusd.api.services.errors import from_state
 from rusd.base.durations import NANOSECONDS_PER_SECOND, format_duration
 from rusd.rpc.grpc import ServerCall, SlowCalls
+from rusd.store.lease.errors import LeaseNotFoundError
 from rusd.store.mvcc.errors import CompactedError
 from rusd.store.mvcc.nesting import parse
 from rusd.store.mvcc.operations import read_only
@@ -56,12 +57,19 @@ def log_applied(
         "response": "",  # it is encoded later
     }
     if error is not None:
-        fields["error"] = str(error) or from_state(error).message or error  # most refusals have no text
+        fields["error"] = error_text(error)
     took = _duration(seconds)
     if seconds > limit:
         log.warn(SLOW_APPLY, took=took, expected_duration=_duration(limit), prefix="", **fields)
     if not is_success(error):
         log.warn("failed to apply request", took=took, **fields)
+
+
+def error_text(error: Exception) -> str:
+    """Return how the log names the error of a request."""
+    if isinstance(error, LeaseNotFoundError):
+        return "lease not found"  # runbooks count these words
+    return str(error) or from_state(error).message or type(error).__name__  # most refusals have no text
 
 
 def is_success(error: Exception | None) -> bool:
@@ -95,7 +103,8 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
                 expected_duration=_duration(read_limit),
                 prefix=prefix,
                 request=content,
-                response=f"{_count_of_range(found)}size:{size}",
+                response="" if call.failure else f"{_count_of_range(found)}size:{size}",
+                **({"error": call.failure} if call.failure else {}),
             )
         if not logs_all and seconds <= limit:
             return

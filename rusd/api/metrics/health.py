@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 from urllib.parse import parse_qs
 
 from rusd.api.responses import NOSNIFF, TEXT, method_not_allowed, not_found
@@ -16,6 +17,9 @@ from rusd.api.services.errors import from_state
 from rusd.member.replica import Replica, ReplicaError, RequestTimeoutError
 from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.store.state import CORRUPT, NOSPACE, StateMachine, alarm_name
+
+if TYPE_CHECKING:
+    from rusd.base.logs import Logger
 
 Check = Callable[[], Awaitable[None]]
 
@@ -25,9 +29,12 @@ class CheckFailedError(Exception):
 
 
 class Health:
-    """The HTTP handler of the health checks.  Any other path is not found."""
+    """The HTTP handler of the health checks.  Any other path is not found.  Failures go to ``log``."""
 
-    def __init__(self, replica: Replica, machine: StateMachine, member_id: int) -> None:
+    def __init__(
+        self, replica: Replica, machine: StateMachine, member_id: int, log: Logger | None = None
+    ) -> None:
+        self._log = log
         self._member_id = member_id
         self._replica = replica
         self._machine = machine
@@ -63,20 +70,14 @@ class Health:
         options = parse_qs(query, keep_blank_values=True)
         serializable = options.get("serializable", [""])[0] == "true"
         reason = self._alarm(set(options.get("exclude", ())))
-        if not reason and not serializable and self._replica.leader_id == 0:
-            reason = "RAFT NO LEADER"
         if not reason and not serializable:
-            try:
-                await self._replica.wait_linearizable()
-            except RequestTimeoutError:  # in etcd, the check's own deadline comes first
-                reason = "RANGE ERROR:context deadline exceeded"
-            except ReplicaError as error:
-                reason = f"RANGE ERROR:{_text(error)}"
+            reason = await self._why_unreadable()
         body = json.dumps(
             {"health": "false" if reason else "true", "reason": reason}, separators=(",", ":")
         ).encode()
         if reason:
             self.failures += 1
+            self._warn("/health error", output=body, status_code=503)
             return HttpResponse(503, [TEXT, NOSNIFF], body + b"\n")
         self.successes += 1
         return HttpResponse(200, [TEXT], body)
@@ -105,16 +106,38 @@ class Health:
             self.results[result] = self.results.get(result, 0) + 1
         shown = "".join(lines)
         if not all_good:
+            if self._log is not None:
+                path = f"/{endpoint}/{name}".removesuffix("/")
+                self._log.error("Health check error", path=path, reason=shown, status_code=503)
             return HttpResponse(503, [TEXT, NOSNIFF], f"{shown}\n".encode())
         prefix = shown if "verbose" in options else ""
         return HttpResponse(200, [TEXT, NOSNIFF], f"{prefix}ok\n".encode())
 
+    def _warn(self, message: str, **fields: object) -> None:
+        if self._log is not None:
+            self._log.warn(message, **fields)
+
     # -- the checks -----------------------------------------------------------------
 
     def _alarm(self, excluded: set[str]) -> str:
-        for _, alarm in self._machine.alarms.active():
+        for member, alarm in self._machine.alarms.active():
             if alarm_name(alarm) not in excluded:
+                text = f"memberID:{member} alarm:{alarm_name(alarm)}"
+                self._warn("serving /health false due to an alarm", alarm=text)
                 return f"ALARM {alarm_name(alarm)}" if alarm in (NOSPACE, CORRUPT) else "ALARM UNKNOWN"
+        return ""
+
+    async def _why_unreadable(self) -> str:
+        if self._replica.leader_id == 0:
+            self._warn("serving /health false; no leader")
+            return "RAFT NO LEADER"
+        try:
+            await self._replica.wait_linearizable()
+        except ReplicaError as error:
+            # In etcd, the check's own deadline comes first.
+            text = "context deadline exceeded" if isinstance(error, RequestTimeoutError) else _text(error)
+            self._warn("serving /health false; Range fails", error=text)
+            return f"RANGE ERROR:{text}"
         return ""
 
     async def _data_corruption(self) -> None:

@@ -6,10 +6,12 @@ were decided, because a new leader may have renewed the lease.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from etcdpb import rpc_pb2
 from rusd.member.replica import ReplicaError
+from rusd.server.slow_requests import error_text
 from rusd.store.auth.store import ROOT
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import RequestKind
@@ -17,6 +19,7 @@ from rusd.store.state import RequestKind
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from rusd.base.logs import Logger
     from rusd.environment import Clock
     from rusd.member.replica import Replica
     from rusd.store.lease import Lessor
@@ -45,7 +48,9 @@ class LeaseExpiry:
         *,
         extension: float,
         on_elected: Callable[[], None] = lambda: None,
+        log: Logger | None = None,
     ) -> None:
+        self._log = log
         self._replica = replica
         self._lessor = lessor
         self._clock = clock
@@ -90,7 +95,8 @@ class LeaseExpiry:
             return  # the process was suspended, say, and a new leader has renewed the leases
         room = MAX_REVOKES_IN_FLIGHT - self._in_flight
         for lease_id in self._lessor.expired(self._clock.monotonic(), room):
-            self._propose(RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id), self._revoked)
+            request = rpc_pb2.LeaseRevokeRequest(ID=lease_id)
+            self._propose(RequestKind.LEASE_REVOKE, request, partial(self._revoked, lease_id))
 
     def _propose_checkpoints(self) -> None:
         due = self._lessor.due_checkpoints(self._clock.monotonic())
@@ -112,8 +118,10 @@ class LeaseExpiry:
             return  # the lessor returns the lease again later
         self._in_flight += 1
 
-    def _revoked(self, result: object, error: Exception | None) -> None:
+    def _revoked(self, lease_id: int, result: object, error: Exception | None) -> None:
         self._lessor.expirations += error is None
+        if error is not None and self._log is not None:
+            self._log.warn("failed to revoke lease", lease_id=f"{lease_id:016x}", error=error_text(error))
         self._done(result, error)
 
     def _done(self, _result: object, error: Exception | None) -> None:

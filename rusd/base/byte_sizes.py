@@ -1,0 +1,15 @@
+"""Numbers of bytes as text."""
+
+from __future__ import annotations
+
+
+def readable_size(size: int) -> str:
+    """Return a number of bytes as etcd shows it: with two digits, or three, of the largest unit that fits."""
+    if size < 10:
+        return f"{size} B"
+    value, units = float(size), ["B", "kB", "MB", "GB", "TB", "PB", "EB"]
+    while value >= 1000:
+        value /= 1000
+        units.pop(0)
+    value = int(value * 10 + 0.5) / 10
+    return f"{value:.1f} {units[0]}" if value < 10 else f"{value:.0f} {units[0]}"
