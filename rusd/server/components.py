@@ -185,7 +185,7 @@ def build(inputs: Inputs) -> Components:
         shrink_disk=replication.snapshotter.shrink,
         snapshots=SnapshotFiles(context, threads=inputs.environment.threads),
     )
-    health = Health(replication.replica, context.machine, context.header.member_id)
+    health = Health(replication.replica, context.machine, context.header.member_id, inputs.log)
     registry = Registry()
     services.register(registry)
     registry.wrap_handlers(inputs.environment.hooks.wrap_handler)
@@ -606,6 +606,7 @@ def _build_background_tasks(
             inputs.environment.lease_clock,
             extension=inputs.election_timeout,
             on_elected=version_monitor.elected,
+            log=log,
         ),
         compactor=compactor,
         auto_compactor=_build_auto_compactor(inputs, context),

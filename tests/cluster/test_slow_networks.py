@@ -76,7 +76,7 @@ def sent_bytes(sender, receiver):
 
 
 def complaints(cluster):
-    lines = ("lost TCP streaming connection with remote peer", "failed to send a snapshot")
+    lines = ("lost TCP streaming connection with remote peer", "failed to send database snapshot")
     return [event for one in cluster.machines.values() for line in lines for event in one.sink.events(line)]
 
 

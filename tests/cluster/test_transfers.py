@@ -144,7 +144,7 @@ async def test_a_transfer_that_breaks_is_begun_again(autojump_clock: MockClock) 
         await cluster.start(absent.name)
         await cluster.agree()
         assert installed(absent) == 1
-        assert len(leader.sink.events("failed to send a snapshot")) == 3
+        assert len(leader.sink.events("failed to send database snapshot")) == 3
         assert leader.state.store.pins == 0
 
 
@@ -195,7 +195,7 @@ async def test_a_disk_error_in_one_batch_of_a_large_snapshot_fails_the_transfer(
         absent.disk.fail(operation, nth=2)
         cluster.network.heal()
         await cluster.agree()
-        assert len(leader.sink.events("failed to send a snapshot")) == 1
+        assert len(leader.sink.events("failed to send database snapshot")) == 1
         await cluster.crash(absent.name, survival=0.0)
         await cluster.start(absent.name)
         await cluster.agree()
@@ -214,7 +214,7 @@ async def test_the_leader_needs_no_snapshot_file_to_send_its_state(autojump_cloc
         await cluster.agree()
         assert installed(absent) == 1
         assert len(leader.sink.events("saved snapshot")) == saved
-        assert not leader.sink.events("failed to send a snapshot")
+        assert not leader.sink.events("failed to send database snapshot")
 
 
 async def test_a_member_serves_at_once_if_the_snapshot_contains_its_own_announcement(

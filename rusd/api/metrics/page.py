@@ -184,12 +184,12 @@ class Metrics:
             "The limit on the size of the database.",
             {"": context.quota.limit},
         )
-        late, installing = replica.leadership.late_heartbeats, replica.core.installing is not None
+        late, installing = replica.delays.late_heartbeats, replica.core.installing is not None
         reads, cluster = replica.core.reads, self.sources.services.cluster
         for name, kind, about, value in (
             ("proposals_failed_total", counter, "Proposals that failed.", replica.core.failed_proposals),
             ("slow_apply_total", counter, "Requests applied too slowly.", self.sources.slow_applies()),
-            ("heartbeat_send_failures_total", counter, "Pauses that delayed heartbeats.", late),
+            ("heartbeat_send_failures_total", counter, "Heartbeats that were sent late.", late),
             ("snapshot_apply_in_progress_total", gauge, "Whether a snapshot is installed.", int(installing)),
             (
                 "read_indexes_failed_total",
@@ -201,7 +201,7 @@ class Metrics:
                 "slow_read_indexes_total",
                 counter,
                 "Reads that the leader didn't confirm in time.",
-                reads.timeouts,
+                replica.delays.slow_read_indexes,
             ),
             ("learner_promote_successes", counter, "Learners that this leader promoted.", cluster.promotions),
         ):

@@ -11,6 +11,7 @@ import trio
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.api.services.etcd_bugs import EtcdBug, EtcdBugs
+from rusd.base.byte_sizes import readable_size
 from rusd.base.steps import Steps, Turn
 from rusd.base.tasks.lane import pass_point
 from rusd.base.tasks.timeouts import finish_by
@@ -285,7 +286,12 @@ class Context:
         alarm = rpc_pb2.AlarmRequest(
             action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member, alarm=rpc_pb2.NOSPACE
         )
-        self._log.warn("exceeded backend quota; raising alarm", quota_size_bytes=self.quota.limit)
+        self._log.warn(
+            "message exceeded backend quota; raising alarm",
+            quota_size_bytes=self.quota.limit,
+            quota_size=readable_size(self.quota.limit),
+            error="etcdserver: no space",
+        )
         refused = PendingAnswer()
         try:
             self.replica.propose(

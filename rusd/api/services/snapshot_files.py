@@ -119,7 +119,8 @@ class SnapshotFiles:
             meta_pages, size = await work.run(contents.measure_steps(turn), turn)
             about = {"total_bytes": size, "storage_version": version}
             context.log.info("sending database snapshot to client", **about)
-            await self._send_pages(contents, meta_pages, size, version, responses)
+            with replica.delays.transfer(size):
+                await self._send_pages(contents, meta_pages, size, version, responses)
         took = context.clock.monotonic() - started
         self.seconds.observe(took)
         context.log.info("successfully sent database snapshot to client", **about, took=f"{took:.6f}s")

@@ -87,8 +87,6 @@ class Leadership:
         self._doubted_term = 0
         self._asking = False  # whether a majority is being asked
         self._change = trio.Event()  # set by changed(), which then makes a new one
-        self.late_heartbeats = 0
-        """How often this member was paused for so long that its heartbeats came late."""
         self._stalls: dict[Progress, _Stall] = {}  # each term has new keys
         self._last_leader = NOBODY
         self.leaders_seen = 0
@@ -121,7 +119,6 @@ class Leadership:
         After a pause of the process, ask a majority whether this member still leads.
         """
         if self._is_late(now):
-            self.late_heartbeats += self._node.role is Role.LEADER
             self._doubted_term = self._node.term
         self._last_tick = now
         if self._is_doubted() and not self._asking:

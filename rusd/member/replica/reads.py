@@ -55,9 +55,12 @@ class PendingReads:
         self._ticks_to_retry = RETRY_TICKS
         self._writing_after = -1  # the last durable entry at the last tick, if later ones were not durable
         self._hung_after = -1  # the same, if it was so at the last two ticks
-        # For the metrics.  As in etcd, reads that fail together count once:
-        self.failures = 0  # because the leader changed
-        self.timeouts = 0
+        self.failures = 0
+        """How often reads have failed because the leader changed.  Reads that fail together count once."""
+        self.last_unanswered = 0
+        """The number of the last request that has timed out without a read index."""
+        self.last_outdated = 0
+        """The number of the last request whose read index came after that."""
 
     def __len__(self) -> int:
         return len(self._new) + sum(map(len, self._callbacks.values()))
@@ -95,6 +98,15 @@ class PendingReads:
             boot, number = _CONTEXT.unpack(state.context)
             if boot == self._boot:  # otherwise, the read is from before a restart
                 self.confirmed.append((state.index, number))
+                if number <= self.last_unanswered:
+                    self.last_outdated = number
+
+    def unconfirmed(self) -> list[int]:
+        """Return the numbers of the requests that wait for a read index, oldest first."""
+        if not self._callbacks:
+            return []
+        confirmed = {number for _, number in self.confirmed}
+        return [number for number in self._callbacks if number not in confirmed]
 
     def may_answer(self, applied_index: int) -> bool:
         """Return whether :meth:`answer` would call a callback."""
@@ -124,8 +136,7 @@ class PendingReads:
 
     def leader_changed(self) -> None:
         """Called when there is a new leader.  Fails the reads that have no read index yet."""
-        confirmed = {number for _, number in self.confirmed}
-        lost = [number for number in self._callbacks if number not in confirmed]
+        lost = self.unconfirmed()
         self.failures += bool(lost)
         for number in lost:
             for callback in self._callbacks.pop(number):
@@ -153,11 +164,9 @@ class PendingReads:
         if self._ticks_to_retry > 0 or node.role is Role.LEADER or self.disk_hangs():
             return
         self._ticks_to_retry = RETRY_TICKS
-        confirmed = {number for _, number in self.confirmed}
-        for number in self._callbacks:
-            if number not in confirmed:
-                with contextlib.suppress(NoLeader):
-                    node.read_index(self._context(number))
+        for number in self.unconfirmed():
+            with contextlib.suppress(NoLeader):
+                node.read_index(self._context(number))
 
     def _expire(self, now: float, timeout: float) -> None:
         """Fail the reads that have waited at least ``timeout`` seconds.
@@ -171,7 +180,8 @@ class PendingReads:
         while ticks and now - ticks[0][0] >= timeout:
             newest = ticks.popleft()[1]
             late = [number for number in callbacks if number <= newest]
-            self.timeouts += bool(late)
+            unanswered = [number for number in self.unconfirmed() if number <= newest]
+            self.last_unanswered = max(unanswered, default=self.last_unanswered)
             for number in late:
                 for callback in callbacks.pop(number):
                     callback(None, RequestTimeoutError())

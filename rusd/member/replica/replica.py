@@ -16,6 +16,7 @@ import trio
 from rusd.base.tasks.signal import Signal
 from rusd.environment import Environment
 from rusd.member.replica.apply_loop import ApplyLoop
+from rusd.member.replica.delays import Delays
 from rusd.member.replica.errors import StoppedError
 from rusd.member.replica.future import Callback, Future
 from rusd.member.replica.lanes import Lanes
@@ -126,6 +127,9 @@ class Replica:
             policy=policy or SyncPolicy(),
             on_status=self._status_changed,
             lane=None if lanes is None else lanes.raft,
+        )
+        self.delays = Delays(
+            core, environment.clock, log, tick_interval=tick_interval, request_timeout=request_timeout
         )
         self.removed = self._applying.removed
         """Set when this member was removed from the cluster, because the server must stop then.
@@ -594,6 +598,7 @@ class Replica:
             now = self._clock.monotonic()
             self.core.tick(now, self._request_timeout)
             self.leadership.ticked(now)
+            self.delays.ticked(now)
             self._work.set()
             # After a long delay, skip the missed ticks, because many ticks at once could start an election.
             deadline += self._tick_interval

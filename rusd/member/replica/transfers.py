@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from google.protobuf.message import DecodeError
 
+from rusd.base.byte_sizes import readable_size
 from rusd.base.histogram import Histogram, doubling
 from rusd.base.steps import Turn
 from rusd.base.tasks.lane import pass_point
@@ -155,7 +156,15 @@ class SnapshotTransfers:
             self._pauses.pop(peer, None)
         except (PeerError, OSError) as error:
             sent = False
-            self._log.warn("failed to send a snapshot", remote_peer_id=f"{peer:x}", error=error)
+            size = self._machine.store.bytes_in_use
+            self._log.warn(
+                "failed to send database snapshot",
+                snapshot_index=self._node.applied_index,
+                remote_peer_id=f"{peer:x}",
+                bytes=size,
+                size=readable_size(size),
+                error=error,
+            )
             await self._pause_after_failure(peer)
             await self._wait_for_compactions(message.term)
         finally:
@@ -194,7 +203,10 @@ class SnapshotTransfers:
             turn = Turn(0, self._work.sizes)
             header = await self._work.run(state.header_steps(turn), turn)
             await self._pass("snapshotBeforeSend")
-            with self._counted(self.sent, peer):
+            with (
+                self._counted(self.sent, peer),
+                self._replica.delays.transfer(self._machine.store.bytes_in_use),
+            ):
                 await self._peers.send_snapshot(message, header, _Chunks(state.dump, self._work))
             await self._pass("snapshotAfterSend")
         took = self._clock.monotonic() - start

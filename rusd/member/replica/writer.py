@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -39,6 +40,9 @@ competes with the event loop for the interpreter.
 
 SLOW_SYNCS: Final = 3
 """After so many slow syncs in a row, the disk counts as slow.  Fewer can be caused by busy processors."""
+
+WARNING_SYNC_SECONDS: Final = 1.0
+"""A sync that takes longer than this is logged, as in etcd."""
 
 LARGE_BATCH_BYTES: Final = 512 * 1024
 """A batch with so much data takes a millisecond or more even on a fast disk."""
@@ -104,6 +108,7 @@ class LogWriter:
         self._thread_has_log = False  # if True, the event loop must not use the log file
         self._batch_number = 0
         self._batch_seconds = 0.0  # how long the last batch took
+        self._last_sync_seconds = 0.0
         self._space_error: OSError | None = None  # left by the thread, for the event loop to log
         self.sync_seconds = Histogram(doubling(0.001, 14))
         self.write_seconds = Histogram(doubling(0.001, 14))
@@ -245,6 +250,11 @@ class LogWriter:
 
     def _note_batch(self, now: float, *, disk_was_shared: bool) -> None:
         self._policy.observe(now, self._batch_seconds, disk_is_shared=disk_was_shared)
+        if self._last_sync_seconds > WARNING_SYNC_SECONDS:
+            took = timedelta(seconds=self._last_sync_seconds)
+            self._log.warn(
+                "slow fdatasync", took=took, expected_duration=timedelta(seconds=WARNING_SYNC_SECONDS)
+            )
         if self._space_error is not None:
             self._log.warn("failed to prepare space for the write-ahead log", error=self._space_error)
             self._space_error = None
@@ -270,6 +280,7 @@ class LogWriter:
         self.write_seconds.observe(written - start)
         self.sync_seconds.observe(synced - written)
         self._batch_seconds = synced - start
+        self._last_sync_seconds = synced - written
         self.prepare_space()
 
     def _fail(self, error: Exception) -> WalFailedError:
