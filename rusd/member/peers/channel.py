@@ -75,6 +75,8 @@ class PeerChannel(PeerStream):
         """
         self.has_failed = False
         """Whether the last attempt has failed, and there is no reason to expect more of the next one."""
+        self.last_error = ""
+        """Why the last stream or attempt has failed."""
         self.is_bypassed = False
         """Whether the peer's own stream has been used instead, since the peer last accepted this one."""
         self.is_refused = False
@@ -289,7 +291,7 @@ class PeerChannel(PeerStream):
                 isinstance(error, StatusError) and is_refusal(error) and not self._is_outdated(error)
             )
             self.has_failed = not was_accepted
-            reason = error.message if isinstance(error, StatusError) else str(error)
+            reason = self.last_error = error.message if isinstance(error, StatusError) else str(error)
             if was_accepted:
                 self._log.warn(
                     "lost TCP streaming connection with remote peer", stream_writer_type=self._stream_type

@@ -19,6 +19,7 @@ from typing import Final
 from rusd.base.histogram import Histogram, doubling
 from rusd.member.peers.channel import PeerChannel, uses_tls
 from rusd.member.peers.context import PeerContext
+from rusd.member.peers.link_warnings import LinkWarnings
 from rusd.member.peers.service import Service
 from rusd.member.peers.way import PeerStream
 from rusd.raft import Message
@@ -65,6 +66,7 @@ class Peer:
         self._log = context.log.of_module(__name__).bind(
             local_member_id=f"{context.identity.member_id:x}", remote_peer_id=f"{member:x}"
         )
+        self.warnings = LinkWarnings(self._log)
 
     def way(self, *, for_entries: bool) -> PeerStream | None:
         """Return the best stream for entries, or for the other messages.  Returns None if there is none."""
@@ -104,6 +106,12 @@ class Peer:
         way.has_entries = way.has_entries or has_entries
         self.sent_bytes += len(payload)
         return True
+
+    def drop(self, run: list[Message], way: PeerStream | None) -> None:
+        """Count messages that could not be sent, and warn if the reason is that ``way`` is full."""
+        self.dropped += len(run)
+        if way is not None and way.held_bytes() > _LITTLE_BYTES:
+            self.warnings.buffer_full(run[0], is_active=self.active_since is not None)
 
     def is_repetition(self, response: Message) -> bool:
         """Return whether the answer to an append says what the peer was told a moment ago.

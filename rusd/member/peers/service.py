@@ -26,6 +26,7 @@ from rusd.member.peers.identity import (
     is_for_newcomer,
     offered_way_back,
 )
+from rusd.member.peers.link_warnings import probe_answer
 from rusd.member.peers.pacing import LogThrottle
 from rusd.member.peers.way import PeerStream
 from rusd.member.replica.forwarding import Forward
@@ -219,7 +220,7 @@ class Service:
 
     async def _answer_probe(self, call: Call, _: bytes) -> bytes:
         self._identify(call)
-        return b""
+        return probe_answer(self._context.environment.clock.time())
 
     async def _receive_snapshot(self, call: Call, requests: Requests, responses: Responses) -> None:
         sender = self._identify(call).member_id

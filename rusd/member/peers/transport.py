@@ -155,17 +155,22 @@ class PeerTransport:
             for peer in self._peers.values():
                 if peer.heartbeats.is_accepted:
                     nursery.start_soon(self._probe, peer, name=f"probe of {peer.id:x}")
+                else:
+                    peer.warnings.probe_failed(peer.heartbeats.last_error)
 
     async def _probe(self, peer: Peer) -> None:
         """Send an empty request to a peer, and record how long the answer took."""
         context = self._context
-        began = context.now()
+        began, sent_at = context.now(), context.environment.clock.time()
         try:
             with context.within(PROBE_INTERVAL):
-                await _call(peer.heartbeats, PROBE_PATH, b"", PROBE_INTERVAL)
-        except (PeerError, StatusError, TimeoutError):
+                answer = await _call(peer.heartbeats, PROBE_PATH, b"", PROBE_INTERVAL)
+        except (PeerError, StatusError, TimeoutError) as error:
+            peer.warnings.probe_failed(str(error) or "i/o timeout")
             return
-        peer.round_trip_seconds.observe(context.now() - began)
+        now = context.now()
+        peer.round_trip_seconds.observe(now - began)
+        peer.warnings.probe_answered(answer, sent_at=sent_at, seconds=now - began, now=now)
 
     # -- members -------------------------------------------------------------------------
 
@@ -293,7 +298,7 @@ class PeerTransport:
             way = peer.way(for_entries=for_entries)
             if way is not None and peer.send(way, self._encoder.messages(run), has_entries=has_entries):
                 return
-            peer.dropped += len(run)
+            peer.drop(run, way)
         if has_entries:
             self._unreachable(member)
 

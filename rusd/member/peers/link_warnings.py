@@ -1,0 +1,86 @@
+"""etcd's warnings about the link to one peer.  Runbooks search the log for these texts and fields."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING
+
+from rusd.member.peers.pacing import LogThrottle
+from rusd.raft import MessageType
+
+if TYPE_CHECKING:
+    from rusd.base.logs import Logger
+    from rusd.raft import Message
+
+UNHEALTHY = "prober detected unhealthy status"
+CLOCK_DRIFT = "prober found high clock drift"
+BUFFER_FULL = "dropped internal Raft message since sending buffer is full"
+
+MOST_DRIFT_SECONDS = 1.0
+DRIFT_LOG_INTERVAL_SECONDS = 30.0
+
+_PROBER = "ROUND_TRIPPER_RAFT_MESSAGE"
+_TIME_BYTES = 8  # nanoseconds since the epoch
+
+_MESSAGE_NAMES = {
+    MessageType.REQUEST_VOTE: "MsgVote",
+    MessageType.VOTE_RESPONSE: "MsgVoteResp",
+    MessageType.REQUEST_PRE_VOTE: "MsgPreVote",
+    MessageType.PRE_VOTE_RESPONSE: "MsgPreVoteResp",
+    MessageType.APPEND_ENTRIES: "MsgApp",
+    MessageType.APPEND_RESPONSE: "MsgAppResp",
+    MessageType.HEARTBEAT: "MsgHeartbeat",
+    MessageType.HEARTBEAT_RESPONSE: "MsgHeartbeatResp",
+    MessageType.INSTALL_SNAPSHOT: "MsgSnap",
+    MessageType.TIMEOUT_NOW: "MsgTimeoutNow",
+    MessageType.READ_INDEX: "MsgReadIndex",
+    MessageType.READ_INDEX_RESPONSE: "MsgReadIndexResp",
+}
+
+
+class LinkWarnings:
+    """The warnings about one peer.  ``log`` has the ids of both members."""
+
+    def __init__(self, log: Logger) -> None:
+        self._log = log
+        self._has_failed = False  # at the last probe
+        self._round_trip = timedelta()
+        self._drifts = LogThrottle(DRIFT_LOG_INTERVAL_SECONDS)
+
+    def probe_failed(self, error: str) -> None:
+        """Warn from the second failure in a row on.  The first may have met a peer that was just added."""
+        if self._has_failed:
+            self._log.warn(UNHEALTHY, round_tripper_name=_PROBER, rtt=self._round_trip, error=error)
+        self._has_failed = True
+
+    def probe_answered(self, answer: bytes, *, sent_at: float, seconds: float, now: float) -> None:
+        """Warn if the peer's clock is behind.  If it is ahead, the peer warns.
+
+        ``answer`` is the peer's time, or empty from a release before 0.5.0.  Like ``sent_at``, it is in
+        seconds since the epoch.  ``seconds`` is the round trip, and ``now`` is monotonic.
+        """
+        self._has_failed, self._round_trip = False, timedelta(seconds=seconds)
+        if len(answer) != _TIME_BYTES:
+            return
+        # The peer has read its clock after `sent_at`, so no delay can make this too large.
+        behind = sent_at - int.from_bytes(answer, "big", signed=True) / 1e9
+        if behind > MOST_DRIFT_SECONDS and self._drifts.permits(CLOCK_DRIFT, now):
+            drift = timedelta(seconds=behind + seconds / 2)
+            self._log.warn(CLOCK_DRIFT, round_tripper_name=_PROBER, clock_drift=drift, rtt=self._round_trip)
+
+    def buffer_full(self, message: Message, *, is_active: bool) -> None:
+        """Warn of a dropped message."""
+        fields = {
+            "message_type": _MESSAGE_NAMES[message.type],
+            "from": f"{message.from_:x}",
+            "remote_peer_name": "streamMsgAppV2"
+            if message.type is MessageType.APPEND_ENTRIES
+            else "streamMsg",
+            "remote_peer_active": is_active,
+        }
+        self._log.warn(BUFFER_FULL, **fields)
+
+
+def probe_answer(time: float) -> bytes:
+    """Return the answer to a probe at ``time``, in seconds since the epoch.  Older releases ignore it."""
+    return int(time * 1e9).to_bytes(_TIME_BYTES, "big", signed=True)
