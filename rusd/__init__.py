@@ -10,7 +10,7 @@ CONTRIBUTING.md lists the packages, and docs/reference/python.md says which name
 
 import sys
 
-# In rusd's own commands, a signal during the imports ends the process at once, without a traceback.  This is
+# In rusd's own commands, a signal during the imports ends the process at once, without a traceback.  It comes
 # first, because main() runs only after more imports.  Other programs that import rusd keep their handlers.
 if (
     # The name of the program, or with `python -m` that of the module.

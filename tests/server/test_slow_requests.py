@@ -120,7 +120,7 @@ def test_a_write_between_the_two_limits_is_not_put_into_words(clock: ManualClock
     slow_calls = log_slow_calls(make_logger(sink, clock), clock, limit=3, read_limit=1)
     request = decoded(PutRequest(key=b"k"))
     request.encoded = b"not to be decoded"
-    call: Any = SimpleNamespace(request=request, peer="", path="/etcdserverpb.KV/Put")
+    call: Any = SimpleNamespace(failure="", request=request, peer="", path="/etcdserverpb.KV/Put")
     slow_calls.report(call, 2, 10, b"")
     assert sink.lines == []
 
@@ -174,7 +174,7 @@ def test_the_answer_of_a_slow_read_is_decoded_once(
     monkeypatch.setattr(rpc_pb2, "RangeResponse", SimpleNamespace(FromString=decode))
     answer = RangeResponse(kvs=[{"key": b"k"}], count=7).SerializeToString()
     request = decoded(RangeRequest(key=b"k"))
-    call: Any = SimpleNamespace(request=request, peer="10.0.0.1:5", path="/etcdserverpb.KV/Range")
+    call: Any = SimpleNamespace(failure="", request=request, peer="10.0.0.1:5", path="/etcdserverpb.KV/Range")
     slow_calls = log_slow_calls(make_logger(sink, clock), clock, limit=1, read_limit=1)
     slow_calls.report(call, 2.0, len(answer), answer)
     assert answers == [answer]
