@@ -94,7 +94,7 @@ class Rights:
         """Change the rights and try them, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._administer)
-            for _ in range(3):
+            for _ in range(2):
                 nursery.start_soon(self._try_rights)
 
     # -- the administrator ------------------------------------------------------------

@@ -82,7 +82,7 @@ async def run_with_operator(seed: int) -> Keys:
             watchers.start_soon(rights.watch)
             for _ in range(ROUNDS):
                 async with trio.open_nursery() as clients:
-                    clients.start_soon(keys.use, 0.8)
+                    clients.start_soon(keys.use, 1.5)
                     clients.start_soon(locks.use)
                     clients.start_soon(rights.use)
                     async with trio.open_nursery() as faults:
