@@ -146,9 +146,9 @@ class JsonGateway:
         """Call a method that has one answer, and return that."""
         method = call.method
         requests = await self._read(body, method)
-        request = requests[0] if requests else method.request()
+        data = requests[0].SerializeToString() if requests else b""
+        del requests  # the call may wait for long, and the limit on memory doesn't count this copy
         async with self._calls.client() as client:
-            data = request.SerializeToString()
             return await client.unary(method.path, data, call.metadata, call.timeout)
 
     async def _read(self, body: bytes, method: Method, *, ignores_rest: bool = False) -> Sequence[Message]:

@@ -16,8 +16,8 @@ class Bounds:
 
     A stream that is answered, but not read or not half-closed, has no task any more, but keeps its state.
     """
-    grain_bytes: int = 256 << 10
-    """A connection reports its weight when it has grown by that much."""
+    grain_bytes: int = 64 << 10
+    """A connection reports its weight when it has grown by that much.  One that holds less is not counted."""
     lingering_streams: int = 128
     """Answered streams of one connection whose client may still send."""
     lingering_bytes: int = 64 << 10

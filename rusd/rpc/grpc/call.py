@@ -83,6 +83,12 @@ class Call:
         """Whether many answers wait for this client.  A :class:`LongAnswer` then takes less memory."""
         return False
 
+    def hold(self, size: int) -> None:
+        """Note that ``size`` more bytes are kept until the call ends, or fewer if it is negative.
+
+        This may end the connection (:mod:`rusd.rpc.grpc.budget`).  The request's own bytes count already.
+        """
+
 
 class AnswerParts(Protocol):
     """How a :class:`LongAnswer` reaches its client."""

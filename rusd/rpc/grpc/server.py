@@ -395,9 +395,10 @@ class ServerConnection:
             self._yielding = (call, payload)
             self.http2.end_turn()
             return
+        call.count_request(len(payload))
+        if not call.open:  # that was too much, and has ended the connection
+            return
         method = call.method
-        method.counts.received += 1
-        method.counts.received_bytes += len(payload)
         try:
             request = method.decode(payload)
         except DecodeError:
@@ -421,7 +422,7 @@ class ServerConnection:
         if type(answer) is bytes:
             self.answer(call, answer)
         elif isinstance(answer, PendingAnswer):
-            if answer.payload is None and answer.error is None:
+            if answer.payload is None and answer.error is None and call.open:
                 call.pending = answer
                 answer.on_settled = call.settle
             else:

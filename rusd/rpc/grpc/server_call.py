@@ -10,10 +10,12 @@ harmless on a call that is not open, because answers and cancellations cross eac
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError
 
+from rusd.rpc.grpc.budget import Holdings
 from rusd.rpc.grpc.call import Call, EndOfRequests, LongAnswer, PendingAnswer
 from rusd.rpc.grpc.framing import (
     PREFIX,
@@ -41,6 +43,16 @@ CONGESTED_BYTES: Final = 16 * 1024 * 1024
 """A connection is congested if more than this waits for its client's flow-control windows."""
 
 
+USUAL_REQUEST_BYTES: Final = 1024
+"""Up to this size, the budget's lump sum for a stream includes its request."""
+
+_COUNTED_COPY_BYTES: Final = 16 * 1024
+"""A request is kept encoded and decoded.  So much of that second copy counts.
+
+If all of it did, a thousand ordinary writes of 256 KiB would reach the limit.
+"""
+
+
 class SlowCalls:
     """A report for unary calls on which the server works for more than ``limit`` seconds.
 
@@ -66,6 +78,7 @@ class ServerCall(Call):
     __slots__ = (
         "_held_bytes",
         "_on_writable",
+        "_request_bytes",
         "began",
         "block",
         "connection",
@@ -121,6 +134,7 @@ class ServerCall(Call):
         self.on_cancelled: Callable[[], None] | None = None
         self._on_writable: list[Callable[[], None]] | None = None
         self._held_bytes = 0
+        self._request_bytes = 0  # the part of that for the latest request
 
     @property
     def content_type(self) -> bytes:
@@ -137,15 +151,25 @@ class ServerCall(Call):
         return self.connection.sender.queued_bytes > CONGESTED_BYTES
 
     def hold(self, size: int) -> None:
-        """Note that ``size`` more bytes are kept until the call ends, or fewer if it is negative.
-
-        This may end the connection (:mod:`rusd.rpc.grpc.budget`).
-        """
         if self.open:
             self._held_bytes += size
             self.connection.held.change_partial(size)
 
     # -- the request ---------------------------------------------------------------------
+
+    def count_request(self, size: int) -> None:
+        """Count a complete request, for the metrics and for the budget.  This may end the connection.
+
+        Every request passes here, however it has come.  It counts until the call ends, or until the handler
+        of a stream takes the next one.
+        """
+        counts = self.method.counts
+        counts.received += 1
+        counts.received_bytes += size
+        if size > USUAL_REQUEST_BYTES or self._request_bytes:
+            weight = 2 * size if size < _COUNTED_COPY_BYTES else size + _COUNTED_COPY_BYTES
+            change, self._request_bytes = weight - self._request_bytes, weight
+            self.hold(change)
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Take DATA that is not simply one whole message."""
@@ -176,9 +200,7 @@ class ServerCall(Call):
             connection.held.change_partial(-size)
             if len(payload) > size:
                 connection.count_decompressed(len(payload))
-            self.hold(len(payload))  # the call may wait for long, for example for a lock
-            if self.open:
-                connection.dispatch(self, payload)
+            connection.dispatch(self, payload)
         elif end_stream:
             # The code is Unknown because grpc-go passes Go's bare errors on here.
             text = "unexpected EOF" if reader.inside_message else "EOF"
@@ -263,9 +285,13 @@ class ServerCall(Call):
         if self.entry is not None:
             self.connection.deadlines.cancel(self.entry)
             self.entry = None
-        if self.pending is not None:
-            self.pending.on_settled = None
-            self.pending = None
+        pending = self.pending
+        if pending is not None:
+            self.pending = pending.on_settled = None
+            if self._held_bytes and pending.payload is None and pending.error is None:
+                # The client has given up, but its read or write still waits, for example for a leader.
+                pending.on_settled = partial(_let_go, self.connection.held, self._held_bytes)
+                self._held_bytes = 0
         if self.partial is not None:
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
@@ -285,10 +311,14 @@ class ServerCall(Call):
             self.on_cancelled()
 
 
+def _let_go(held: Holdings, size: int, _settled: PendingAnswer) -> None:
+    held.change_partial(-size)
+
+
 class StreamCall(ServerCall):
     """A call with a stream of requests, of answers, or both."""
 
-    __slots__ = ("_first", "_held", "_latest_bytes", "_taken", "on_message", "on_request", "reader")
+    __slots__ = ("_first", "_held", "_taken", "on_message", "on_request", "reader")
 
     def __init__(  # noqa: PLR0917  as in the base
         self,
@@ -309,7 +339,6 @@ class StreamCall(ServerCall):
         self._first: Any = None
         self._taken = False
         self._held = 0  # bytes in the reader, as last reported to the connection
-        self._latest_bytes = 0  # of the latest request, which handlers keep until they take the next one
 
     def start(self) -> None:
         """Start the handler, which asks for the messages itself."""
@@ -331,7 +360,7 @@ class StreamCall(ServerCall):
             self._report_held()
             self._acknowledge()
         else:
-            self._count(len(data) - PREFIX_SIZE)
+            self.count_request(len(data) - PREFIX_SIZE)
             self.connection.http2.acknowledge(self.stream_id, len(data))
             self.connection.wrote()
             if not end_stream:
@@ -387,20 +416,13 @@ class StreamCall(ServerCall):
         message, self._first = self._first, None
         return message
 
-    def _count(self, size: int) -> None:
-        """Count a message of the client."""
-        self.method.counts.received += 1
-        self.method.counts.received_bytes += size
-
     def _next(self) -> Any:
         payload = self.reader.next_message()
         if payload is None:
             return None
-        self._count(len(payload))
         self._report_held()
         self._acknowledge()
-        self.hold(len(payload) - self._latest_bytes)
-        self._latest_bytes = len(payload)
+        self.count_request(len(payload))
         try:
             return self.method.decode(payload)
         except DecodeError:

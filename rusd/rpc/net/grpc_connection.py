@@ -137,6 +137,10 @@ class GrpcConnection:
         """Return whether a handler has a call of this connection."""
         return self.engine.has_served_call()
 
+    def is_transferring(self) -> bool:
+        """Return whether a request has come in part, or the client lacks a part of an answer."""
+        return self.engine.open_calls > 0 or self.link.is_sending()
+
     def activity(self) -> int:
         """Return how many times the client has sent something, or has made room in a full socket."""
         return self.link.turns + self.link.relieved

@@ -25,6 +25,7 @@ from rusd.rpc.grpc.deadlines import Deadline, Deadlines
 from rusd.rpc.net.http import Header, HttpHandler, HttpRequest, HttpResponse, Parts, WebSocketResponse
 from rusd.rpc.net.http1_head import Received
 from rusd.rpc.net.limits import ConnectionLimits
+from rusd.rpc.net.slots import has_unsent_bytes
 
 _PLAIN_TEXT: Header = (b"content-type", b"text/plain; charset=utf-8")
 _REASONS = {status.value: status.phrase for status in HTTPStatus}
@@ -78,9 +79,9 @@ class HttpConnection:
         self._budget = budget
         self._secure = secure
         self._identity = identity
-        self._held_bytes = 0  # of the request or the response
+        self._held_bytes = 0  # of an unfinished body, or of the response
         self._received = Received(most_bytes=limits.max_header_bytes, most_headers=limits.max_header_lines)
-        self._head_bytes = 0
+        self._request_bytes = 0  # its head, and its body once that is complete
         self._stalled_bytes = 0  # what waits because the socket is full
         self._reported_bytes = 0
         self._h11 = h11.Connection(h11.SERVER, _CHUNKED_PIECE_BYTES)  # of the current request
@@ -114,6 +115,10 @@ class HttpConnection:
         """Return whether a request is being answered."""
         return self._answering
 
+    def is_transferring(self) -> bool:
+        """Return whether a request has come in part, or the client lacks a part of a response."""
+        return not self._idle or has_unsent_bytes(self._channel)
+
     def activity(self) -> int:
         """Return how many times something was read."""
         return self._reads
@@ -126,10 +131,10 @@ class HttpConnection:
 
     def weigh(self) -> int:
         """Return the bytes held for this client."""
-        return self._head_bytes + self.largest() + len(self._received)
+        return self._request_bytes + self.largest() + len(self._received)
 
     def largest(self) -> int:
-        """Return the size of the request or the response, because there is one at a time."""
+        """Return the size of the response, because there is one at a time."""
         return max(self._held_bytes, self._stalled_bytes)
 
     def evict(self) -> None:
@@ -141,7 +146,7 @@ class HttpConnection:
         self.close()
 
     def _hold(self, size: int) -> None:
-        """Note that the request or the response has ``size`` bytes now.  Small changes aren't reported."""
+        """Note that the unfinished body or the response has ``size`` bytes.  Small ones aren't reported."""
         self._held_bytes = size
         if self._budget is not None and max(self._reported_bytes, self.weigh()) >= BOUNDS.grain_bytes:
             self._reported_bytes = self.weigh()
@@ -171,7 +176,7 @@ class HttpConnection:
             return False
         self._hold(len(response.body) if isinstance(response.body, bytes) else response.held_bytes)
         await self._respond(request, response)
-        self._head_bytes = 0
+        self._request_bytes = 0
         self._hold(0)
         return self._h11.our_state is h11.DONE and self._h11.their_state is h11.DONE
 
@@ -184,7 +189,7 @@ class HttpConnection:
             while (whole := self._received.take_head()) is None:
                 if not await self._receive_more():
                     return None
-            self._head_bytes = whole.size
+            self._request_bytes = whole.size
             self._h11.receive_data(whole.for_h11)
             head = self._h11.next_event()
             if not isinstance(head, h11.Request):
@@ -203,6 +208,8 @@ class HttpConnection:
         finally:
             self._deadlines.cancel(entry)
         self._received.put_back(self._h11.trailing_data[0])
+        self._request_bytes += len(body)  # it is kept until the response ends, which a watch never does
+        self._hold(0)
         target, headers = head.target.decode("ascii"), whole.headers
         if url := _WHOLE_URL.fullmatch(target):
             target = f"/{url[2]}"

@@ -27,6 +27,7 @@ from rusd.rpc.grpc.server import ServerConnection
 from rusd.rpc.http2 import Connection
 from rusd.rpc.net.limits import ConnectionLimits
 from rusd.rpc.net.poller import Poller
+from rusd.rpc.net.slots import has_unsent_bytes
 
 _FLUSH_BYTES: Final = 1 << 20
 """After so many bytes, the writer task sends the rest, because a fast reader could make one turn endless."""
@@ -212,6 +213,10 @@ class Link:
     def paused(self) -> bool:
         """Whether reading is suspended, because too much is left to write."""
         return self._left_bytes > self._pause_bytes
+
+    def is_sending(self) -> bool:
+        """Return whether bytes wait for the peer: behind its window, in this link, or in the socket."""
+        return self._sender.queued_bytes > 0 or self._left_bytes > 0 or has_unsent_bytes(self._channel)
 
     def flush(self) -> None:
         """Send what can be sent without waiting.  A writer task takes care of the rest."""

@@ -63,6 +63,9 @@ class _Connection(Interface):
     def is_busy(self) -> bool:
         """Return whether a handler has a request or a stream of this connection."""
 
+    def is_transferring(self) -> bool:
+        """Return whether a request has come in part, or the client lacks a part of an answer."""
+
     def activity(self) -> int:
         """Return a number that grows whenever the client uses this connection."""
 
@@ -80,6 +83,9 @@ class _NewConnection:
         self._scope.cancel()
 
     def is_busy(self) -> bool:
+        return False
+
+    def is_transferring(self) -> bool:
         return False
 
     def activity(self) -> int:

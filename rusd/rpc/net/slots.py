@@ -6,12 +6,14 @@ a crowd of clients locks out neither other members nor health checks.
 
 from __future__ import annotations
 
+import fcntl
+import termios
 from collections import OrderedDict
 from typing import Final, Protocol
 
 from rusd.base.tasks.signal import Signal
 from rusd.base.values import frozen
-from rusd.environment import descriptor_limit
+from rusd.environment import Channel, descriptor_limit
 
 RESERVED_DESCRIPTORS: Final = 150
 """How many files and sockets are kept for other purposes than clients, as in etcd."""
@@ -50,11 +52,29 @@ def share_descriptors(listeners: int = _USUAL_LISTENERS, limit: int | None = Non
     return Shares(clients, peers=40 + more, metrics=16 + more, control=16 + more)
 
 
+def has_unsent_bytes(channel: Channel) -> bool:
+    """Return whether the kernel holds bytes that the other end has not acknowledged.
+
+    A socket's buffer can take a whole answer of megabytes.  After a close, the kernel drops them as soon as
+    the client sends anything, for example a WINDOW_UPDATE.
+    """
+    descriptor = channel.fileno()
+    if descriptor < 0:
+        return False
+    try:
+        return any(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)))
+    except OSError:  # only Linux tells it this way
+        return False
+
+
 class Occupant(Protocol):
     """A connection, as :class:`Slots` sees it."""
 
     def is_busy(self) -> bool:
         """Return whether a handler has a request or a stream of this connection."""
+
+    def is_transferring(self) -> bool:
+        """Return whether a request has come in part, or the client lacks a part of an answer."""
 
     def activity(self) -> int:
         """Return a number that begins at 0, and grows whenever the client uses this connection."""
@@ -70,8 +90,9 @@ class Slots:
     oldest connection that is not busy makes room for them.  It is spared for its first ``grace_seconds``,
     because a member needs a few round trips to open its stream.
 
-    With ``spares_active``, the connection must also have been silent for that long.  That protects a client
-    between two calls.  It doesn't suit a few slots, which a crowd could then hold with a trickle of bytes.
+    With ``spares_active``, the connection must also have been silent for that long, with no transfer under
+    way.  That protects a client between two calls, and one that is paused in the middle of a call.  It
+    doesn't suit a few slots, which a crowd could then hold with a trickle of bytes.
     """
 
     def __init__(
@@ -128,7 +149,10 @@ class Slots:
                 break
             self.discard(occupant)
             activity = occupant.activity() if self._spares_active else 0
-            if activity == before and not occupant.is_busy():
+            if activity == before and not self._is_in_use(occupant):
                 occupant.close()
                 break
             self._since[occupant] = (now, activity)
+
+    def _is_in_use(self, occupant: Occupant) -> bool:
+        return occupant.is_busy() or (self._spares_active and occupant.is_transferring())

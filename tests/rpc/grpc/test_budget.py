@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
-from rusd.rpc.grpc import LongAnswer
+from rusd.rpc.grpc import LongAnswer, PendingAnswer
 from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.grpc.budget import Budget
 from rusd.rpc.http2 import ErrorCode, Settings
@@ -132,11 +133,44 @@ def test_a_request_in_pieces_that_comes_to_nothing_weighs_nothing(pair: Any, mes
         assert pair.server.held.weigh() == lingering, ending
 
 
+@pytest.mark.parametrize("size", [2000, 16_000, 100_000])
+@pytest.mark.parametrize("end", [True, False])
+def test_a_complete_request_weighs_until_it_is_answered(
+    pair: Any, message: Any, size: int, end: bool
+) -> None:
+    stream_id = pair.request(message("x" * size), path=b"/test.Test/Task", end=end)
+    assert size < pair.server.held.weigh() - BOUNDS.stream_bytes < 2 * size + 100
+    pair.server.answer(pair.started[0], b"")
+    if not end:
+        pair.send(stream_id, b"", end=True)
+    assert pair.server.held.weigh() == 0
+
+
+def test_a_request_that_was_given_up_weighs_while_it_waits(pair: Any, message: Any, registry: Any) -> None:
+    pending = PendingAnswer()
+    registry.inline("/test.Test/Later", StringValue, lambda *_: pending)
+    pair.request(message("x" * 10_000), path=b"/test.Test/Later", grpc_timeout=b"1S")
+    pair.pass_time(2.0)
+    assert pair.server.open_calls == 0
+    assert pair.server.held.weigh() > 10_000
+    pending.settle(b"")
+    assert pair.server.held.weigh() == 0
+
+
+def test_a_request_in_one_frame_that_is_too_much_is_not_carried_out(pair: Any, message: Any) -> None:
+    pair.last_growth = 1
+    pair.request(message("x" * 16_000), path=b"/test.Test/Task")
+    pair.request(message("x" * 16_000), path=b"/test.Test/Task")
+    assert pair.server.http2.closed
+    assert len(pair.started) == 1
+    assert pair.server.held.weigh() == 0
+
+
 def test_answers_that_wait_weigh_until_they_are_read(make_pair: Callable[..., Any], message: Any) -> None:
     pair = make_pair(client_settings=Settings(initial_window_size=0))
     stream_id = pair.request(message("x" * 300_000))
     assert BOUNDS.stream_bytes + 300_000 < pair.server.held.weigh() < BOUNDS.stream_bytes + 300_100
-    assert pair.growths == 1
+    assert pair.growths >= 1
     pair.client.sender.reset_stream(stream_id, ErrorCode.CANCEL)
     pair.exchange()
     assert pair.server.held.weigh() == 0
@@ -146,11 +180,11 @@ def test_messages_that_a_stream_handler_has_not_received_weigh(pair: Any, messag
     stream_id = pair.request(path=b"/test.Test/Stream", end=False)
     call = pair.started[0]
     for _ in range(3):
-        pair.send(stream_id, message("x" * 1000))
-    assert pair.server.held.weigh() == BOUNDS.stream_bytes + 3 * len(message("x" * 1000))
+        pair.send(stream_id, message("x" * 2000))
+    assert pair.server.held.weigh() == BOUNDS.stream_bytes + 3 * len(message("x" * 2000))
     call.take()
-    latest = len(message("x" * 1000)) - 5  # the handler still has it, without its prefix
-    assert pair.server.held.weigh() == BOUNDS.stream_bytes + 2 * len(message("x" * 1000)) + latest
+    latest = 2 * (len(message("x" * 2000)) - 5)  # the handler still has it, encoded and decoded
+    assert pair.server.held.weigh() == BOUNDS.stream_bytes + 2 * len(message("x" * 2000)) + latest
     pair.server.finish(call)
     assert pair.server.held.weigh() == BOUNDS.stream_bytes  # the client has not ended it
     pair.send(stream_id, b"", end=True)

@@ -19,6 +19,7 @@ from rusd.environment.threads import Threads, WorkerThreads
 from rusd.rpc.grpc import Call, Code, EndOfRequests, PendingAnswer, Registry, Requests, Responses, StatusError
 from rusd.rpc.net import ConnectionLimits, Flusher, HttpHandler, Server
 from rusd.rpc.net.certificates import TlsSettings
+from rusd.rpc.net.slots import Slots
 from rusd.rpc.net.tls import TlsListener
 
 
@@ -188,6 +189,7 @@ async def serving(
     plain: bool = False,
     max_waiting: int = 1000,
     threads: Threads | None = None,
+    slots: Slots | None = None,
 ) -> AsyncIterator[Running]:
     sink = Lines()
     environment = Environment(
@@ -206,7 +208,15 @@ async def serving(
         else TlsListener(tls, environment, log, endpoint="client", max_waiting=max_waiting)
     )
     server = Server(
-        registry, http, environment, log, limits, flusher, tls=listener, plain=plain or tls is None
+        registry,
+        http,
+        environment,
+        log,
+        limits,
+        flusher,
+        tls=listener,
+        plain=plain or tls is None,
+        slots=slots,
     )
     running = Running(environment, log, sink, server, flusher)
     running.listener = await environment.transport.listen("127.0.0.1", 0)

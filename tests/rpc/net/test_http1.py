@@ -306,3 +306,14 @@ async def test_malformed_headers_are_refused_without_a_long_search(running: Any,
 async def test_headers_are_unfolded_and_stripped(running: Any, site: Site) -> None:
     await exchange(running, get(b"/", b"A:\t one", b"  two ", b"B:"))
     assert site.requests[0].headers == [(b"host", b"x"), (b"a", b"one two"), (b"b", b"")]
+
+
+async def test_a_body_counts_as_long_as_its_response_lasts(serve: Any, site: Site, network: Any) -> None:
+    async with serve(None, site, transport=network) as running:
+        channel = await running.connect()
+        data = b"POST /endless HTTP/1.1\r\nHost: h\r\nContent-Length: 100000\r\n\r\n" + bytes(100_000)
+        while data := data[channel.try_send(data) :]:
+            await channel.wait_writable()
+        await channel.wait_readable()
+        assert running.server.budget.total > 100_000
+        channel.close()

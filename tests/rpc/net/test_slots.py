@@ -2,10 +2,18 @@
 
 from __future__ import annotations
 
+import socket
+import sys
+from typing import Any
+
 import attrs
 import pytest
+import trio
+import trio.testing
 
+from rusd.rpc.net import HttpRequest, HttpResponse
 from rusd.rpc.net.slots import Slots, share_descriptors
+from tests.floods.conftest import FRAMES, message, request
 
 
 @attrs.define(eq=False)
@@ -19,6 +27,9 @@ class Connection:
 
     def is_busy(self) -> bool:
         return self.busy
+
+    def is_transferring(self) -> bool:
+        return False
 
     def close(self) -> None:
         self.closed = True
@@ -54,3 +65,49 @@ def test_a_client_between_two_calls_is_spared_until_it_falls_silent() -> None:
     assert not connection.closed
     slots.make_room(5)
     assert connection.closed
+
+
+ANSWER_BYTES = 12_000
+CALL = FRAMES.headers(1, request("/test.Test/Large")) + FRAMES.data(1, message(b""), end=True)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        pytest.param(
+            FRAMES.preface + FRAMES.settings((4, 10)) + CALL,
+            FRAMES.window_update(1, 60_000),
+            id="behind the window",
+        ),
+        pytest.param(FRAMES.preface + FRAMES.settings() + CALL[:-3], CALL[-3:], id="half a call"),
+        pytest.param(FRAMES.preface + FRAMES.settings() + CALL, FRAMES.ping(), id="in the socket"),
+        pytest.param(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n", b"GET", id="HTTP/1.1 in the socket"),
+        pytest.param(b"PUT / HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n1", b"2", id="half a body"),
+    ],
+)
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what a socket has not sent")
+async def test_a_client_that_pauses_in_a_transfer_keeps_its_slot_until_the_end(
+    serve: Any, service: Any, before: bytes, after: bytes
+) -> None:
+    async def respond(_: HttpRequest) -> HttpResponse:
+        return HttpResponse(200, body=b"~" * ANSWER_BYTES)
+
+    service.registry.inline("/test.Test/Large", bytes, lambda *_: b"~" * ANSWER_BYTES)
+    slots = Slots(10, closes_idle=True, grace_seconds=0, spares_active=True)
+    async with serve(service.registry, respond, slots=slots) as running:
+        with trio.socket.socket() as client, trio.fail_after(60):
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
+            await client.connect(("127.0.0.1", running.port))
+            await client.send(before)
+            await trio.testing.wait_all_tasks_blocked(0.01)
+            for _ in range(3):
+                slots.make_room(running.environment.clock.monotonic())
+            await client.send(after)
+            received = 0
+            while received < ANSWER_BYTES:
+                data = await client.recv(ANSWER_BYTES)
+                assert data
+                received += data.count(b"~")
+            while running.server.connections:
+                slots.make_room(running.environment.clock.monotonic())
+                await trio.lowlevel.checkpoint()
