@@ -15,7 +15,18 @@ import trio
 from etcdpb import rpc_pb2, v3lock_pb2
 from rusd.rpc.grpc.bounds import BOUNDS
 from rusd.rpc.http2 import ErrorCode, encode_static
-from tests.floods.conftest import FRAMES, PUT, RANGE, WATCH, Arena, Attacker, MakeArena, message, request
+from tests.floods.conftest import (
+    FRAMES,
+    GIVE_UP_SECONDS,
+    PUT,
+    RANGE,
+    WATCH,
+    Arena,
+    Attacker,
+    MakeArena,
+    message,
+    request,
+)
 from tests.floods.conftest import watch_create as create
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
@@ -316,3 +327,18 @@ async def test_complete_requests_of_calls_that_stay_open(
 
         await field.under(attack)
         assert field.budget.evicted == 1
+
+
+async def test_a_waiting_transaction_counts_with_its_operations(arena: MakeArena) -> None:
+    """The bytes of these requests and the lump sums for their streams would fit into the budget."""
+    puts = [{"request_put": {"key": b"%d" % number}} for number in range(128)]
+    body = message(rpc_pb2.TxnRequest(success=puts))
+    async with arena() as field:
+        field.budget.limit = MIB // 2
+        attacker = await field.connect()
+        await attacker.send(
+            *(call(n, "/etcdserverpb.KV/Txn", body, end=True) for n in range(1, 61, 2)), FRAMES.ping()
+        )
+        with trio.fail_after(GIVE_UP_SECONDS):
+            await attacker.read_until(lambda data: b"12345678" in data or attacker.goodbye is not None)
+        assert attacker.goodbye == TOO_MUCH

@@ -72,6 +72,12 @@ FIRST_CHUNK_KEYS = 10
 MOST_CHUNK_KEYS = 1000
 """A chunk is encoded in one turn, so it has at most this many keys."""
 
+_OPERATION_BYTES: Final = 256
+"""The memory of a decoded operation or comparison, which may have come in six bytes."""
+
+_USUAL_OPERATIONS: Final = 8
+"""So many are included in what each call counts towards the limit on memory."""
+
 _RANGE_STREAM_RESPONSE = tag(1, LENGTH_DELIMITED)
 
 # Module-level names, because in Python 3.11 an enum member costs as much as a call.
@@ -290,6 +296,8 @@ class KVService:
         """Run a transaction."""
         if isinstance(request, WideTxn):
             return LongAnswer(partial(self._send_wide_txn, call, request), is_large=True)
+        if request.size > _USUAL_OPERATIONS:
+            call.hold(request.size * _OPERATION_BYTES)
         context = self._context
         if not context.quota.admits_any(context.limits.max_request_bytes):
             cost = txn_cost(request)
@@ -337,6 +345,7 @@ class KVService:
         """Do the same as :meth:`txn` in steps."""
         context = self._context
         request = yield from wide.decode_steps(turn, context.limits.max_txn_ops)
+        call.hold(request.size * _OPERATION_BYTES)
         if not context.quota.admits_any(context.limits.max_request_bytes):
             cost = yield from txn_cost_steps(request, turn)
             if cost and (refused := context.check_quota(cost)) is not None:
