@@ -18,6 +18,8 @@ from rusd.api.gateway.routes import version_response
 from rusd.api.responses import json_response, method_not_allowed, not_found, text_response
 from rusd.api.services import errors
 from rusd.api.services.remote import NotLeaderHereError
+from rusd.member.peers.context import CALL_PREFIX, HTTP2_ADVICE
+from rusd.member.peers.pacing import LogThrottle, Timing
 from rusd.member.replica.configuration_changes import latest_members
 from rusd.rpc.grpc import Call, StatusError
 from rusd.rpc.net import HttpRequest, HttpResponse
@@ -30,6 +32,7 @@ if TYPE_CHECKING:
 LEASE_REQUEST_BYTES = 64 * 1024
 """The largest body of a request about a lease."""
 
+_ETCD_STREAMS = "/raft/stream/"
 _PROMOTE = "/members/promote/"
 _MOST_ID = 2**64 - 1
 
@@ -54,6 +57,8 @@ class PeerRoutes:
         self._access = context.access
         self._replica = context.replica
         self._log = context.log
+        self._now = context.clock.monotonic
+        self._reports = LogThrottle(Timing().log_interval)
         self._cluster_id = f"{context.header.cluster_id:x}".encode()
         self._services = services
         self._routes: dict[str, tuple[str, _Handler]] = {
@@ -70,11 +75,26 @@ class PeerRoutes:
         path = request.path
         route = ("POST", self._promote) if path.startswith(_PROMOTE) else self._routes.get(path)
         if route is None:
+            self._report_stream(request)
             return not_found()
         method, handler = route
         if request.method != method:
             return method_not_allowed("" if path.startswith("/leases") else method)
         return await handler(request)
+
+    def _report_stream(self, request: HttpRequest) -> None:
+        """Warn if ``request`` is another member's stream, which has come through a proxy or from etcd.
+
+        A proxy passes on either a call, or the preface of HTTP/2, which looks like the method ``PRI``.
+        """
+        is_stream = request.method == "PRI" or request.path.startswith((CALL_PREFIX, _ETCD_STREAMS))
+        if is_stream and self._reports.permits(None, self._now()):
+            self._log.warn(
+                "rejected a peer",
+                remote_addr=request.peer,
+                request=f"{request.method} {request.path}"[:200],
+                error=f"the peer speaks HTTP/1, not HTTP/2; {HTTP2_ADVICE}",
+            )
 
     async def _version(self, _request: HttpRequest) -> HttpResponse:
         return version_response(self._machine.cluster_version)

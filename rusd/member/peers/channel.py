@@ -10,14 +10,14 @@ itself connects to this member, the task tries again at once, because the networ
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Final
 
 import trio
 
 from rusd.base.tasks.signal import Signal
-from rusd.member.peers.context import MESSAGES_PATH, PeerContext
-from rusd.member.peers.dialling import Dialling
+from rusd.member.peers.context import HTTP2_ADVICE, MESSAGES_PATH, PeerContext
+from rusd.member.peers.dialling import Dialling, ExtraAttempts
 from rusd.member.peers.identity import (
     BLANK_METADATA,
     is_refusal,
@@ -52,6 +52,7 @@ class PeerChannel(PeerStream):
 
     ``changed`` is called when the peer has accepted a stream, and after each stream or failed attempt.  It
     gets this channel, and the error if there was one.  ``service`` gets the messages in the peer's answers.
+    The channels to one peer share ``extra_attempts``.
     """
 
     def __init__(
@@ -63,6 +64,7 @@ class PeerChannel(PeerStream):
         changed: Callable[[PeerStream, str], None],
         *,
         for_entries: bool,
+        extra_attempts: ExtraAttempts | None = None,
     ) -> None:
         super().__init__()
         self.peer = peer
@@ -86,6 +88,7 @@ class PeerChannel(PeerStream):
         self._context = context
         self._service = service
         self._changed = changed
+        self._extra_attempts = extra_attempts
         self._stream_type = "stream MsgApp v2" if for_entries else "stream Message"  # etcd's names
         self._formats = context.formats
         self._stream_format = context.formats.in_use  # as named at the beginning of the stream
@@ -130,7 +133,7 @@ class PeerChannel(PeerStream):
     def connect(self) -> AbstractAsyncContextManager[Client]:
         """Return a separate connection to the peer.  It is made when the context manager is entered."""
         urls = self._urls_to_try()
-        return Dialling(urls[self._next_url % len(urls)] if urls else "", self._context)
+        return Dialling(urls[self._next_url % len(urls)] if urls else "", self._context, self._extra_attempts)
 
     def _urls_to_try(self) -> list[str]:
         """Return the URLs of the peer.  It can't talk this member out of using TLS."""
@@ -230,11 +233,27 @@ class PeerChannel(PeerStream):
             client.engine.on_going_away = self._attempt.cancel
             self._client, self._call = client, call
             client.wrote()
+            if await self._wait_accepted(call):
+                self._opened()
+            elif not call.ended:
+                return PeerError(f"the server speaks HTTP/2, but doesn't answer the call; {HTTP2_ADVICE}")
             while not call.ended:
                 await self._progress.wait()
-                if call.accepted and not self.is_accepted and not call.ended:
-                    self._opened()
+        if call.error is not None and (call.is_foreign or client.engine.http2.is_foreign):
+            return PeerError(f"{call.error.message}; {HTTP2_ADVICE}")
         return call.error or PeerError("the peer ended the stream")
+
+    async def _wait_accepted(self, call: ClientCall) -> bool:
+        """Return whether the peer accepts ``call``, which a member does at once.
+
+        A proxy that passes calls on in HTTP/1.1 waits for the end of the stream instead, and answers pings
+        meanwhile.  A server that is silent altogether ends the call sooner, after ``read_timeout``.
+        """
+        timing = self._context.timing
+        with suppress(TimeoutError), self._context.within(timing.read_timeout + timing.connect_timeout):
+            while not call.accepted and not call.ended:
+                await self._progress.wait()
+        return call.accepted and not call.ended
 
     def _on_answer(self) -> None:
         """Handle an answer on the stream.

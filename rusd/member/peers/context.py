@@ -24,6 +24,12 @@ SNAPSHOT_PATH = "/rusdpb.Peer/Snapshot"
 CALL_PREFIX = "/rusdpb.Peer/"
 PROBE_PATH = "/rusdpb.Peer/Probe"
 
+HTTP2_ADVICE = (
+    "members of rusd speak HTTP/2 to each other, so a proxy between them must pass TCP "
+    "(nginx: stream, HAProxy: mode tcp), and no member can be etcd"
+)
+"""What to do if the other end of a connection between members speaks another protocol."""
+
 LARGE_REQUEST_BYTES = 64 * 1024 * 1024
 """Entries of this size are accepted from peers even if this member's clients may not make them.
 
@@ -66,6 +72,8 @@ class PeerContext:
     """Whether peers can call this member without TLS."""
     on_entries_lost: Callable[[int], bool] = lambda _peer: False
     """Called when a stream with entries has ended.  Returns whether this member has given way as leader."""
+    leader_id: Callable[[], int] = lambda: 0
+    """Returns the member that leads as far as this one knows, or 0."""
 
     def metadata(self, to: int) -> tuple[tuple[str, bytes], ...]:
         """Return the metadata for a call to the member ``to``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 
@@ -10,17 +11,44 @@ import trio
 from rusd.base.tasks.together import with_background
 from rusd.environment import Channel
 from rusd.member.peers.address import PeerAddress, address_of
-from rusd.member.peers.context import PeerContext
+from rusd.member.peers.context import HTTP2_ADVICE, PeerContext
 from rusd.member.replica.peers import PeerError
+from rusd.raft import NOBODY
 from rusd.rpc.net.client import Client, over
-from rusd.rpc.net.tls import HTTP2
+from rusd.rpc.net.tls import HTTP2, NO_PROTOCOL_ALERT
+
+
+class ExtraAttempts:
+    """The pace of the short attempts that are made beside slow TLS handshakes with ``peer``.
+
+    All connections to the peer share it, because one attempt is enough to find out that the peer is back.
+    """
+
+    def __init__(self, peer: int, context: PeerContext) -> None:
+        self.interval = context.timing.connect_timeout / 2
+        self._peer = peer
+        self._context = context
+        self._next = -math.inf
+
+    async def wait_needed(self) -> None:
+        """Wait while this member and the peer follow a third one, because followers exchange no messages."""
+        context = self._context
+        while context.leader_id() not in (NOBODY, context.identity.member_id, self._peer):
+            await context.sleep_until(context.now() + self.interval)
+
+    async def wait_turn(self) -> None:
+        """Wait until the caller may make an attempt."""
+        while self._context.now() < self._next:
+            await self._context.sleep_until(self._next)
+        self._next = self._context.now() + self.interval
 
 
 class Dialling(AbstractAsyncContextManager[Client]):
     """Connects to ``url`` when it is entered.  Raises :class:`PeerError` and :class:`OSError`."""
 
-    def __init__(self, url: str, context: PeerContext) -> None:
+    def __init__(self, url: str, context: PeerContext, extra: ExtraAttempts | None = None) -> None:
         self._url = url
+        self._extra = extra or ExtraAttempts(NOBODY, context)
         self._context = context
         self._connection: AbstractAsyncContextManager[Client] | None = None
 
@@ -32,9 +60,12 @@ class Dialling(AbstractAsyncContextManager[Client]):
             with context.within(context.timing.connect_timeout):
                 channel = await address.open(environment.transport, context.dialer)
             if address.secure:
-                channel = await _Handshakes(address, context).secure(channel)
+                channel = await _Handshakes(address, context, self._extra).secure(channel)
         except OSError as error:
-            raise PeerError(f"{self._url}: {_reason(error)}") from None
+            reason = _reason(error)
+            if reason == NO_PROTOCOL_ALERT:
+                reason = f"the server offers no HTTP/2 ({reason}); {HTTP2_ADVICE}"
+            raise PeerError(f"{self._url}: {reason}") from None
         self._connection = over(
             channel,
             environment,
@@ -58,8 +89,9 @@ class _Handshakes:
     over, and not only after ``handshake_timeout``.
     """
 
-    def __init__(self, address: PeerAddress, context: PeerContext) -> None:
+    def __init__(self, address: PeerAddress, context: PeerContext, extra: ExtraAttempts) -> None:
         self._address = address
+        self._extra = extra
         self._context = context
         self._secured: list[Channel] = []
 
@@ -78,12 +110,13 @@ class _Handshakes:
             self._secured.append(await self._address.start_tls(channel, self._context.dialer, HTTP2))
 
     async def _try_others(self, race: trio.CancelScope) -> None:
-        context = self._context
-        interval, began = context.timing.connect_timeout / 2, context.now()
+        context, extra = self._context, self._extra
+        earliest = context.now() + extra.interval
+        await extra.wait_needed()
+        await context.sleep_until(earliest)
         while not self._secured:
-            await context.sleep_until(began + interval)
-            began = context.now()
-            with suppress(OSError), context.within(interval):
+            await extra.wait_turn()
+            with suppress(OSError), context.within(extra.interval):
                 self._secured.append(
                     await self._address.connect(context.environment.transport, context.dialer, HTTP2)
                 )

@@ -19,7 +19,9 @@ from rusd.base.tasks.timeouts import finish_by
 from rusd.environment import Channel, Environment
 from rusd.member.peers.address import PeerAddress, address_of
 from rusd.member.replica.peers import PeerError
-from rusd.rpc.net.tls import HTTP1, TlsDialer
+from rusd.rpc.http2 import PREFACE
+from rusd.rpc.net.sniff import receive_some, wait_readable
+from rusd.rpc.net.tls import HTTP1, HTTP2, NO_PROTOCOL_ALERT, TlsDialer
 from rusd.store.state.members import Member
 
 REQUEST_SECONDS = 10.0
@@ -107,6 +109,17 @@ async def fetch_downgrade_enabled(
     if body not in (b"true", b"false"):
         raise PeerError("the answer is neither true nor false")
     return body == b"true"
+
+
+async def refuses_http2(environment: Environment, url: str, dialer: TlsDialer | None = None) -> bool:
+    """Return whether the server at ``url`` shows that it speaks only HTTP/1.  There is no timeout."""
+    try:
+        channel = await address_of(url).connect(environment.transport, dialer, HTTP2)
+        with contextlib.closing(channel):
+            channel.try_send(PREFACE)
+            return (await receive_some(channel, wait_readable)).startswith(b"HTTP/1")
+    except (OSError, PeerError) as error:
+        return str(error) == NO_PROTOCOL_ALERT
 
 
 async def get(

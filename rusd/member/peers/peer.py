@@ -19,6 +19,7 @@ from typing import Final
 from rusd.base.histogram import Histogram, doubling
 from rusd.member.peers.channel import PeerChannel, uses_tls
 from rusd.member.peers.context import PeerContext
+from rusd.member.peers.dialling import ExtraAttempts
 from rusd.member.peers.link_warnings import LinkWarnings
 from rusd.member.peers.service import Service
 from rusd.member.peers.way import PeerStream
@@ -45,8 +46,13 @@ class Peer:
         unreachable: Callable[[int], None],
     ) -> None:
         self.id = member
-        self.heartbeats = PeerChannel(member, urls, context, service, self.way_changed, for_entries=False)
-        self.entries = PeerChannel(member, urls, context, service, self.way_changed, for_entries=True)
+        extra = ExtraAttempts(member, context)
+        self.heartbeats = PeerChannel(
+            member, urls, context, service, self.way_changed, for_entries=False, extra_attempts=extra
+        )
+        self.entries = PeerChannel(
+            member, urls, context, service, self.way_changed, for_entries=True, extra_attempts=extra
+        )
         self.channels = (self.heartbeats, self.entries)
         self.active_since: float | None = None
         """Since when heartbeats can be sent to the peer, in seconds on the monotonic clock, or None."""
@@ -132,6 +138,8 @@ class Peer:
     def way_changed(self, way: PeerStream, reason: str) -> None:
         """Called when a stream to or from the peer was accepted, or has ended because of ``reason``."""
         self._acknowledged_term = 0  # it may be lost
+        if way.is_accepted and (way is self.heartbeats or way is self.entries):
+            (self.entries if way is self.heartbeats else self.heartbeats).hurry()
         is_active = self._accepted_way(self.heartbeats) is not None
         was_connected = self._is_connected
         self._is_connected = is_active or self._accepted_way(self.entries) is not None

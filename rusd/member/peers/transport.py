@@ -62,7 +62,7 @@ class PeerTransport:
     connects to peers with https URLs.
 
     ``formats`` is shared with the replica's core.  ``member_of(id)`` looks a member up in the state.
-    The last four arguments are explained at :class:`~rusd.member.peers.context.PeerContext`.
+    The last five arguments are explained at :class:`~rusd.member.peers.context.PeerContext`.
     """
 
     def __init__(
@@ -84,6 +84,7 @@ class PeerTransport:
         takes_answers: bool = True,
         has_plain_port: bool = True,
         on_entries_lost: Callable[[int], bool] = lambda _peer: False,
+        leader_id: Callable[[], int] = lambda: 0,
     ) -> None:
         self.limits = limits or peer_limits(1572864, timing)
         """The limits of all connections between members, also for the listeners of the peer port."""
@@ -105,6 +106,7 @@ class PeerTransport:
             takes_answers=takes_answers,
             has_plain_port=has_plain_port,
             on_entries_lost=on_entries_lost,
+            leader_id=leader_id,
         )
         self._id = identity.member_id
         self._log = log.of_module(__name__).bind(local_member_id=f"{identity.member_id:x}")

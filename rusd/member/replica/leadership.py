@@ -18,12 +18,13 @@ the leader is gone, and the cluster could not accept writes in the meantime.
 **Giving way.**  A network that loses only large packets lets heartbeats pass, but not entries.  The leader
 would stay, and no write would succeed.  It can't go by time alone, because a slow link or disk also delays
 entries.  But those keep their connections.  So the leader gives way when its entries have been stuck for a
-while, and their connections then break (:meth:`Leadership.entries_lost`).
+while, and their connections then break at about the same time (:meth:`Leadership.entries_lost`).
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -57,7 +58,7 @@ class _Stall:
     def __init__(self, match: int) -> None:
         self.match = match
         self.ticks = 0
-        self.is_lost = False  # the connection has broken while they were stuck
+        self.lost_at = -math.inf  # when a connection last broke while they were stuck
 
 
 class Leadership:
@@ -181,19 +182,23 @@ class Leadership:
 
     # -- giving way ------------------------------------------------------------------------
 
-    def entries_lost(self, peer: int) -> bool:
+    def entries_lost(self, peer: int, read_timeout: float = 5.0) -> bool:
         """Called when the connection with the entries for ``peer`` has broken.
 
         Give way if the entries can't reach a majority, and the other voters can elect a leader by themselves.
         Return whether this member has given way.
+
+        A connection that loses packets breaks after ``read_timeout``, and so does the next one.  So an older
+        loss doesn't count: the new connection to that peer is sound, however slow it is.
         """
         node = self._node
         self._update_stalls()
         stall = self._stalls.get(node.progress[peer]) if peer in node.progress else None
         if stall is None or stall.ticks < STUCK_TIMEOUTS * node.options.election_ticks:
             return False
-        stall.is_lost = True
-        voters, lost = node.configuration.voters, {key for key, each in self._stalls.items() if each.is_lost}
+        now = stall.lost_at = self._clock.monotonic()
+        lost = {progress for progress, each in self._stalls.items() if now - each.lost_at <= read_timeout}
+        voters = node.configuration.voters
         alive = {voter for voter in voters - {node.id} if self._is_alive(voter)}
         reached = {voter for voter in alive if node.progress[voter] not in lost}
         if has_majority(voters, reached | {node.id}) or not has_majority(voters, alive):

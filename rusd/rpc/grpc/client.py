@@ -69,6 +69,8 @@ class ClientCall:
         """Called when there may be a message, a status, or room to send."""
         self.accepted = False
         """Whether the server has accepted the call, by sending its first metadata."""
+        self.is_foreign = False
+        """Whether the answer was not gRPC, but for example the error page of a proxy."""
         self.told = False
         """Whether the server has sent the status itself.  Otherwise it follows from a lost connection or the
         like.
@@ -140,6 +142,7 @@ class ClientCall:
                 _check_response(fields, status)
             metadata = from_headers(headers)
         except StatusError as error:
+            self.is_foreign = not self.accepted and not is_grpc(fields.get(b"content-type", b""))
             self._abandon(error)
             return
         if not end_stream:

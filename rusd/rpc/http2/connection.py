@@ -61,6 +61,7 @@ _NO_LIST_LIMIT: Final = 1 << 24
 """Bounds the decoding of header lists where our settings announce no limit."""
 
 _DEBUG_LIMIT: Final = 256
+_QUOTED_BYTES: Final = 60
 
 
 class Connection:
@@ -90,6 +91,8 @@ class Connection:
         self.sender = Sender(events, self._floods, low_water_mark=low_water_mark, output_limit=output_limit)
         self.closed = False
         """Whether the connection has ended with an error: nothing more is parsed, and no stream is left."""
+        self.is_foreign = False
+        """Whether that is because the server speaks another protocol than HTTP/2."""
         self.request_is_common = False
         """Whether the request for which ``on_headers`` is called is a POST with common headers only."""
         self.request_header_bytes = 0
@@ -281,7 +284,7 @@ class Connection:
                 word, flags, stream_id = _unpack_head(buffer, position)
                 length = word >> 8
                 if length > max_frame_size:  # refused by its head, before its payload is buffered
-                    _refuse_large_frame()
+                    self._refuse_large_frame(buffer)
                 start = position + _HEAD_LENGTH
                 stop = start + length
                 if stop > end:
@@ -342,6 +345,15 @@ class Connection:
         if not preface.startswith(buffer):
             raise _protocol_error("no HTTP/2 preface")
         return 0
+
+    def _refuse_large_frame(self, buffer: bytes) -> NoReturn:
+        """Raise the error for a frame's length.  Any text, read as a frame, has one that is too large."""
+        if not self._client or not self._settings_expected:
+            raise _frame_size_error("frame too large")
+        self.is_foreign = True
+        line = buffer[:_QUOTED_BYTES].partition(b"\r")[0].partition(b"\n")[0].decode("latin-1")
+        protocol = "HTTP/1" if line.startswith("HTTP/1") else "another protocol"
+        raise _protocol_error(f"the server answers in {protocol}, not in HTTP/2: {line!a}")
 
     def _check_order(self, kind: int, flags: int, stream_id: int) -> None:
         """Check the two places where only certain frames are allowed (§3.4, §6.10)."""
@@ -728,10 +740,6 @@ class Connection:
         if self._client:
             return stream_id >= self._next_stream_id
         return stream_id > self._last_peer_stream_id
-
-
-def _refuse_large_frame() -> NoReturn:
-    raise _frame_size_error("frame too large")
 
 
 def _protocol_error(reason: str) -> ConnectionViolationError:

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 HTTP2: Final = "h2"
 HTTP1: Final = "http/1.1"
 
+NO_PROTOCOL_ALERT: Final = "remote error: tls: no application protocol"
+"""The error of a handshake with a server that doesn't offer the protocol which the client wants."""
+
 MAX_WAITING_HANDSHAKES: Final = 1000
 """Handshakes of a listener that may wait for their clients.  As many more may wait for the server."""
 

@@ -1,19 +1,24 @@
-"""What the flags say about calls to other members: their timeouts, and the address that they come from."""
+"""What the flags say about calls to other members: their timeouts, their source, and their URLs."""
 
 from __future__ import annotations
 
 import ipaddress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
 
+from rusd.base.tasks.together import gather
+from rusd.config import parse_initial_cluster
 from rusd.environment import SocketTransport
 from rusd.member.peers import Timing
+from rusd.member.peers.context import HTTP2_ADVICE
 
 if TYPE_CHECKING:
     from rusd.base.logs import Logger
     from rusd.config import Config
     from rusd.environment import Environment
+    from rusd.rpc.net.tls import TlsDialer
 
 
 def peer_timing(config: Config) -> Timing:
@@ -44,6 +49,29 @@ def peer_environment(config: Config, environment: Environment, log: Logger) -> E
         log.info("setting member local address", LocalAddr=address)
         return attrs.evolve(environment, transport=SocketTransport(local_address=address))
     return environment
+
+
+async def warn_of_proxies(
+    config: Config, environment: Environment, dialer: TlsDialer | None, log: Logger
+) -> None:
+    """Warn of each URL in ``--initial-cluster`` that speaks only HTTP/1.  Runs beside a member's joining.
+
+    Its questions pass such a proxy.  But then it waits for the leader's call, and would never learn why
+    there is none.
+    """
+    from rusd.member.peers.http import refuses_http2  # a member that is alone never needs this module
+
+    async def check(url: str) -> None:
+        if await refuses_http2(environment, url, dialer):
+            error = f"the server speaks HTTP/1, not HTTP/2; {HTTP2_ADVICE}"
+            log.warn("failed to reach the peer", urls=[url], error=error)
+
+    try:
+        members = parse_initial_cluster(config.initial_cluster)
+    except ValueError:
+        return  # joining reports it
+    if len(members) > 1:  # otherwise the flag has its default, and joining fails
+        await gather(partial(check, str(url)) for urls in members.values() for url in urls)
 
 
 def _is_own_address(host: str) -> bool:

@@ -255,3 +255,21 @@ async def test_a_new_member_cannot_join_during_a_downgrade(autojump_clock: Any) 
             "b", initial_cluster=cluster.initial_cluster("a", "b"), initial_cluster_state="existing"
         )
         assert str(problem) == "incompatible with current running cluster"
+
+
+@pytest.mark.parametrize(
+    ("method", "target"),
+    [("PRI", "/*"), ("POST", "/rusdpb.Peer/Messages"), ("GET", "/raft/stream/message/1")],
+)
+async def test_a_stream_over_http1_is_logged_once_with_the_remedy(
+    method: str, target: str, autojump_clock: Any
+) -> None:
+    async with running_cluster("a") as cluster:
+        member = cluster["a"]
+        await peer(member, "/nothing")
+        assert not member.sink.events("rejected a peer")
+        for _ in range(3):
+            assert (await peer(member, target, method)).status == 404
+        (line,) = member.sink.events("rejected a peer")
+        assert "HTTP/1" in line["error"]
+        assert "must pass TCP" in line["error"]
