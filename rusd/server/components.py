@@ -299,7 +299,8 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         formats=formats,
         member_of=machine.members.get,
         on_connected=replica.leadership.peer_connected,
-        on_entries_lost=replica.leadership.entries_lost,
+        on_entries_lost=partial(replica.leadership.entries_lost, read_timeout=timing.read_timeout),
+        leader_id=lambda: replica.leader_id,
         takes_answers=not config.peer_crl_file,  # only the certificates of callers are looked up in that list
         has_plain_port=not all(url.is_tls for url in config.listen_peer_urls),
     )

@@ -16,7 +16,7 @@ There are no globals, so several servers can run in one process and one event lo
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from tempfile import TemporaryDirectory
@@ -39,7 +39,7 @@ from rusd.server.bootstrap.founding import (
     with_discovered_members,
 )
 from rusd.server.bootstrap.opening import LocalMember, has_member, open_when_unlocked
-from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing
+from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing, warn_of_proxies
 from rusd.server.bootstrap.peer_port import answer_before_founding
 from rusd.server.components import Components, Inputs, build
 from rusd.server.lifecycle import Lifecycle, RemovedError
@@ -152,7 +152,8 @@ async def serve(
         )
         for_peers = peer_environment(config, environment, log)
         queries = HttpPeerQueries(for_peers, security.dialer, peer_timing(config).connect_timeout)
-        member = await _open(config, environment, log, queries, listeners)
+        check_urls = partial(warn_of_proxies, config, for_peers, security.dialer, log)
+        member = await _open(config, environment, log, queries, listeners, check_urls=check_urls)
         stack.callback(member.close)
         components = build(Inputs(config, environment, log, member, listeners, queries, security, for_peers))
         lifecycle = Lifecycle(components)
@@ -194,7 +195,13 @@ def _open_log(config: Config) -> LogOutputs:
 
 
 async def _open(
-    config: Config, environment: Environment, log: Logger, queries: PeerQueries, listeners: Listeners
+    config: Config,
+    environment: Environment,
+    log: Logger,
+    queries: PeerQueries,
+    listeners: Listeners,
+    *,
+    check_urls: Callable[[], Awaitable[None]],
 ) -> LocalMember:
     machine = StateMachine(max_learners=config.max_learners, sizes=environment.hooks.choose_sizes(SIZES))
     try:
@@ -206,6 +213,8 @@ async def _open(
         new_member = None
         if is_new:
             founding = partial(_begin, config, environment, log, queries)
+            if config.initial_cluster_state == "existing" and not config.uses_discovery:
+                founding = partial(with_background, check_urls, founding)
             if not config.uses_discovery and len(listed_members(config)) == 1:
                 new_member = await founding()
             else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 import trio
@@ -30,8 +30,12 @@ class Links(MemoryTransport):
         self.barred = set()  # (calling machine, peer port)
         self.drops = False  # whether barred attempts get no answer, instead of a refusal
         self.loses = lambda _machine, _data: False  # as with TCP, nothing arrives behind a lost packet
+        self.swallowing = set()  # peer ports; the next large packet to each is lost
+        self.silent = set()  # peer ports to which all packets are lost
+        self.calls = 0
 
     async def connect(self, host, port, *, machine=""):
+        self.calls += 1
         if (machine, port) in self.barred:
             await trio.sleep(math.inf if self.drops else 0)
             raise ConnectionRefusedError
@@ -39,7 +43,10 @@ class Links(MemoryTransport):
         send = channel.try_send
 
         def send_or_lose(data):
-            if self.loses(machine, data):
+            is_swallowed = port in self.swallowing and len(data) > 1400
+            if is_swallowed:
+                self.swallowing.remove(port)
+            if is_swallowed or port in self.silent or self.loses(machine, data):
                 channel.try_send = len
                 return len(data)
             return send(data)
@@ -190,15 +197,58 @@ async def test_a_leader_whose_entries_take_long_stays(autojump_clock, trouble):
         assert (leader.replica.is_leader, leader.replica.term) == (True, term)
 
 
+async def test_a_loss_that_a_new_connection_has_repaired_does_not_count_later(autojump_clock):
+    links = Links()
+    async with running_cluster("a", "b", "c", network=links) as cluster, trio.open_nursery() as nursery:
+        leader, (slow, other) = await cluster.leader(), await cluster.followers()
+        await cluster.stop(slow.name)
+        slow.syncs_in_thread = True
+        await cluster.start(slow.name)
+        await cluster.agree()
+        term, slow.thread_seconds = leader.replica.term, lambda: 30.0
+        for follower in (slow, other):
+            links.swallowing.add(peer_port(follower.name))
+            nursery.start_soon(try_to_put, leader, 5000)
+            await trio.sleep(12)
+            assert not links.swallowing
+        assert (leader.replica.is_leader, leader.replica.term) == (True, term)
+
+
+async def test_a_silent_follower_is_called_about_once_a_second(autojump_clock, peer_tls):
+    links = Links()
+    async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
+        silent, _ = await cluster.followers()
+        await cluster.stop(silent.name)
+        links.calls = 0
+        with closing(await links.listen("127.0.0.1", peer_port(silent.name))):
+            await trio.sleep(8)
+        assert 8 <= links.calls <= 14
+
+
+async def test_a_follower_whose_bytes_were_swallowed_returns_to_both_others(autojump_clock, peer_tls):
+    links = Links()
+    async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
+        leader, (cut, other) = await cluster.leader(), await cluster.followers()
+        links.loses = lambda machine, _: machine == cut.name
+        links.silent = {peer_port(cut.name)}
+        await trio.sleep(8)
+        links.loses, links.silent = lambda *_: False, set()
+        await trio.sleep(1.5)
+        for one, another in ((cut, leader), (leader, cut), (cut, other), (other, cut)):
+            assert all(channel.is_accepted for channel in peer(one, another).channels)
+
+
+@pytest.mark.parametrize("one_way", [False, True])
 @pytest.mark.parametrize("seconds", [7, 9])
-async def test_a_swallowed_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds):
+async def test_a_swallowed_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds, one_way):
     links = Links()
     async with running_cluster("a", "b", network=links, **peer_tls) as cluster:
+        links.barred = {("b", peer_port("a"))} if one_way else set()
         links.loses = lambda *_: True
         await trio.sleep(seconds)
         links.loses = lambda *_: False
         await trio.sleep(1.5)
-        assert peer(cluster["a"], cluster["b"]).entries.is_accepted
+        assert all(channel.is_accepted for channel in peer(cluster["a"], cluster["b"]).channels)
 
 
 @pytest.fixture
