@@ -28,11 +28,12 @@ class Holdings:
         "_grain_bytes",
         "_grain_streams",
         "_grew",
-        "_partial",
         "_sender",
         "_stream_bytes",
         "_weighed",
+        "most_partial",
         "most_streams",
+        "partial",
     )
 
     def __init__(self, sender: Sender, grew: Callable[[], None], bounds: Bounds = BOUNDS) -> None:
@@ -41,7 +42,10 @@ class Holdings:
         self._grain_streams = bounds.grain_bytes // bounds.stream_bytes
         self._sender = sender
         self._grew = grew
-        self._partial = 0  # bytes of requests that have come in part, or whose calls are still open
+        self.partial = 0
+        """The bytes of requests that have come in part, or whose calls are still open."""
+        self.most_partial = bounds.grain_bytes
+        """From this many of them on, :meth:`check_growth` is due."""
         self._weighed = 0
         self.most_streams = self._grain_streams
         """With more open streams than this, :meth:`check_growth` is due."""
@@ -49,24 +53,24 @@ class Holdings:
     def weigh(self) -> int:
         """Return the bytes held now.  Growth is measured from here on."""
         self.most_streams = len(self._sender.streams) + self._grain_streams
+        self.most_partial = self.partial + self._grain_bytes
         self._weighed = self._weight()
         return self._weighed
 
     def _weight(self) -> int:
-        return self._sender.queued_bytes + self._partial + self._stream_bytes * len(self._sender.streams)
+        return self._sender.queued_bytes + self.partial + self._stream_bytes * len(self._sender.streams)
 
     def change_partial(self, change: int) -> None:
         """Note that ``change`` more bytes of unfinished requests are held, or fewer if it is negative."""
-        self._partial += change
+        self.partial += change
         if change > 0:
             self.check_growth()
 
     def check_growth(self) -> None:
         """Call ``grew`` if enough was added."""
-        if (
-            self._weight() >= self._weighed + self._grain_bytes
-            or len(self._sender.streams) > self.most_streams
-        ):
+        room = self._weighed + self._grain_bytes - self._weight()
+        self.most_partial = self.partial + room
+        if room <= 0 or len(self._sender.streams) > self.most_streams:
             self._grew()
 
 

@@ -50,7 +50,7 @@ from rusd.rpc.grpc.request_checks import (
     status_trailers,
     wants_leader,
 )
-from rusd.rpc.grpc.server_call import NOT_PROTOBUF, ServerCall, SlowCalls, StreamCall
+from rusd.rpc.grpc.server_call import NOT_PROTOBUF, USUAL_REQUEST_BYTES, ServerCall, SlowCalls, StreamCall
 from rusd.rpc.grpc.shortcut import ShortcutCall
 from rusd.rpc.grpc.status import Code, StatusError, deadline_exceeded
 from rusd.rpc.grpc.web_call import WebCall
@@ -395,10 +395,13 @@ class ServerConnection:
             self._yielding = (call, payload)
             self.http2.end_turn()
             return
-        call.count_request(len(payload))
-        if not call.open:  # that was too much, and has ended the connection
-            return
-        method = call.method
+        method, size = call.method, len(payload)
+        method.counts.received += 1
+        method.counts.received_bytes += size
+        if size > USUAL_REQUEST_BYTES:
+            call.hold_request(size)
+            if not call.open:  # that was too much, and has ended the connection
+                return
         try:
             request = method.decode(payload)
         except DecodeError:

@@ -157,19 +157,21 @@ class ServerCall(Call):
 
     # -- the request ---------------------------------------------------------------------
 
-    def count_request(self, size: int) -> None:
-        """Count a complete request, for the metrics and for the budget.  This may end the connection.
+    def hold_request(self, size: int) -> None:
+        """Count a complete request of ``size`` bytes for the budget.  This may end the connection.
 
-        Every request passes here, however it has come.  It counts until the call ends, or until the handler
-        of a stream takes the next one.
+        Every request above :data:`USUAL_REQUEST_BYTES` passes here, however it has come.  It counts until the
+        call ends, or until the handler of a stream takes the next one.
         """
-        counts = self.method.counts
-        counts.received += 1
-        counts.received_bytes += size
-        if size > USUAL_REQUEST_BYTES or self._request_bytes:
-            weight = 2 * size if size < _COUNTED_COPY_BYTES else size + _COUNTED_COPY_BYTES
-            change, self._request_bytes = weight - self._request_bytes, weight
-            self.hold(change)
+        weight = 2 * size if size < _COUNTED_COPY_BYTES else size + _COUNTED_COPY_BYTES
+        change = weight - self._request_bytes
+        self._request_bytes = weight
+        # This is `hold` without its four calls, which would be 2 % of the instructions of a Put (callgrind).
+        self._held_bytes += change
+        held = self.connection.held
+        held.partial += change
+        if held.partial >= held.most_partial:
+            held.check_growth()
 
     def receive(self, data: bytes, end_stream: bool) -> None:
         """Take DATA that is not simply one whole message."""
@@ -296,7 +298,7 @@ class ServerCall(Call):
             self.connection.held.change_partial(-self.partial.size)
             self.partial = None
         if self._held_bytes:
-            self.connection.held.change_partial(-self._held_bytes)
+            self.connection.held.partial -= self._held_bytes
             self._held_bytes = 0
         if self._on_writable is not None:
             self.unblock()
@@ -360,7 +362,7 @@ class StreamCall(ServerCall):
             self._report_held()
             self._acknowledge()
         else:
-            self.count_request(len(data) - PREFIX_SIZE)
+            self._count(len(data) - PREFIX_SIZE)
             self.connection.http2.acknowledge(self.stream_id, len(data))
             self.connection.wrote()
             if not end_stream:
@@ -416,13 +418,20 @@ class StreamCall(ServerCall):
         message, self._first = self._first, None
         return message
 
+    def _count(self, size: int) -> None:
+        """Count a message of the client."""
+        self.method.counts.received += 1
+        self.method.counts.received_bytes += size
+        if (size > USUAL_REQUEST_BYTES or self._request_bytes) and self.open:
+            self.hold_request(size)
+
     def _next(self) -> Any:
         payload = self.reader.next_message()
         if payload is None:
             return None
         self._report_held()
         self._acknowledge()
-        self.count_request(len(payload))
+        self._count(len(payload))
         try:
             return self.method.decode(payload)
         except DecodeError:

@@ -65,11 +65,11 @@ class ShortcutCall(StreamCall):
         try:
             answer = shortcut.answer(self, request)
         except Exception:
-            self.count_request(len(payload))
+            self._count(len(payload))
             raise
         if answer is None:
             return False
-        self.count_request(len(payload))
+        self._count(len(payload))
         self.connection.http2.acknowledge(self.stream_id, len(data))
         self.send(answer)
         return True

@@ -159,10 +159,10 @@ def test_a_request_that_was_given_up_weighs_while_it_waits(pair: Any, message: A
 
 def test_a_request_in_one_frame_that_is_too_much_is_not_carried_out(pair: Any, message: Any) -> None:
     pair.last_growth = 1
-    pair.request(message("x" * 16_000), path=b"/test.Test/Task")
-    pair.request(message("x" * 16_000), path=b"/test.Test/Task")
+    for _ in range(3):
+        pair.request(message("x" * 16_000), path=b"/test.Test/Task")
     assert pair.server.http2.closed
-    assert len(pair.started) == 1
+    assert len(pair.started) == 2
     assert pair.server.held.weigh() == 0
 
 
