@@ -373,6 +373,9 @@ class ServerCallLike:
         self.is_congested = False
         self.metadata: dict[str, list[bytes]] = {}
 
+    def hold(self, size: int) -> None:
+        """Count nothing, because there is no connection."""
+
 
 assert all(hasattr(ServerCall, name) for name in vars(ServerCallLike("")))
 
