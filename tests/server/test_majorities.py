@@ -90,6 +90,25 @@ async def test_a_member_joins_although_the_first_peer_has_an_old_list(successor,
         await accept_writes(await join(cluster, successor, *others))
 
 
+async def test_a_member_does_not_take_the_id_of_a_predecessor_that_never_ran(autojump_clock):
+    async with running("a", "b", "c") as cluster:
+        lagging, *others = cluster.machines.values()
+        first = await add(cluster, lagging, "d")
+        await cluster.agree()
+        for other in others:
+            cluster.cut(lagging, other)
+        await accept_writes(*others)
+        await trio.sleep(1)  # an id depends on the second in which its member is added
+        await others[0].call("Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=first))
+        second = await add(cluster, others[0], "d")
+        await others[1].stop()
+        new = await join(cluster, "d", lagging, *others)
+        await trio.sleep(1)
+        cluster.heal()
+        await accept_writes(new)
+        assert new.id == second
+
+
 @pytest.mark.parametrize("size", [1, 2, 3])
 async def test_a_new_member_has_its_vote_when_it_is_ready(size, autojump_clock):
     async with running(*"abc"[:size]) as cluster:

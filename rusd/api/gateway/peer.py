@@ -1,8 +1,9 @@
 """The HTTP paths of the peer port, where members of etcd ask each other questions.
 
-Members of rusd use only ``/members``, ``/version`` and ``/downgrade/enabled``.  For everything else they use
-gRPC, on the same port.  The other paths are there for tools.  Paths, status codes and texts are etcd's
-(``server/etcdserver/api/etcdhttp/peer.go``, ``lease/leasehttp/http.go`` and ``corrupt.go``).
+Members of rusd use only ``/members``, ``/version``, ``/downgrade/enabled`` and a path that etcd lacks,
+``/members/removed``.  For everything else they use gRPC, on the same port.  The other paths are there for
+tools.  Paths, status codes and texts are etcd's (``server/etcdserver/api/etcdhttp/peer.go``,
+``lease/leasehttp/http.go`` and ``corrupt.go``).
 """
 
 from __future__ import annotations
@@ -63,6 +64,7 @@ class PeerRoutes:
         self._services = services
         self._routes: dict[str, tuple[str, _Handler]] = {
             "/members": ("GET", self._members),
+            "/members/removed": ("GET", self._removed),
             "/members/hashkv": ("GET", self._hash_kv),
             "/downgrade/enabled": ("GET", self._downgrade_enabled),
             "/version": ("GET", self._version),
@@ -112,6 +114,10 @@ class PeerRoutes:
         await replica.wait_applied()
         members = latest_members(replica.core.node, replica.applied_index, self._machine.members.all())
         return self._listing(members)
+
+    async def _removed(self, _request: HttpRequest) -> HttpResponse:
+        """List the ids of removed members, so that one that joins can recognise an old list of members."""
+        return json_response(self._machine.members.removed(), newline=True)
 
     async def _promote(self, request: HttpRequest) -> HttpResponse:
         """Promote a learner to a voter, which only the leader can do."""

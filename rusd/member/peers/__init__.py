@@ -29,7 +29,7 @@ from rusd.member.peers.transport import PeerTransport
 from rusd.member.replica.peers import PeerError
 
 if TYPE_CHECKING:
-    from rusd.member.peers.http import fetch_downgrade_enabled, fetch_members, fetch_version
+    from rusd.member.peers.http import fetch_downgrade_enabled, fetch_members, fetch_removed, fetch_version
 
 __all__ = [
     "DataLoss",
@@ -41,6 +41,7 @@ __all__ = [
     "address_of",
     "fetch_downgrade_enabled",
     "fetch_members",
+    "fetch_removed",
     "fetch_version",
     "peer_limits",
 ]

@@ -65,6 +65,24 @@ async def fetch_members(
     raise PeerError(f"could not retrieve cluster information from the given URLs{reasons}")
 
 
+async def fetch_removed(
+    environment: Environment,
+    url: str,
+    *,
+    timeout: float = REQUEST_SECONDS,
+    connect_timeout: float = CONNECT_SECONDS,
+    dialer: TlsDialer | None = None,
+) -> list[int]:
+    """Return the ids of the removed members.  Raises :class:`PeerError`, also for a release before 0.5.0."""
+    _, body = await get(
+        environment, url, "/members/removed", timeout=timeout, connect_timeout=connect_timeout, dialer=dialer
+    )
+    ids = _parse(body)
+    if not isinstance(ids, list) or not all(isinstance(each, int) for each in ids):
+        raise PeerError("the answer is not a list of ids")
+    return ids
+
+
 async def fetch_version(
     environment: Environment,
     url: str,

@@ -12,7 +12,6 @@ Checks and texts are etcd's (``server/etcdserver/bootstrap.go`` and ``cluster_ut
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -56,6 +55,9 @@ class PeerQueries(Protocol):
     async def fetch_members(self, url: str, timeout: float) -> tuple[int, Sequence[Member]]:
         """Return the cluster's id and its members."""
 
+    async def fetch_removed(self, url: str, timeout: float) -> Sequence[int]:
+        """Return the ids of the removed members."""
+
     async def fetch_version(self, url: str, timeout: float) -> tuple[str, str]:
         """Return the peer's version and the cluster version."""
 
@@ -79,6 +81,9 @@ class HttpPeerQueries:
 
     async def fetch_members(self, url: str, timeout: float) -> tuple[int, Sequence[Member]]:
         return await peers.fetch_members(self._environment, [url], **self._options(timeout))
+
+    async def fetch_removed(self, url: str, timeout: float) -> Sequence[int]:
+        return await peers.fetch_removed(self._environment, url, **self._options(timeout))
 
     async def fetch_version(self, url: str, timeout: float) -> tuple[str, str]:
         return await peers.fetch_version(self._environment, url, **self._options(timeout))
@@ -168,7 +173,9 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
     # was added.
     check_unique(listed_members(config))
     answers = await _ask_for_members(config, queries)
-    cluster, members, own = await _choose_answer(config, answers, addresses, log)
+    cluster, members, own = await _choose_answer(
+        config, await _newest_first(answers, queries), addresses, log
+    )
     if not await _is_compatible(own, members, queries, log):
         raise failed_start("incompatible with current running cluster")
     if sum(member.is_learner for member in members) > config.max_learners:
@@ -176,24 +183,42 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
     return NewMember(rusd_pb2.Identity(cluster_id=cluster, member_id=own.id))
 
 
+async def _newest_first(answers: Sequence[_Answer], queries: PeerQueries) -> Sequence[_Answer]:
+    """Sort the answers by how many removed members they list.
+
+    An old list can fit the flags, if it has a removed member with the URLs of this one.  This member would
+    then take an id that the others refuse.
+    """
+    listing = [answer for answer in answers if answer.members]
+    if len({answer.ids for answer in listing}) < 2:
+        return answers
+
+    async def ask(url: str) -> Sequence[int]:
+        try:
+            return await queries.fetch_removed(url, QUERY_TIMEOUT_SECONDS)
+        except PeerError:
+            return ()
+
+    removed = {member for ids in await gather(partial(ask, each.url) for each in listing) for member in ids}
+    return sorted(answers, key=lambda answer: len(answer.ids & removed))
+
+
 async def _choose_answer(
     config: Config, answers: Sequence[_Answer], addresses: Addresses, log: Logger
 ) -> tuple[int, Sequence[Member], Member]:
     """Return the cluster's id, its members and this member, from the first answer that fits the flags.
 
-    etcd takes the first answer.  But a peer that lags has an old list, and one that is joining has none.  So
-    the list that most peers have is tried first.
+    etcd takes the first answer.  But a peer that lags has an old list, and one that is joining has none.
     """
     errors: list[UsageError] = []
-    peers_with = Counter(answer.ids for answer in answers)
-    for answer in sorted(answers, key=lambda answer: -peers_with[answer.ids]):
+    for answer in answers:
         members = _by_id(answer.members)
         if answer.problem is not None:
             log.warn("failed to get cluster response", address=f"{answer.url}/members", error=answer.problem)
         elif members:
             try:
                 own = await _find_own(config, members, addresses)
-                _refuse_if_started(own.id, answers)  # an old list can have its predecessor at the same URLs
+                _refuse_if_started(own.id, answers)
             except ValueError as error:
                 cluster = _in_go(answer.cluster_id, members)
                 errors.append(failed_start(f"error validating peerURLs {cluster}: {error}"))

@@ -46,6 +46,9 @@ class Others:
             raise PeerError("nobody is there")
         return 0xC1, self.members[url]
 
+    async def fetch_removed(self, url: str, timeout: float) -> Sequence[int]:
+        return ()
+
     async def fetch_version(self, url: str, timeout: float) -> tuple[str, str]:
         if url not in self.members:
             raise PeerError("nobody is there")
