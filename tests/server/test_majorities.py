@@ -162,6 +162,17 @@ async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vot
         await accept_writes(await join(cluster, "d", survivor, other), survivor)
 
 
+async def test_a_leader_that_removes_itself_gives_no_vote_that_would_stop_the_others(autojump_clock):
+    async with running("a", "b") as cluster:
+        leader, rest = await roles(cluster)
+        await add(cluster, leader, "c")
+        await add(cluster, leader, "d")
+        with suppress(StatusError):
+            await remove(leader, leader)
+        await leader.stop()
+        await accept_writes(rest)
+
+
 async def test_a_promotion_gives_a_waiting_member_its_vote(autojump_clock):
     async with running("a") as cluster:
         await add(cluster, cluster["a"], "b", learner=True)

@@ -62,9 +62,13 @@ class Votes:
     def to_admit_before_leaving(self, leader: int) -> int:
         """Return the waiting member that ``leader`` should admit before it removes itself, or ``NOBODY``.
 
-        The leader can't do that afterwards, because it steps down.
+        The leader can't do that afterwards, because it steps down.  The present members must be a majority
+        both with and without the leader.
         """
-        return NOBODY if self._without(leader).every_majority_can_elect else self._affordable()
+        rest, member = self._without(leader), self._affordable()
+        if rest.every_majority_can_elect or not has_majority(rest.voting | {member}, self.present):
+            return NOBODY
+        return member
 
     def to_withdraw_before_removing(self, member: int) -> int:
         """Return the voter that has to wait again before ``member`` can be removed, or ``NOBODY``.

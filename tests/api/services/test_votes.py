@@ -46,6 +46,13 @@ def test_the_rule_is_restored_whenever_a_majority_of_the_listed_voters_is_presen
         assert not after.waiting & after.present
 
 
+def test_the_others_still_serve_after_the_vote_that_a_leaving_leader_gives():
+    for votes in all_states():
+        if member := votes.to_admit_before_leaving(1):
+            assert has_majority(votes.voting | {member}, votes.present)
+            assert has_majority((votes.voting | {member}) - {1}, votes.present)
+
+
 def test_a_member_that_may_wait_gets_no_vote_before_it_is_present():
     votes = Votes(voting=frozenset({1, 2, 3}), waiting=frozenset({4}), present=frozenset({1, 2, 3}))
     assert votes.to_admit() == NOBODY
