@@ -167,8 +167,7 @@ async def test_a_leader_that_removes_itself_gives_no_vote_that_would_stop_the_ot
         leader, rest = await roles(cluster)
         await add(cluster, leader, "c")
         await add(cluster, leader, "d")
-        with suppress(StatusError):
-            await remove(leader, leader)
+        await remove(leader, leader)
         await leader.stop()
         await accept_writes(rest)
 

@@ -70,7 +70,9 @@ class MemberChanges:
             elif change.type == _Change.ADD_CANDIDATE and self.votes().next_vote_is_free:
                 change = _Change(type=_Change.ADD_MEMBER, member=change.member)
             members = await self._propose(change)
-            await self._restore_rule()
+            # A leader that has removed itself can give no vote, and must answer before its server ends.
+            if self._replica.member_id in self._replica.configuration.members:
+                await self._restore_rule()
         return members
 
     async def admit(self) -> None:
