@@ -61,7 +61,7 @@ class MemberChanges:
 
     async def make(self, change: rusd_pb2.ConfigurationChange) -> Sequence[Member]:
         """Add, promote or remove a member, and return the members afterwards."""
-        async with self._turn():
+        async with self._alone():
             # Checked now, so that a change which is refused moves no vote.
             self._machine.check_configuration(change.SerializeToString())
             await self._admit_those_due()
@@ -72,16 +72,19 @@ class MemberChanges:
             members = await self._propose(change)
             # A leader that has removed itself can give no vote, and must answer before its server ends.
             if self._replica.member_id in self._replica.configuration.members:
-                await self._restore_rule()
+                try:
+                    await self._restore_rule()
+                except errors.REFUSALS:
+                    raise errors.TIMEOUT() from None  # a refusal would say that the change was not made
         return members
 
     async def admit(self) -> None:
         """Give their votes to the waiting members that should get them now."""
-        async with self._turn():
+        async with self._alone():
             await self._admit_those_due()
 
     @asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
+    async def _alone(self) -> AsyncIterator[None]:
         """Wait until the change before is complete, because Raft allows only one at a time."""
         deadline = self._clock.monotonic() + self._request_timeout
         while self._replica.is_leader and (self._is_busy or not self._may_propose()):

@@ -226,7 +226,7 @@ class Recipes:
         txn = decode_txn(request.SerializeToString())
         outcome = self._kv.txn(call, txn)
         assert isinstance(outcome, PendingAnswer)
-        self._context.replica.core.follow(txn, place.claimant.applied)
+        self._context.replica.core.also_call(txn, place.claimant.applied)
         try:
             return rpc_pb2.TxnResponse.FromString(await wait_for_answer(outcome))
         finally:

@@ -66,20 +66,20 @@ class PendingProposal:
 class LongEntry:
     """An entry with so many changes that it is applied in several turns of the event loop.
 
-    ``pending`` is the proposal of the caller that waits for the result, or None.  ``follower`` gets the
+    ``pending`` is the proposal of the caller that waits for the result, or None.  ``late_callback`` gets the
     result even if that caller has timed out.
     """
 
-    __slots__ = ("entry", "follower", "pending", "steps")
+    __slots__ = ("entry", "late_callback", "pending", "steps")
 
     def __init__(
         self,
         entry: Entry,
         steps: Steps[object],
         pending: PendingProposal | None,
-        follower: Callback | None = None,
+        late_callback: Callback | None = None,
     ) -> None:
-        self.follower = follower
+        self.late_callback = late_callback
         self.entry = entry
         self.steps = steps
         self.pending = pending
@@ -115,8 +115,8 @@ class Applier:
         self._boot = boot
         self._turn = Turn(sizes=sizes)
         self._results: list[tuple[int, Callback, object, Exception | None]] = []  # empty outside apply()
-        self.followers: dict[int, Callback] = {}
-        """The callbacks of :meth:`Core.follow <rusd.member.replica.core.Core.follow>`, by number."""
+        self.late_callbacks: dict[int, Callback] = {}
+        """The callbacks of :meth:`Core.also_call <rusd.member.replica.core.Core.also_call>`, by number."""
         self.answering_index = 0
         """The index of the entry whose callback :meth:`_answer` is calling, or 0."""
         self.applied_index = node.applied_index
@@ -218,11 +218,11 @@ class Applier:
             return
         _, member, boot, number, decided_in = proposal.read_head(entry.data)
         pending = None
-        follower: Callback | None = None
+        late_callback: Callback | None = None
         if member == self._member and boot == self._boot:  # this process has made the proposal
             pending = self._pending.pop(number, None)
-            if self.followers:
-                follower = self.followers.pop(number, None)
+            if self.late_callbacks:
+                late_callback = self.late_callbacks.pop(number, None)
         result: object = None
         failure: Exception | None = None
         try:
@@ -238,12 +238,12 @@ class Applier:
             # (rusd.base.collector).
             failure = error.with_traceback(None)
         if is_steps(result):
-            self.long_entry = LongEntry(entry, result, pending, follower)
+            self.long_entry = LongEntry(entry, result, pending, late_callback)
             self._turn.left = 0.0  # the next entry has to wait until this entry is complete
             return
         self.applied_index, self.applied_term = entry.index, entry.term
-        if follower is not None:
-            follower(result, failure)
+        if late_callback is not None:
+            late_callback(result, failure)
         if pending is not None:
             self._results.append((entry.index, pending.callback, result, failure))
             if pending.kind not in _ANSWERED_TOGETHER:
@@ -277,8 +277,8 @@ class Applier:
         self.applied_index, self.applied_term = entry.index, entry.term
         if entry.type == _CONFIGURATION:
             self._note_configuration(decode_configuration(entry.data)[0])
-        if long_entry.follower is not None:
-            long_entry.follower(result, failure)
+        if long_entry.late_callback is not None:
+            long_entry.late_callback(result, failure)
         if long_entry.pending is not None:
             long_entry.pending.callback(result, failure)
 

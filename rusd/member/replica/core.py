@@ -64,8 +64,8 @@ __all__ = ["ENTRY_COST", "MAX_UNAPPLIED_ENTRIES", "Core", "RaftStatus"]
 MAX_UNAPPLIED_ENTRIES: Final = 5000
 """New proposals are refused while more than this many committed entries wait to be applied, as in etcd."""
 
-MAX_FOLLOWED_PROPOSALS: Final = 50_000
-"""How many proposals :meth:`Core.follow` remembers.  A lost one stays until newer ones push it out."""
+MAX_LATE_CALLBACKS: Final = 50_000
+"""How many proposals :meth:`Core.also_call` remembers.  A lost one stays until newer ones push it out."""
 
 _GRANT_PERMISSION: Final = RequestKind.ROLE_GRANT_PERMISSION  # an enum member costs as much as a call
 
@@ -180,7 +180,7 @@ class Core:
         self._last_number = number
         self._pending[number] = PendingProposal(kind, request, callback, now, identity)
 
-    def follow(self, request: AnyRequest, callback: Callback) -> None:
+    def also_call(self, request: AnyRequest, callback: Callback) -> None:
         """Call ``callback`` too when ``request`` is applied, even if its proposal has timed out before.
 
         ``request`` must be the latest proposal; otherwise this does nothing.  ``callback`` is not called if
@@ -189,10 +189,10 @@ class Core:
         pending = self._pending.get(self._last_number)
         if pending is None or pending.request is not request:
             return
-        followers = self._applier.followers
-        if len(followers) >= MAX_FOLLOWED_PROPOSALS:
-            del followers[next(iter(followers))]
-        followers[self._last_number] = callback
+        callbacks = self._applier.late_callbacks
+        if len(callbacks) >= MAX_LATE_CALLBACKS:
+            del callbacks[next(iter(callbacks))]
+        callbacks[self._last_number] = callback
 
     def propose_configuration(
         self, change: rusd_pb2.ConfigurationChange, callback: Callback, now: float
@@ -434,7 +434,7 @@ class Core:
             del self._pending[number]
             self.failed_proposals += 1
             if self._held.never_had_leader(number):
-                self._applier.followers.pop(number, None)  # it was never sent
+                self._applier.late_callbacks.pop(number, None)  # it was never sent
                 pending.callback(None, LeaderlessError())
             else:
                 pending.callback(None, self.timeout_causes.error(pending.since))

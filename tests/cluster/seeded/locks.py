@@ -1,15 +1,18 @@
 """Clients that lock, campaign and give up.
 
-The oracle: a queue holds only calls that still wait or have won.
+The oracle: a queue holds only calls that still wait or have won, and a winner is the first of its queue.
 """
 
 from __future__ import annotations
 
 import itertools
+import math
 from collections.abc import Sequence
 from contextlib import suppress
 
+import attrs
 import trio
+from google.protobuf.message import Message
 
 import rusd
 from etcdpb import rpc_pb2, v3election_pb2, v3lock_pb2
@@ -23,15 +26,34 @@ METHODS = (("Lock/Lock", v3lock_pb2.LockRequest), ("Election/Campaign", v3electi
 CLIENTS = 3
 
 
+@attrs.frozen
+class Attempt:
+    """One call, and the server that it was sent to."""
+
+    method: str
+    machine: Machine
+    server: rusd.Server | None
+    snapshots: int
+
+    @property
+    def can_clean_up(self) -> bool:
+        """Whether that server still runs, and can't have missed the call's write in a snapshot."""
+        return self.machine.server is self.server and _snapshots(self.machine) == self.snapshots
+
+
+def _snapshots(machine: Machine) -> int:
+    return sum(counts.succeeded for counts in machine.components.replication.transfers.received.values())
+
+
 class Locks:
-    """Each call has a lease of its own, which outlives the run."""
+    """Each client takes a new lease, which outlives the run, and may try several times with it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._random = world.random
         self._leases = itertools.count(1)
         self._logins = (world.root, Login("alice"))
-        self._ended: dict[bytes, tuple[Machine, rusd.Server | None, str]] = {}
+        self._given_up: dict[bytes, list[Attempt]] = {}  # by key
 
     async def use(self) -> None:
         """Contend for the locks until cancelled."""
@@ -41,45 +63,51 @@ class Locks:
 
     async def _client(self) -> None:
         while True:
-            await self._world.pause(0.5)
-            machine, lease = await self._world.any_member(), next(self._leases)
+            await self._world.pause(0.8)
+            request = rpc_pb2.LeaseGrantRequest(ID=next(self._leases), TTL=3600)
             try:
-                await self._world.root.call(
-                    machine, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=3600)
-                )
+                await self._world.root.call(await self._world.any_member(), "Lease/LeaseGrant", request)
             except StatusError:
                 continue
-            await self._world.pause(0.3)
-            await self._contend(machine, self._random.choice(NAMES), lease)
+            await self._contend(self._random.choice(NAMES), request.ID)
 
-    async def _contend(self, machine: Machine, name: bytes, lease: int) -> None:
-        chance, key, server = self._random, b"%s/%x" % (name, lease), machine.server
-        method, request = chance.choice(METHODS)
-        patience = chance.uniform(0, chance.choice((0.03, 0.5, 6.0)))
-        has_deadline = chance.random() < 0.5
-        failure: StatusError | None = StatusError(Code.CANCELLED, "cancelled")
-        with trio.move_on_after(2 * patience if has_deadline else patience):
+    async def _contend(self, name: bytes, lease: int) -> None:
+        key, attempts = b"%s/%x" % (name, lease), []
+        method, request = self._random.choice(METHODS)
+        for _ in range(self._random.choice((1, 1, 2, 3))):
+            await self._world.pause(self._random.choice((0.0, 0.3)))
+            machine = await self._world.any_member()
+            attempts.append(Attempt(method, machine, machine.server, _snapshots(machine)))
+            failure = await self._call(machine, method, request(name=name, lease=lease))
+            if failure is None:
+                await self._hold(name, key)
+            if failure is None or await self._may_have_won(machine, name, key, failure):
+                await self._unlock(key)
+                return
+        self._given_up[key] = attempts
+
+    async def _call(self, machine: Machine, method: str, request: Message) -> StatusError | None:
+        """Make a call that is cancelled or has a deadline.  Return its error, or None if it has won."""
+        patience = self._random.uniform(0, self._random.choice((0.03, 0.5, 6.0)))
+        timeout = self._random.choice((patience, None))
+        with trio.move_on_after(patience if timeout is None else math.inf):
             try:
-                call = chance.choice(self._logins).call
-                await call(
-                    machine,
-                    method,
-                    request(name=name, lease=lease),
-                    timeout=patience if has_deadline else None,
-                )
-                failure = None
+                await self._random.choice(self._logins).call(machine, method, request, timeout=timeout)
             except StatusError as error:
-                failure = error
-        if failure is None:
-            await self._world.pause(chance.choice((0.1, 3.0)))
-            await self._unlock(key)
-        elif machine.client is None or await self._may_have_won(machine, name, key, failure):
-            await self._unlock(key)
-        else:
-            self._ended[key] = (machine, server, f"{method} at {machine.name}: {failure.message}")
+                return error
+            return None
+        return StatusError(Code.CANCELLED, "cancelled")
+
+    async def _hold(self, name: bytes, key: bytes) -> None:
+        await self._world.pause(self._random.choice((0.1, 3.0)))
+        with suppress(StatusError):
+            queue = await self._keys(await self._world.any_member(), name + b"/")
+            assert queue[:1] == [key], f"{key!r} has won, but the queue is {queue}"
 
     async def _may_have_won(self, machine: Machine, name: bytes, key: bytes, failure: StatusError) -> bool:
         """Return whether the answer may have been on its way when the client gave up.  No server knows."""
+        if machine.client is None:
+            return True
         if failure.code not in (Code.CANCELLED, Code.DEADLINE_EXCEEDED):
             return False
         try:
@@ -103,25 +131,21 @@ class Locks:
         return [kv.key for kv in sorted(kvs, key=lambda kv: kv.create_revision)]
 
     async def check(self, majority: Sequence[Machine]) -> None:
-        """Wait until the calls that have ended at these members have no keys.
+        """Wait until the calls that have ended at these members have no keys."""
+        given_up, left = dict(self._given_up), []
 
-        A member that was killed can't remove a key, so the calls of its earlier lives are excused.
-        """
-        ended = {
-            key: how
-            for key, (machine, server, how) in self._ended.items()
-            if machine in majority and machine.server is server
-        }
-        left: list[str] = []
+        def must_go(key: bytes) -> bool:
+            return key in given_up and all(
+                one.machine in majority and one.can_clean_up for one in given_up[key]
+            )
 
         async def none_is_left() -> bool:
-            left[:] = [
-                f"{key!r} of {ended[key]}" for key in await self._keys(majority[0], PREFIX) if key in ended
-            ]
+            left[:] = filter(must_go, await self._keys(majority[0], PREFIX))
             return not left
 
         try:
             await self._world.eventually("calls that have ended have no keys", none_is_left)
         except AssertionError as error:
-            error.add_note("\n".join(left))
+            for key in left:
+                error.add_note(f"{key!r}: {[f'{one.method} at {one.machine.name}' for one in given_up[key]]}")
             raise

@@ -1,6 +1,7 @@
 """An operator who adds, starts, promotes, removes and replaces members.
 
-The oracle: a connected majority of the listed voters accepts writes.
+The oracle: a connected majority of the listed voters accepts writes, and so does a cluster that lacks only
+members which were never started.
 """
 
 from __future__ import annotations
@@ -201,6 +202,8 @@ class Operator:
         world.calm_down()
         if self._maybe_listed is not None:
             await world.eventually("a member tells whether the last change was made", self._read_list)
+        elif set(self.voters) - set(world.members):  # the cluster has served without these, so it must go on
+            await self._expect_writes([machine for machine in self.voters if machine in world.members])
         listed = [each.machine for each in self._listed]
         for machine in [machine for machine in world.members if machine not in listed]:
             await self._retire(machine)
@@ -223,7 +226,7 @@ class Operator:
 
     async def _expect_writes(self, machines: Sequence[Machine]) -> None:
         names = [machine.name for machine in machines]
-        promise = f"{names} are a majority of the voters, and accept writes"
+        promise = f"the voters {names} accept writes"
         await self._world.eventually(promise, partial(self._all_write, machines))
 
     async def _all_write(self, machines: Sequence[Machine]) -> bool:

@@ -22,8 +22,6 @@ from tests.cluster.seeded.rights import Rights
 from tests.cluster.seeded.world import RECOVERY_SECONDS, World
 from tests.support.task_order import seed_task_order
 
-ROUNDS = 2
-
 
 def play(run: Callable[..., Awaitable[Any]], seed: int, *arguments: Any) -> Any:
     """Return the result of one of the runs below.  The same seed always gives the same run."""
@@ -80,25 +78,27 @@ async def run_with_operator(seed: int) -> Keys:
             await rights.prepare()
             watchers.start_soon(keys.watch)
             watchers.start_soon(rights.watch)
-            for _ in range(ROUNDS):
-                async with trio.open_nursery() as clients:
-                    clients.start_soon(keys.use, 1.5)
-                    clients.start_soon(locks.use)
-                    clients.start_soon(rights.use)
-                    async with trio.open_nursery() as faults:
-                        faults.start_soon(Faults(world, keys).play)
-                        await world.pause(6 if is_strict else 2)  # the check wants 5 s without a fault
-                        await operator.work(chance.randint(1, 4))
-                        faults.cancel_scope.cancel()
-                    majority = await operator.leave_a_bare_majority()
-                    clients.cancel_scope.cancel()
-                await rights.check(majority)
-                await locks.check(majority)
-                if chance.random() < 0.7:
-                    await operator.bring_all_back()
-            voters = await operator.bring_all_back()
-            await rights.check(voters)
-            await locks.check(voters)
+            async with trio.open_nursery() as contenders:
+                contenders.start_soon(locks.use)
+                for _ in range(chance.choice((1, 1, 2))):
+                    async with trio.open_nursery() as clients:
+                        clients.start_soon(keys.use, 1.5)
+                        clients.start_soon(rights.use)
+                        async with trio.open_nursery() as faults:
+                            faults.start_soon(Faults(world, keys).play)
+                            await world.pause(6 if is_strict else 2)  # the check wants 5 s without a fault
+                            await operator.work(chance.randint(1, 4))
+                            faults.cancel_scope.cancel()
+                        majority = await operator.leave_a_bare_majority()
+                        clients.cancel_scope.cancel()
+                    await rights.check(majority)
+                    await locks.check(majority)
+                    if chance.random() < 0.7:
+                        await operator.bring_all_back()
+                voters = await operator.bring_all_back()
+                await rights.check(voters)
+                await locks.check(voters)
+                contenders.cancel_scope.cancel()
             await keys.check(voters)
             watchers.cancel_scope.cancel()
             await _agree(world)
