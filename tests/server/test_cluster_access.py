@@ -305,6 +305,20 @@ async def test_a_member_without_a_quorum_serves_what_etcd_serves(autojump_clock:
             await trio.sleep(2)
 
 
+async def test_a_member_without_a_leader_fails_as_if_it_did_not_catch_up(autojump_clock: Any) -> None:
+    async def check(name: str, message: str) -> None:
+        assert (await behind.refused(name, requests[name]))[1] == message
+
+    async with deaf_follower() as (cluster, leader, behind):
+        await cluster.until(lambda: not behind.replica.leader_id)
+        requests = HARMLESS | member_changes(leader.id)
+        async with trio.open_nursery() as nursery:
+            for name in ("KV/Compact", "Maintenance/Alarm", "Lease/LeaseGrant", "Auth/UserAdd"):
+                nursery.start_soon(check, name, "context deadline exceeded")
+            for name in ("Lease/LeaseTimeToLive", "Cluster/MemberPromote"):
+                nursery.start_soon(check, name, "etcdserver: no leader")
+
+
 @pytest.mark.parametrize("is_withdrawn_first", [False, True])
 async def test_a_watch_that_began_without_a_quorum_is_checked_again(
     autojump_clock: Any, is_withdrawn_first: bool

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from rusd.api.services import errors
-from rusd.member.replica import LeaderChangedError, ReplicaError
+from rusd.member.replica import LeaderChangedError, ReplicaError, RequestTimeoutError
 from rusd.rpc.grpc import Call, StatusError
 from rusd.store.auth.errors import AuthError
 from rusd.store.auth.tokens import Identity, login_index
@@ -27,6 +27,14 @@ if TYPE_CHECKING:
     from rusd.store.state import StateMachine
 
 _BEARER: Final = b"Bearer "
+
+_WITHOUT_LEADER: Final = {
+    "/etcdserverpb.Cluster/MemberAdd": errors.TIMEOUT,
+    "/etcdserverpb.Cluster/MemberPromote": errors.NO_LEADER,
+    "/etcdserverpb.Cluster/MemberRemove": errors.TIMEOUT,
+    "/etcdserverpb.Lease/LeaseTimeToLive": errors.NO_LEADER,
+}
+"""The errors of the calls that don't fail like a write if there is no leader."""
 
 
 class Access:
@@ -151,17 +159,22 @@ class Access:
         except ReplicaError:  # the server is stopping
             return False
 
-    async def catch_up(self) -> None:
+    async def catch_up(self, path: str = "") -> None:
         """Wait until this member has applied all acknowledged changes.  Raises :class:`StatusError`.
 
         A leader asks too, because it may have been deposed.  Unlike a read, this outlasts an election.
+        If there is no leader all the time, the error is that with which the method ``path`` would fail.
         """
+        had_leader = bool(self.replica.leader_id)
         while True:
             try:
                 await self.replica.wait_linearizable()
             except LeaderChangedError:
+                had_leader = True
                 continue
             except ReplicaError as error:
+                if isinstance(error, RequestTimeoutError) and not had_leader:
+                    raise _WITHOUT_LEADER.get(path, errors.TIMEOUT_LEADERLESS)() from error
                 raise errors.from_state(error) from error
             return
 

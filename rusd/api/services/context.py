@@ -213,7 +213,7 @@ class Context:
         control is disabled here, because this member may have missed ``auth enable``.  Raises
         :class:`StatusError`.
         """
-        await self.access.catch_up()
+        await self.access.catch_up(call.path)
         self.recheck_admin(call)
 
     async def require_local_admin(self, call: Call) -> None:

@@ -110,7 +110,7 @@ class LoginChecks:
 
     async def _get_ready(self, call: Call) -> None:
         if call.path in _CATCH_UP_FIRST:
-            await self._access.catch_up()
+            await self._access.catch_up(call.path)
         await self._access.verify(call)
 
     async def _get_ready_for_task(self, call: Call) -> None:
