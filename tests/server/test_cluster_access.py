@@ -12,6 +12,7 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2, v3lock_pb2
+from rusd.api.services.lease import LeaseService
 from rusd.rpc.grpc import StatusError
 from rusd.store.state import replacement
 from tests.support.access import READ, READWRITE, WRITE, add_role, add_user, enable, log_in
@@ -317,6 +318,27 @@ async def test_a_member_without_a_leader_fails_as_if_it_did_not_catch_up(autojum
                 nursery.start_soon(check, name, "context deadline exceeded")
             for name in ("Lease/LeaseTimeToLive", "Cluster/MemberPromote"):
                 nursery.start_soon(check, name, "etcdserver: no leader")
+
+
+async def test_a_follower_renews_a_lease_while_the_rights_keep_changing(
+    autojump_clock: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    renew, roles = LeaseService._renew_for_peer, ["first", "second", "third"]
+
+    async def change_and_renew(service: LeaseService, payload: bytes) -> bytes:
+        await leader.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=roles.pop(0)), **root)
+        return await renew(service, payload)
+
+    monkeypatch.setattr(LeaseService, "_renew_for_peer", change_and_renew)
+    async with running_cluster("a", "b", "c", bcrypt_cost=4) as cluster:
+        leader, (follower, _) = await cluster.leader(), await cluster.followers()
+        await leader.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=7, TTL=60))
+        await enable(leader)
+        root = await log_in(follower, "root", "r")
+        async with follower.open("Lease/LeaseKeepAlive", **root) as renewals:
+            await renewals.send(rpc_pb2.LeaseKeepAliveRequest(ID=7))
+            assert (await renewals.receive()).TTL == 60
+        assert roles == ["third"]
 
 
 @pytest.mark.parametrize("is_withdrawn_first", [False, True])

@@ -135,19 +135,25 @@ class LeaseService:
             await responses.send(before + _renewed(lease_id, ttl))
 
     async def _check_and_renew(self, call: Call, lease_id: int) -> int:
-        """Renew a lease for a client.  If this member's rights turn out to be old, it catches up first."""
+        """Renew a lease for a client.  If this member's rights turn out to be old, it catches up first.
+
+        Once is enough, because later changes are concurrent with the renewal.  Otherwise the lease could
+        expire while an administrator keeps changing rights.
+        """
         access = self._context.access
         if self._auth.enabled and not self._may_renew(call, lease_id):
             await access.try_to_catch_up()
-        while True:
-            if self._auth.enabled:
-                self._check_renewal(call, lease_id)
-            try:
-                return await self.renew(lease_id)
-            except StatusError as error:
-                if error.message != errors.OLD_AUTH_REVISION.text:
-                    raise
-            await access.catch_up()
+        if self._auth.enabled:
+            self._check_renewal(call, lease_id)
+        try:
+            return await self.renew(lease_id, auth_version=self._auth.version)
+        except StatusError as error:
+            if error.message != errors.OLD_AUTH_REVISION.text:
+                raise
+        await access.catch_up()
+        if self._auth.enabled:
+            self._check_renewal(call, lease_id)
+        return await self.renew(lease_id)
 
     def _send_at_once(self, call: Call, responses: Responses, request: Renewal) -> bool:
         """Renew a lease and answer, if this is possible without waiting.  Return whether it was."""
@@ -207,19 +213,20 @@ class LeaseService:
         clock = self._context.clock
         await clock.sleep_until(clock.monotonic() + seconds)
 
-    async def renew(self, lease_id: int) -> int:
+    async def renew(self, lease_id: int, *, auth_version: int = 0) -> int:
         """Renew a lease, here or on the leader.  Return its TTL, or 0 if there is no such lease.
 
-        The leader answers "revision of auth store is old" if it knows newer rights than this member.
+        With ``auth_version``, the leader answers "revision of auth store is old" if it knows newer rights.
         """
-        leader, version = self._context.leader, self._auth.version
+        leader = self._context.leader
         if leader.is_here:
             try:
                 return await self.renew_here(lease_id)
             except NotLeaderHereError:  # another member has become the leader
                 pass
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        request += _AUTH_VERSION + version.to_bytes(8, "little")
+        if auth_version:
+            request += _AUTH_VERSION + auth_version.to_bytes(8, "little")
         answer = await leader.answer(RENEW, request, self._renew_for_peer)
         return rpc_pb2.LeaseKeepAliveResponse.FromString(answer).TTL
 
