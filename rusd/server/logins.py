@@ -33,12 +33,14 @@ class Logins:
         self._machine = machine
         self._log = log
         self._entries = replica.core.node.log
-        self._last_replayed = (self._entries.term(last_replayed) or 0, last_replayed)
+        self._last_replayed = last_replayed
+        self._last_replayed_term = self._entries.term(last_replayed) or 0
 
     def access_changed(self, kind: RequestKind, request: Message) -> None:
         """Handle an entry that is being applied."""
         index = self._replica.applied_index + 1
-        if (self._entries.term(index) or 0, index) <= self._last_replayed:
+        # The term is unknown if a snapshot has just replaced the log.
+        if index <= self._last_replayed and (self._entries.term(index) or 0) <= self._last_replayed_term:
             return
         match kind:
             case RequestKind.TOKEN_GRANT:

@@ -1,0 +1,19 @@
+"""Which applied entries reach the tokens."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+from etcdpb import rpc_pb2
+from rusd.raft import Log
+from rusd.server.logins import Logins
+from rusd.store.state import RequestKind
+
+
+def test_a_new_password_ends_tokens_although_a_snapshot_has_just_replaced_the_log() -> None:
+    tokens, replica = Mock(), Mock(applied_index=7)
+    replica.core.node.log = entries = Log([], base_index=5, base_term=2)
+    logins = Logins(tokens, replica, Mock(), Mock(), last_replayed=5)
+    entries.reset(100, 2)  # queued entries are applied until the write loop sees the snapshot
+    logins.access_changed(RequestKind.USER_CHANGE_PASSWORD, rpc_pb2.AuthUserChangePasswordRequest(name="u"))
+    tokens.drop_user.assert_called_once_with("u")
