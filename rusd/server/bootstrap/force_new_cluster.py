@@ -26,6 +26,7 @@ from rusd.raft import (
     decode_configuration,
     encode_configuration,
 )
+from rusd.store.state import replacement
 
 if TYPE_CHECKING:
     from rusd.member.storage.wal import Recovered
@@ -42,6 +43,10 @@ def sole_member_entries(member: int, recovered: Recovered) -> tuple[HardState, l
     )
     term = max(hard_state.term, term)
     entries: list[Entry] = []
+    last = recovered.entries[-1] if recovered.entries else None
+    if last is not None and last.type == EntryType.NORMAL and (grant := replacement.second_half(last.data)):
+        index += 1  # as a new leader would, because the role must not lose the whole permission
+        entries.append(Entry(term, index, EntryType.NORMAL, grant))
     for change in _changes(member, configuration):
         index += 1
         configuration = changed(configuration, raft_change(change))

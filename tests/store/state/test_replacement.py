@@ -9,7 +9,9 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.member.replica import Core
 from rusd.member.replica.core import ENTRY_COST
+from rusd.member.storage.wal import Recovered
 from rusd.raft import Configuration, Entry, EntryType, HardState, Log, Message, MessageType, Node, bootstrap
+from rusd.server.bootstrap.force_new_cluster import sole_member_entries
 from rusd.store.auth.tokens import Identity
 from rusd.store.state import RequestKind, StateMachine, proposal, replacement
 from tests.support.access import READ, READWRITE
@@ -78,6 +80,14 @@ def test_a_new_leader_completes_a_pair_that_was_torn(committed: int) -> None:
     assert member.run() == [READWRITE]
     member.node.campaign()
     assert member.run() == [READ]
+
+
+def test_a_forced_new_cluster_completes_a_pair_that_was_torn() -> None:
+    hard_state, founding = bootstrap([(voter, b"") for voter in (1, 2, 3)])
+    log = [*founding, Entry(2, len(founding) + 1, EntryType.NORMAL, FIRST)]
+    hard_state, forged = sole_member_entries(1, Recovered(b"", hard_state, None, log))
+    assert forged[0].data == replacement.second_half(FIRST)
+    assert [entry.index for entry in forged] == [5, 6, 7] == [5, 6, hard_state.commit]
 
 
 def test_the_completed_grant_has_the_same_caller_and_user() -> None:
