@@ -56,6 +56,7 @@ class Sizes:
     missed: int = 200_000  # "catch-up": writes while the member is down
     kills: int = 7  # "failover"
     slow_puts: int = 6  # "slow-links": puts of each size
+    pods: int = 100  # "kubernetes"
     settle_seconds: float = 2.0
 
 
@@ -76,6 +77,7 @@ QUICK = Sizes(
     kills=2,
     slow_puts=1,
     deleted=1_000,
+    pods=5,
     settle_seconds=0.5,
 )
 

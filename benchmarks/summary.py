@@ -8,10 +8,11 @@ import attrs
 
 from benchmarks.bench import ONLY, Sizes
 from benchmarks.calls import RATE, REAL_CLIENTS
+from benchmarks.kubernetes import CPU, MEMORY, SCALE, START, TIME, UPDATE
 from benchmarks.readings import Series
 
 OPTIONS = {
-    "only": "put,txn,get,cluster,fan-out,slow-disk,start,memory,one-key",
+    "only": "put,txn,get,cluster,fan-out,slow-disk,start,memory,one-key,kubernetes",
     "clients": "1x1,64x1",
     "alternations": "4",
 }
@@ -40,6 +41,13 @@ ROWS = {
     "memory, no keys": ("idle", ONLY),
     "memory, 100,000 keys": ("100,000 keys of 256 bytes", ONLY),
     "memory after the long run": ("after 144,000 writes of 256 bytes to one key", ONLY),
+    "Kubernetes: start, CPU time": (START, CPU),
+    "Kubernetes: deploy and scale": (SCALE, TIME),
+    "deploy and scale: CPU time": (SCALE, CPU),
+    "deploy and scale: memory": (SCALE, MEMORY),
+    "Kubernetes: rolling update": (UPDATE, TIME),
+    "rolling update: CPU time": (UPDATE, CPU),
+    "rolling update: memory": (UPDATE, MEMORY),
 }
 """For each row of the summary, its row and its measure in the full tables."""
 

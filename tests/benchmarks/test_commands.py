@@ -10,14 +10,15 @@ from pathlib import Path
 import pytest
 
 import benchmarks.__main__ as command
-from benchmarks import compare, machine
+from benchmarks import compare, machine, summary
 from benchmarks.bench import SHAPES, Bench, Measurement, Part, Shape, rate, run
 from benchmarks.command import alternation_counts, working_folder
+from benchmarks.control_plane import find_programs
 from benchmarks.generator import Generator
 from benchmarks.readings import Reading
 from benchmarks.servers import BenchmarkError, Subject, rusd
 from benchmarks.suite import PARTS
-from tests.support.tools import program
+from tests.support.tools import missing, program
 
 
 def test_all_parts_are_measured_by_default() -> None:
@@ -166,6 +167,23 @@ def test_a_quick_run_measures_rusd(tmp_path: Path, capsys: pytest.CaptureFixture
         assert readings[row, "calls"]["rusd"][0] > 0
     assert readings["idle", ""]["rusd"][0] > 1
     assert "| PUT 4x64 |" in capsys.readouterr().out
+    assert [path.name for path in tmp_path.iterdir()] == ["readings.json"]
+
+
+@pytest.mark.long
+def test_a_quick_run_measures_a_control_plane(tmp_path: Path) -> None:
+    program("go")
+    try:
+        find_programs()
+    except BenchmarkError as error:
+        missing(str(error))
+    written = tmp_path / "readings.json"
+    words = ["--quick", "--pure", "--servers=rusd", "--only=kubernetes"]
+    assert command.main([*words, f"--json={written}", f"--directory={tmp_path}"]) == 0
+    readings = json.loads(written.read_text())["readings"]
+    assert len(readings) == 7
+    assert {(one["row"], one["measure"]) for one in readings} <= set(summary.ROWS.values())
+    assert min(one["values"]["rusd"][0] for one in readings) > 0
     assert [path.name for path in tmp_path.iterdir()] == ["readings.json"]
 
 
