@@ -38,7 +38,7 @@ jobs:
           cache-dependency-path: "**/go.sum"
       - name: Let tests have networks of their own
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Install kube-apiserver
+      - name: Install Kubernetes' control plane
         run: |
           "$CONDA/bin/conda" create -y -p "$RUNNER_TEMP/kubernetes" --override-channels -c conda-forge kubernetes-server=1.34
           echo "KUBEBUILDER_ASSETS=$RUNNER_TEMP/kubernetes/bin" >> "$GITHUB_ENV"
