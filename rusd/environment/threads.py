@@ -75,33 +75,38 @@ class StandbyThread:
     def call(self, function: Callable[[], None], seconds: float) -> bool:
         """Call ``function`` in the thread, and block for at most ``seconds``.  Raises what it raises.
 
-        Returns False if it is still running.  Then await :meth:`finish` before the next call.
+        Returns False if it is still running, and always with 0 seconds.  Then :meth:`finish` must return
+        before the next call.
         """
         self._function = function
         os.write(self._call, b".")
-        if not self._poll.poll(seconds * 1000):
+        if not seconds or not self._poll.poll(seconds * 1000):
             return False
         self._end_call()
         return True
 
     async def finish(self) -> None:
-        """Wait for the call that was still running, even if cancelled.  Raises what it raises."""
-        await self._wait()
+        """Wait for the end of a call for which :meth:`call` returns False.  Raises what it raises.
+
+        A task can begin to wait before that call is made.  Then it is woken only once for the call.
+        """
+        await trio.lowlevel.wait_readable(self._returned)
+        while not self._poll.poll(0):  # Trio has seen the end of a call that was not late
+            await trio.lowlevel.wait_readable(self._returned)
         self._end_call()
 
     async def aclose(self) -> None:
-        """Wait for a call that is still running, even if cancelled, and end the thread."""
-        await self._wait()
-        self._function = None
-        os.write(self._call, b".")  # closing the pipe would not do, because a forked child may have it too
-        self._thread.join()
-        for descriptor in (self._called, self._call, self._returned, self._return):
-            os.close(descriptor)
-
-    async def _wait(self) -> None:
-        if self._function is not None and not self._poll.poll(0):
-            with trio.CancelScope(shield=True):
-                await trio.lowlevel.wait_readable(self._returned)
+        """End the thread.  Even if cancelled, first wait for a running call, and raise what it raises."""
+        try:
+            if self._function is not None:
+                with trio.CancelScope(shield=True):
+                    await self.finish()
+        finally:
+            # Closing the pipe would not end the thread, because a forked child may have it too.
+            os.write(self._call, b".")
+            self._thread.join()
+            for descriptor in (self._called, self._call, self._returned, self._return):
+                os.close(descriptor)
 
     def _end_call(self) -> None:
         os.read(self._returned, 1)

@@ -104,6 +104,7 @@ class LogWriter:
         self._work = Signal()  # wakes run()
         self._unwritten: Ready | None = None
         self._late: Ready | None = None  # the standby thread is still writing this batch
+        self._disk_was_shared = False  # when the latest batch began
         self._jobs: list[_Job] = []
         self._thread_has_log = False  # if True, the event loop must not use the log file
         self._batch_number = 0
@@ -128,7 +129,7 @@ class LogWriter:
 
     @property
     def is_busy(self) -> bool:
-        """Whether :meth:`run` waits for a thread that uses the log."""
+        """Whether a thread uses the log while the event loop goes on."""
         return self._thread_has_log
 
     def write(self, ready: Ready) -> bool:
@@ -139,21 +140,25 @@ class LogWriter:
 
         Raises :class:`WalFailedError` if the log can't be written.
         """
-        now = self._clock.monotonic()
-        if self._thread_has_log or not self._policy.inline(now, disk_is_shared=self._is_disk_busy(ready)):
+        # Jobs go first, because busy clients always have another batch.
+        if self._thread_has_log or self._jobs:
             return self._leave_to_run(ready)
+        now = self._clock.monotonic()
+        self._disk_was_shared = self._is_disk_busy(ready)
+        is_inline = self._policy.inline(now, disk_is_shared=self._disk_was_shared)
+        standby, seconds = self._standby, self._wait_seconds
         try:
-            if self._wait_seconds is None:
+            if standby is not None and seconds is not None:
+                if not standby.call(partial(self._write_batch, ready), seconds if is_inline else 0.0):
+                    self._late, self._thread_has_log = ready, True
+                    return False
+            elif is_inline and seconds is None:
                 self._write_batch(ready)
-            elif self._standby is None:
+            else:
                 return self._leave_to_run(ready)
-            elif not self._standby.call(partial(self._write_batch, ready), self._wait_seconds):
-                self._late, self._thread_has_log = ready, True
-                self._work.set()
-                return False
         except (OSError, WalFailedError) as error:
             raise self._fail(error) from error
-        self._note_batch(now + self._batch_seconds, disk_was_shared=False)
+        self._note_batch(now + self._batch_seconds)
         return True
 
     def _leave_to_run(self, ready: Ready) -> bool:
@@ -201,42 +206,63 @@ class LogWriter:
         if self._wait_seconds is None:
             await self._serve()
             return
-        async with aclosing(StandbyThread("rusd log writer")) as standby:
-            self._standby = standby
-            try:
+        try:
+            async with aclosing(StandbyThread("rusd log writer")) as standby:
+                await self._serve_with(standby)
+        except (OSError, WalFailedError) as error:  # of the batch that was being written at the end
+            raise self._fail(error) from error
+
+    async def _serve_with(self, standby: StandbyThread) -> None:
+        self._standby = standby
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._finish_late_batches, standby, name="late syncs")
                 await self._serve()
-            finally:
-                self._standby = None
+        finally:
+            self._standby = None
+
+    async def _finish_late_batches(self, standby: StandbyThread) -> None:
+        """Report the batches that the event loop has not waited for.
+
+        This task always waits for the thread, so such a batch costs only one pass of the event loop.  On a
+        disk that needs a millisecond or more, most batches come this way.
+        """
+        while True:
+            try:
+                await standby.finish()
+            except (OSError, WalFailedError) as error:
+                raise self._fail(error) from error
+            ready, self._late, self._thread_has_log = self._late, None, False
+            assert ready is not None
+            if self._jobs:
+                self._work.set()
+            self._note_batch(self._clock.monotonic())
+            self._persisted(ready)
 
     async def _serve(self) -> None:
         while True:
             await self._work.wait()
-            while self._late is not None or self._unwritten is not None or self._jobs:
+            while self._late is None and (self._unwritten is not None or self._jobs):
                 await self._do_next()
 
     async def _do_next(self) -> None:
-        """Finish one batch or job.  Even if cancelled, this waits until the thread has left the log file."""
+        """Do one job or batch.  Even if cancelled, this waits until the thread has left the log file."""
         ready: Ready | None = None
-        disk_was_shared = False
         self._thread_has_log = True
         try:
-            if self._late is not None:
-                ready, self._late = self._late, None
-                assert self._standby is not None
-                await self._standby.finish()
-            elif self._jobs:  # first, because busy clients always have another batch
+            if self._jobs:  # first, as in write()
                 await self._do(self._jobs.pop(0))
             else:
                 ready, self._unwritten = self._unwritten, None
                 assert ready is not None
-                disk_was_shared = self._is_disk_busy(ready)
+                self._disk_was_shared = self._is_disk_busy(ready)
                 await self._threads.run(self._write_batch, ready)
         except (OSError, WalFailedError) as error:
             raise self._fail(error) from error
         finally:
             self._thread_has_log = False
         if ready is not None:
-            self._note_batch(self._clock.monotonic(), disk_was_shared=disk_was_shared)
+            self._note_batch(self._clock.monotonic())
             self._persisted(ready)
 
     async def _do(self, job: _Job) -> None:
@@ -248,8 +274,8 @@ class LogWriter:
             job.error = error
         job.done.set()
 
-    def _note_batch(self, now: float, *, disk_was_shared: bool) -> None:
-        self._policy.observe(now, self._batch_seconds, disk_is_shared=disk_was_shared)
+    def _note_batch(self, now: float) -> None:
+        self._policy.observe(now, self._batch_seconds, disk_is_shared=self._disk_was_shared)
         if self._last_sync_seconds > WARNING_SYNC_SECONDS:
             took = timedelta(seconds=self._last_sync_seconds)
             self._log.warn(

@@ -317,9 +317,10 @@ async def test_propose_and_wait_gives_the_result_or_raises_what_was_wrong() -> N
             await run.replica.propose_and_wait(RequestKind.PUT, rpc_pb2.PutRequest(key=b"k", lease=5))
 
 
-async def test_work_on_the_log_takes_its_turn_between_batches() -> None:
+@unwaited_paths
+async def test_work_on_the_log_takes_its_turn_between_batches(path) -> None:
     hooks = Syncs()
-    async with running(MemoryDisk(), inline=False, hooks=hooks) as run:
+    async with running(MemoryDisk(), **path, hooks=hooks) as run:
         seen: list[tuple[int, int]] = []
         hooks.close()
         run.put(1)
@@ -340,9 +341,10 @@ async def test_work_on_the_log_takes_its_turn_between_batches() -> None:
         await run.until(3)  # a failed job harms nobody
 
 
-async def test_work_on_the_log_comes_while_there_is_always_another_batch() -> None:
+@pytest.mark.parametrize("path", [{"wait": 0.0}, {"inline": False}], ids=["late thread", "slow disk"])
+async def test_work_on_the_log_comes_while_there_is_always_another_batch(path) -> None:
     hooks = AlwaysAnother()
-    async with running(MemoryDisk(), inline=False, hooks=hooks) as run:
+    async with running(MemoryDisk(), **path, hooks=hooks) as run:
         hooks.put = run.put
         run.put(0)
         await run.until(2)
@@ -357,10 +359,13 @@ class AlwaysAnother(Hooks):
     left = 100
     put: Callable[[int], None] | None = None
 
+    def __init__(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+
     def before_sync(self, _batch_number: int) -> None:
         if self.put is not None and self.left:
             self.left -= 1
-            trio.from_thread.run_sync(self.put, self.left + 1)
+            trio.from_thread.run_sync(self.put, self.left + 1, trio_token=self._token)
 
 
 async def test_nothing_is_applied_after_a_failure() -> None:
