@@ -134,7 +134,10 @@ _POLLS: Final = 100
 """How often the epoll is asked before the task sleeps.  On an idle processor, that takes 0.2 ms."""
 
 _MOST_FAILURES: Final = 8
-"""After 8 fruitless tries in a row, 2 ** 8 batches go by before the next one."""
+"""After 8 fruitless tries, 2 ** 8 batches go by before the next one.
+
+A success makes up for only one of them, because a fruitless try costs more than a successful one saves.
+"""
 
 
 class Poller:
@@ -158,7 +161,7 @@ class Poller:
         self._attended: dict[int, _Attended] = {}
         self._parsed: deque[Servable] = deque()  # connections whose turns have left requests to serve
         self._written: list[Flushable] = []  # connections whose turns have left something to send
-        self._failures = 0  # fruitless tries in a row
+        self._failures = 0  # fruitless tries, less the successful ones since
         self._batches_to_skip = 0  # before the next try
         self._next_yield = float("-inf")  # the earliest time to yield the processor
         self._epoll: _Epoll | None = None
@@ -227,7 +230,7 @@ class Poller:
         for _ in range(_POLLS):
             if events := epoll.poll(0, _MOST_TURNS):
                 self._ready.extend(events)
-                self._failures = 0
+                self._failures = max(self._failures - 1, 0)
                 return True
             now = self._now()
             if now > end:

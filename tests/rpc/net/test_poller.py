@@ -154,6 +154,30 @@ async def test_polling_is_given_up_where_nothing_comes(nursery: trio.Nursery, pa
     assert 100 < looks.count < 40 * 100 / 4
 
 
+async def test_a_rare_success_does_not_keep_up_the_polling(nursery, pairs, monkeypatch):
+    channel, peer = pairs[0]
+    turns, yields_after = [], set()
+
+    def let_another_process_run():
+        if len(turns) not in yields_after:
+            yields_after.add(len(turns))
+            if len(yields_after) % 3 == 0:  # every third try succeeds
+                peer.send(b"x")
+
+    def turn():
+        turns.append(channel.try_receive(1))
+        return True
+
+    monkeypatch.setattr(os, "sched_yield", let_another_process_run)
+    poller = Poller()
+    nursery.start_soon(poller.run)
+    nursery.start_soon(poller.attend, channel, turn)
+    for _ in range(100):
+        peer.send(b"x")
+        await wait_all_tasks_blocked()
+    assert len(yields_after) < 20
+
+
 @pytest.mark.parametrize(("turn_seconds", "most_turns"), [(0.0, 9), (0.0006, 4)])
 async def test_other_tasks_run_while_a_lone_client_always_has_another_request(
     nursery: trio.Nursery, pairs: Pairs, turn_seconds: float, most_turns: int
