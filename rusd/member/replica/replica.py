@@ -599,7 +599,7 @@ class Replica:
             self.core.tick(now, self._request_timeout)
             self.leadership.ticked(now)
             self.delays.ticked(now)
-            self._work.set()
+            self._start_pass_here()  # waking the main task would cost an idle server a second pass of Trio
             # After a long delay, skip the missed ticks, because many ticks at once could start an election.
             deadline += self._tick_interval
             if deadline <= now:
