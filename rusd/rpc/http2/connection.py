@@ -40,7 +40,7 @@ from rusd.rpc.http2.floods import (
     no_time,
 )
 from rusd.rpc.http2.hpack import Decoder, encode_static
-from rusd.rpc.http2.sending import Sender
+from rusd.rpc.http2.sending import PROBE, Sender
 from rusd.rpc.http2.settings import DEFAULT_SETTINGS, Settings, apply_settings, encode_settings
 from rusd.rpc.http2.streams import DEFAULT_WINDOW, MAX_WINDOW, NEXT, Ending, Input, Stream, StreamState
 
@@ -647,7 +647,8 @@ class Connection:
         if flags & frames.FLAG_ACK:
             self._events.on_ping_ack(payload)
             return
-        self._answer(frames.frame(frames.PING, frames.FLAG_ACK, 0, payload))
+        if self._client or payload != PROBE or not self.sender.hold_probe():
+            self._answer(frames.frame(frames.PING, frames.FLAG_ACK, 0, payload))
         self._events.on_ping()
 
     def _answer(self, answer: bytes) -> None:

@@ -42,7 +42,7 @@ class Events(Protocol):
         """The stream's queued bytes have fallen below the low-water mark again."""
 
     def on_ping(self) -> None:
-        """The peer has pinged.  The answer is queued."""
+        """The peer has pinged.  The connection takes care of the answer."""
 
     def on_ping_ack(self, payload: bytes) -> None:
         """The peer has answered a ping."""

@@ -52,6 +52,18 @@ _TRAILERS_HEADS: Final = _block_heads(frames.FLAG_END_HEADERS | frames.FLAG_END_
 _UNLIMITED: Final = 1 << 62
 _SENT_PER_BLOCK: Final = 64
 
+PROBE: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
+"""The payload of the ping with which grpc-go measures the bandwidth-delay product of a connection.
+
+It sends one at the first content after the answer to the last, so usually after each response.  It counts the
+content until the answer, and widens its windows if that was 43 KB or more.  So with less content, the answer
+can wait, and no further probe comes meanwhile.  That halves the server's reads and sends under Kubernetes
+(benchmark "kubernetes").
+"""
+
+_PROBE_ANSWER: Final = frames.frame(frames.PING, frames.FLAG_ACK, 0, PROBE)
+_SENT_PER_PROBE: Final = 32 * 1024
+
 
 class Sender:
     """Sends on the streams of one connection, and keeps the table of those streams.
@@ -87,6 +99,8 @@ class Sender:
         self._block_prefix = b""  # goes in front of the next header block
         self._table_in_use = True  # as far as the peer knows, our encoder may use its table
         self._blocks_sent = 0
+        self._owes_probe = False  # whether a PROBE is not answered yet
+        self._probe_due = _SENT_PER_PROBE  # it is answered when `sent` reaches this
 
     # -- what the caller sends -----------------------------------------------------------
 
@@ -218,6 +232,8 @@ class Sender:
             self._pump()
         if not out:
             return b""
+        if self._owes_probe and self.sent >= self._probe_due:
+            self.answer_probe()
         data = b"".join(out)
         out.clear()
         self._room = self._output_limit
@@ -225,6 +241,27 @@ class Sender:
         if self._relieved:
             self._report_relieved()
         return data
+
+    def hold_probe(self) -> bool:
+        """Answer a :data:`PROBE` once enough content is sent.  Return False if another one waits already.
+
+        The owner of the connection must call :meth:`answer_probe` from time to time.
+        """
+        if self._owes_probe:
+            return False
+        self._owes_probe = True
+        if self.sent >= self._probe_due:
+            self.answer_probe()
+        return True
+
+    def answer_probe(self) -> bool:
+        """Queue the answer that :meth:`hold_probe` has held back; return whether there was one."""
+        if not self._owes_probe:
+            return False
+        self._owes_probe = False
+        self._probe_due = self.sent + _SENT_PER_PROBE
+        self.out.append(_PROBE_ANSWER)
+        return True
 
     # -- what is known about it ----------------------------------------------------------
 

@@ -129,6 +129,8 @@ class Watchdog:
         if self._is_stuck():
             self._end(ErrorCode.ENHANCE_YOUR_CALM, "frame not complete in time")
             return
+        if self._http2.sender.answer_probe():
+            self._wrote()
         if self._pinging:
             self._look_for_life()
         self._schedule("look", self._pause, self._look)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from rusd.rpc.http2 import ErrorCode, FloodLimits, Role, Settings
+from rusd.rpc.http2.sending import PROBE
 
 
 def test_a_ping_is_answered_and_reported(make_server: Any, frames: Any) -> None:
@@ -16,6 +17,36 @@ def test_a_ping_is_answered_and_reported(make_server: Any, frames: Any) -> None:
     [answer] = server.feed(frames.ping(b"abcdefgh"))
     assert (answer.kind, answer.flags, answer.payload) == ("PING", 1, b"abcdefgh")
     assert server.events == [("ping",)]
+
+
+def test_the_answer_to_a_probe_follows_the_content_that_could_widen_a_window(make_server, frames):
+    server = make_server()
+    server.feed(frames.headers(1), frames.window_update(0, 1 << 20), frames.window_update(1, 1 << 20))
+
+    def send(size):
+        server.connection.sender.send_data(1, bytes(size))
+        return [frame.kind for frame in server.output()]
+
+    for _ in range(2):
+        assert send(16_000) == ["DATA"]
+        assert server.feed(frames.ping(PROBE)) == []
+        assert send(16_000) == ["DATA"]
+        assert send(1_000) == ["DATA", "PING"]
+
+
+def test_a_probe_during_a_large_transfer_is_answered_at_once(make_server, frames):
+    server = make_server()
+    server.feed(frames.headers(1))
+    server.connection.sender.send_data(1, bytes(100_000))
+    server.output()
+    assert server.feed(frames.ping(PROBE)) == [("PING", 1, 0, PROBE)]
+
+
+def test_only_one_probe_waits_and_other_pings_pass_it(make_server, frames):
+    server = make_server()
+    answers = server.feed(frames.ping(PROBE), frames.ping(b"abcdefgh"), frames.ping(PROBE))
+    assert [answer.payload for answer in answers] == [b"abcdefgh", PROBE]
+    assert server.events == [("ping",)] * 3
 
 
 def test_our_ping_goes_out_and_its_answer_is_reported(make_server: Any, frames: Any) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -14,6 +15,7 @@ import trio.testing
 
 from rusd.rpc.grpc import Deadlines
 from rusd.rpc.http2 import PREFACE, ErrorCode
+from rusd.rpc.http2.sending import PROBE
 from rusd.rpc.net import ConnectionLimits
 from rusd.rpc.net.watchdog import Watchdog
 from rusd.testing import ManualClock
@@ -201,6 +203,14 @@ async def test_a_quiet_client_is_pinged_and_lives_if_it_answers(
         assert not client.closed
 
 
+async def test_a_probe_is_answered_even_if_no_content_follows(serve, service, network):
+    async with peer(serve, service, network) as client:
+        await client.send(bytes.fromhex("000008060000000000") + PROBE)
+        assert (6, 1, PROBE) not in client.frames
+        await client.wait(15.0)
+        assert client.frames.count((6, 1, PROBE)) == 1
+
+
 async def test_a_client_that_is_gone_is_disconnected(serve: Any, service: Any, network: Any) -> None:
     async with peer(serve, service, network) as client:
         await client.until_pinged()
@@ -252,6 +262,7 @@ class Stub:
     turns = 0
     paused = False
     relieved: Callable[[], int] | None = None
+    sender = SimpleNamespace(answer_probe=lambda: False)
 
     def ping(self, payload: bytes) -> None: ...
 
