@@ -58,7 +58,8 @@ PROBE: Final = bytes([2, 4, 16, 16, 9, 14, 7, 7])
 It sends one at the first content after the answer to the last, so usually after each response.  It counts the
 content until the answer, and widens its windows if that was 43 KB or more.  So with less content, the answer
 can wait, and no further probe comes meanwhile.  That halves the server's reads and sends under Kubernetes
-(benchmark "kubernetes").
+(benchmark "kubernetes").  grpc-go counts the wait as round-trip time, so after a quiet period its windows
+grow a few round trips later.
 """
 
 _PROBE_ANSWER: Final = frames.frame(frames.PING, frames.FLAG_ACK, 0, PROBE)
