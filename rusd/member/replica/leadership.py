@@ -289,10 +289,13 @@ class Leadership:
             default=NOBODY,
         )
 
-    async def wait_for_change(self, deadline: float) -> None:
-        """Wait until :meth:`changed` is called, but not longer than until ``deadline``."""
+    async def wait_for_change(self, deadline: float | None = None) -> None:
+        """Wait until :meth:`changed` is called, but not longer than until ``deadline``, if there is one."""
         # The event is fetched before the first checkpoint.  So no change is missed between the caller's check
         # of the current state and the moment in which this method starts to wait.
         change = self._change
+        if deadline is None:
+            await change.wait()
+            return
         with contextlib.suppress(trio.TooSlowError):
             await finish_by(self._clock, deadline, change.wait)

@@ -61,7 +61,6 @@ _NO_LIST_LIMIT: Final = 1 << 24
 """Bounds the decoding of header lists where our settings announce no limit."""
 
 _DEBUG_LIMIT: Final = 256
-_QUOTED_BYTES: Final = 60
 
 
 class Connection:
@@ -351,9 +350,9 @@ class Connection:
         if not self._client or not self._settings_expected:
             raise _frame_size_error("frame too large")
         self.is_foreign = True
-        line = buffer[:_QUOTED_BYTES].partition(b"\r")[0].partition(b"\n")[0].decode("latin-1")
-        protocol = "HTTP/1" if line.startswith("HTTP/1") else "another protocol"
-        raise _protocol_error(f"the server answers in {protocol}, not in HTTP/2: {line!a}")
+        head = buffer[:_HEAD_LENGTH].decode("latin-1")  # the rest may not have come yet
+        protocol = "HTTP/1" if head.startswith("HTTP/1") else "another protocol"
+        raise _protocol_error(f"the server answers in {protocol}, not in HTTP/2: it begins with {head!a}")
 
     def _check_order(self, kind: int, flags: int, stream_id: int) -> None:
         """Check the two places where only certain frames are allowed (§3.4, §6.10)."""

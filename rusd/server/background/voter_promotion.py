@@ -6,7 +6,6 @@ died in the middle of a change, and that of earlier releases, in which any numbe
 
 from __future__ import annotations
 
-import math
 from typing import TYPE_CHECKING
 
 from rusd.api.services import errors
@@ -34,7 +33,7 @@ class VoterPromotion:
         replica, changes = self._replica, self._changes
         while True:
             while not (replica.is_leader and changes.votes().waiting):
-                await replica.leadership.wait_for_change(math.inf)
+                await replica.leadership.wait_for_change()
             if not replica.change_under_way and changes.votes().to_admit():
                 try:
                     await changes.admit()

@@ -21,7 +21,7 @@ from tests.support.cluster import Cluster, Machine, running_cluster
 CALL_SECONDS = 4.0
 RECOVERY_SECONDS = 40.0
 """So long after the last fault, everything that the oracles ask for must hold."""
-LATENCY_SECONDS = 0.008
+LATENCY_SECONDS = 0.02
 DISK_SECONDS = 0.003
 PASSWORD = "p"
 
@@ -51,10 +51,15 @@ class World:
 
     @asynccontextmanager
     async def running(self, size: int, **settings: Any) -> AsyncIterator[None]:
-        latencies = random.Random(self.random.random())
+        chance = random.Random(self.random.random())
+
+        def latency() -> float:
+            """Delay only some messages, because each delay costs the run several passes of Trio."""
+            return chance.uniform(0, self.latency) if chance.random() < 0.2 else 0.0
+
         async with running_cluster(
             *(f"n{number}" for number in range(size)),
-            network=MemoryTransport(latency=lambda: latencies.uniform(0, self.latency)),
+            network=MemoryTransport(latency=latency),
             seed=self.random.getrandbits(30),
             **settings,
         ) as self.cluster:

@@ -45,8 +45,8 @@ async def complaints(kit, scheme, respond, **options):
 @pytest.mark.parametrize(
     ("answer", "cause"),
     [
-        (BAD_REQUEST, "in HTTP/1, not in HTTP/2: 'HTTP/1.1 400 Bad Request'"),
-        (b"<!DOCTYPE HTML>\n<html>", "in another protocol, not in HTTP/2: '<!DOCTYPE HTML>'"),
+        (BAD_REQUEST, "in HTTP/1, not in HTTP/2: it begins with 'HTTP/1.1 '"),
+        (b"<!DOCTYPE HTML>\n<html>", "in another protocol, not in HTTP/2: it begins with '<!DOCTYPE'"),
         (BAD_GATEWAY, "502 (Bad Gateway)"),
     ],
     ids=["HTTP/1.1", "no status line", "HTTP/2 only up to the proxy"],
