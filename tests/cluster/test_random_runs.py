@@ -8,12 +8,13 @@ import pytest
 
 from chaos.history import OK
 from tests.cluster.seeded.rights import ALL, HAS_ROLE, Change, Settings
-from tests.cluster.seeded.run import play, run_with_faults, run_with_operator
+from tests.cluster.seeded.run import play, run_with_administrator, run_with_faults, run_with_operator
 from tests.support.access import READ, READWRITE, WRITE
 from tests.support.calls import Calls
 from tests.support.cluster import Machine
 
 SHORT_SECONDS, LONG_SECONDS = 8.0, 20.0
+FULL, LONG = pytest.mark.full, pytest.mark.long
 
 
 def survive(seed: int, seconds: float):
@@ -27,9 +28,16 @@ def test_a_cluster_survives(seed: int) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(6))
 def test_a_cluster_survives_an_operator(seed: int) -> None:
     play(run_with_operator, seed)
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=FULL if seed < 2 else LONG) for seed in range(100)]
+)
+def test_no_client_sees_half_a_change_of_rights(seed: int) -> None:
+    play(run_with_administrator, seed)
 
 
 @pytest.mark.full

@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import traceback
 
-from tests.cluster.seeded.run import play, run_with_operator
+from tests.cluster.seeded.run import play, run_with_administrator, run_with_operator
 
 
 def first_cause(error: BaseException) -> BaseException:
@@ -18,12 +18,15 @@ def first_cause(error: BaseException) -> BaseException:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.seeded", description=__doc__)
     parser.add_argument("seeds", help="a seed, or FIRST:END")
-    first, _, end = parser.parse_args().seeds.partition(":")
+    parser.add_argument("--rights", action="store_true", help="change only permissions, and watch closely")
+    options = parser.parse_args()
+    run = run_with_administrator if options.rights else run_with_operator
+    first, _, end = options.seeds.partition(":")
     seeds = range(int(first), int(end or int(first) + 1))
     failed = 0
     for seed in seeds:
         try:
-            play(run_with_operator, seed)
+            play(run, seed)
         except Exception as error:
             failed += 1
             if len(seeds) == 1:

@@ -24,6 +24,7 @@ from tests.support.cluster import Machine
 KEYS = (b"r/a", b"r/b", b"r/c")
 ALL = (b"r/", b"r0")
 RANGES = (ALL, (b"r/a", b""), (b"r/a", b"r/c"), (b"r/a", b"r/d"))
+KINDS = (None, None, READ, READ, WRITE, READWRITE, READWRITE)
 WATCHED = b"r/watched"
 ENABLED, HAS_ROLE = "enabled", "has the role"
 DENIED = "permission denied"
@@ -97,6 +98,27 @@ class Rights:
             for _ in range(2):
                 nursery.start_soon(self._try_rights)
 
+    async def use_closely(self, changes: int) -> None:
+        """Change permissions, and try the rights without a pause while each change is under way."""
+
+        async def keep_trying() -> None:
+            async with trio.open_nursery() as calls:
+                while True:
+                    calls.start_soon(self._try_a_key, await self._world.any_member(), *self._tokens[-1])
+                    await self._world.pause(0.008)
+
+        ranges = self._random.sample(RANGES, 2)  # with more, another one would usually give the same right
+        for key_range in RANGES:
+            if key_range not in ranges:
+                await self._set_permission(key_range, None)
+        await self._switch(True)
+        await self._try_a_fresh_login(self._world.members[0], [])
+        for _ in range(changes):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_trying)
+                await self._set_permission(self._random.choice(ranges), self._random.choice(KINDS[1:]))
+                nursery.cancel_scope.cancel()
+
     # -- the administrator ------------------------------------------------------------
 
     async def _administer(self) -> None:
@@ -112,7 +134,7 @@ class Rights:
             elif draw < 0.4:
                 await self._set_role(chance.random() < 0.7)
             else:
-                kind = chance.choice((None, None, READ, READ, WRITE, READWRITE, READWRITE))
+                kind = chance.choice(KINDS)
                 await self._set_permission(chance.choice(RANGES), kind)
 
     async def _switch(self, on: bool) -> None:
@@ -239,7 +261,7 @@ class Rights:
         create = rpc_pb2.WatchRequest(
             create_request=rpc_pb2.WatchCreateRequest(key=WATCHED, start_revision=1)
         )
-        server, is_running = machine.server, False
+        server, confirmed_at = machine.server, math.inf
         with suppress(StatusError):
             if machine.client is not None:
                 async with machine.open("Watch/Watch", metadata=metadata(token)) as stream:
@@ -249,9 +271,10 @@ class Rights:
                             await self._world.root.call(
                                 machine, "KV/Range", rpc_pb2.RangeRequest(key=WATCHED)
                             )
-                            is_running = True
+                            confirmed_at = trio.current_time()
                         self._watches[machine] = answer.events[-1].kv.mod_revision if answer.events else 1
         del self._watches[machine]
+        is_running = trio.current_time() > confirmed_at + 0.5  # until then, that refusal may be on its way
         await trio.sleep(0.1)
         is_same_server = machine.client is not None and machine.server is server
         assert not (is_running and is_same_server), f"{machine.name} has ended a running watch"

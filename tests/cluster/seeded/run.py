@@ -105,6 +105,21 @@ async def run_with_operator(seed: int) -> Keys:
     return keys
 
 
+async def run_with_administrator(seed: int) -> None:
+    """Let an administrator change permissions while messages arrive in pieces.
+
+    A state that clients must not see may last only a millisecond, so the other runs would seldom meet it.
+    """
+    world = World(seed)
+    rights = Rights(world)
+    with _story_of(world):
+        async with world.running(3, bcrypt_cost=4, log_level="warn"):
+            await rights.prepare()
+            world.cluster.network.piece_bytes = world.random.randint(10, 40)
+            await rights.use_closely(15)
+            await rights.check(world.members)
+
+
 async def _agree(world: World) -> None:
     with trio.CancelScope(shield=True), trio.fail_after(RECOVERY_SECONDS):
         await world.cluster.agree()

@@ -12,6 +12,7 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+from rusd.environment.memory_network import MemoryChannel
 from rusd.rpc.grpc import Code, StatusError
 from rusd.server.listeners import StartError
 from rusd.server.server import RemovedError
@@ -27,6 +28,19 @@ PASSWORD = "p"
 
 NO_LOGIN = ("user name is empty", "invalid auth token", "revision of auth store is old")
 """After these errors, etcd's clients log in again."""
+
+
+class Network(MemoryTransport):
+    """A network that can split what a member sends to another into pieces, as TCP may."""
+
+    piece_bytes: int | None = None
+
+    async def connect(self, host: str, port: int, *, machine: str = "") -> MemoryChannel:
+        channel = await super().connect(host, port, machine=machine)
+        if port % 2:  # a port for peers
+            send_all = channel.try_send
+            channel.try_send = lambda data: send_all(data[: self.piece_bytes])
+        return channel
 
 
 class World:
@@ -59,7 +73,7 @@ class World:
 
         async with running_cluster(
             *(f"n{number}" for number in range(size)),
-            network=MemoryTransport(latency=latency),
+            network=Network(latency=latency),
             seed=self.random.getrandbits(30),
             **settings,
         ) as self.cluster:
