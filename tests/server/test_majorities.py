@@ -152,11 +152,18 @@ async def test_no_vote_is_given_on_the_word_of_a_connection_that_has_just_gone_s
         await leader.put(b"k", b"v")
 
 
-async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vote(autojump_clock):
+@pytest.mark.parametrize("has_hiccup", [False, True])
+async def test_a_leader_that_removes_itself_first_gives_a_waiting_member_its_vote(has_hiccup, autojump_clock):
     async with running("a", "b", "c") as cluster:
         leader, survivor, other = await roles(cluster)
         await add(cluster, leader, "d")
-        await remove(leader, leader)
+        if has_hiccup:
+            cluster.cut(leader, other)
+            cluster.network.reset_connections(leader.name, other.name)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(remove, leader, leader)
+            await trio.sleep(0.2)
+            cluster.heal()
         await leader.stop()
         await other.stop()
         await accept_writes(await join(cluster, "d", survivor, other), survivor)

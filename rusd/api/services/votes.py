@@ -62,13 +62,16 @@ class Votes:
     def to_admit_before_leaving(self, leader: int) -> int:
         """Return the waiting member that ``leader`` should admit before it removes itself, or ``NOBODY``.
 
-        The leader can't do that afterwards, because it steps down.  The present members must be a majority
-        both with and without the leader.
+        The leader can't do that afterwards, because it steps down.
         """
-        rest, member = self._without(leader), self._affordable()
-        if rest.every_majority_can_elect or not has_majority(rest.voting | {member}, self.present):
+        rest = self._without(leader)
+        if rest.every_majority_can_elect:
             return NOBODY
-        return member
+        if rest.voting and rest.next_vote_is_free:
+            # This needs no more members than the removal does, so it doesn't matter who answers right now.
+            return min(rest.waiting)
+        member = self._affordable()
+        return member if has_majority(rest.voting | {member}, self.present) else NOBODY
 
     def to_withdraw_before_removing(self, member: int) -> int:
         """Return the voter that has to wait again before ``member`` can be removed, or ``NOBODY``.

@@ -48,7 +48,9 @@ def test_the_rule_is_restored_whenever_a_majority_of_the_listed_voters_is_presen
 
 def test_the_others_still_serve_after_the_vote_that_a_leaving_leader_gives():
     for votes in all_states():
-        if member := votes.to_admit_before_leaving(1):
+        member = votes.to_admit_before_leaving(1)
+        could_leave = has_majority(votes.voting - {1}, votes.present) or len(votes.voting) == 1
+        if member and could_leave:
             assert has_majority(votes.voting | {member}, votes.present)
             assert has_majority((votes.voting | {member}) - {1}, votes.present)
 
