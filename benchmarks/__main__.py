@@ -35,7 +35,9 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         help="write the results to docs/benchmarks/NAME.* (default: results.*)",
     )
     parser.add_argument(
-        "--summary", action="store_true", help="measure etcd and both builds briefly, and print one table"
+        "--summary",
+        action="store_true",
+        help="measure etcd and both builds, and print the tables of the manual",
     )
     if parser.parse_args(words).summary:
         parser.set_defaults(**summary.OPTIONS)

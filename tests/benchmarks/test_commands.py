@@ -182,7 +182,8 @@ def test_a_quick_run_measures_a_control_plane(tmp_path: Path) -> None:
     assert command.main([*words, f"--json={written}", f"--directory={tmp_path}"]) == 0
     readings = json.loads(written.read_text())["readings"]
     assert len(readings) == 7
-    assert {(one["row"], one["measure"]) for one in readings} <= set(summary.ROWS.values())
+    rows = summary.TABLES["Under a control plane"]
+    assert {(one["row"], one["measure"]) for one in readings} <= set(rows.values())
     assert min(one["values"]["rusd"][0] for one in readings) > 0
     assert [path.name for path in tmp_path.iterdir()] == ["readings.json"]
 
