@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from rusd.server.server import Server, serve
 
 __version__ = RUSD_VERSION
+"""The version of rusd as text: three numbers with dots between them."""
 
 # First, because the usual finder would load a second copy of `rusd.mvcc.store` from the folder of
 # `rusd.mvcc`.

@@ -128,9 +128,25 @@ def parse_level(text: str) -> str:
 
 
 def make_logger(sink: LogSink, clock: Clock, *, level: str = "info", format: str = "json") -> Logger:  # noqa: A002
-    """Return a logger that writes lines of ``level`` and above to ``sink``.
+    """Return a logger that writes lines in etcd's formats.
 
-    Raises :class:`ValueError` for an unknown level (see :func:`parse_level`) or format.
+    Args:
+        sink: The destination of the lines.
+        clock: The clock for their time stamps.
+        level: The lowest level that is written: "debug", "info", "warn", "error", "panic" or "fatal".
+        format: "json" writes each line as an object, and "console" as fields with tabs between them.
+
+    Raises:
+        ValueError: The level or the format is unknown.
+
+    Example:
+        from rusd.base.logs import make_logger
+        from rusd.environment import RealClock
+        from rusd.testing import ListSink
+
+        sink = ListSink()
+        make_logger(sink, RealClock()).info("ready", member_id="8e9e")
+        assert sink.events("ready")[0]["member-id"] == "8e9e"
     """
     rank = _RANK[parse_level(level)]
     if format not in FORMATS:

@@ -37,7 +37,7 @@ from rusd.config.urls import Url, as_urls
 from rusd.environment.log_rotation import LogRotation
 
 IN_MEMORY = ":memory:"
-"""The value of ``data_dir`` with which a server keeps its data only in memory."""
+"""The text ``":memory:"``.  With this ``data_dir``, a server keeps its data only in memory."""
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 NO_BBOLT = "rusd doesn't use bbolt, which is etcd's database"
@@ -48,8 +48,11 @@ _CLIENT_URLS = (Url("http", "localhost", 2379),)
 
 
 class Retention(NamedTuple):
-    """How much history automatic compaction keeps.  ``seconds`` and ``revisions`` are both 0 if automatic
-    compaction is off.
+    """The amount of history that automatic compaction keeps.  Both fields are 0 if it is off.
+
+    Attributes:
+        seconds: With ``--auto-compaction-mode=periodic``, the age of the history that is kept.
+        revisions: With ``--auto-compaction-mode=revision``, the number of revisions that are kept.
     """
 
     seconds: float = 0.0
@@ -58,18 +61,24 @@ class Retention(NamedTuple):
 
 @frozen(kw_only=True)
 class Config:
-    """All settings of a server.  ``Config()`` has etcd's defaults.
+    """All settings of a server.  ``Config()`` has etcd's defaults.  It takes its fields as keyword arguments,
+    and can't be changed afterwards.  ``attrs.evolve(config, name="a")`` makes a changed copy.
 
-    Each field is a flag with underscores for dashes: ``data_dir`` is ``--data-dir``.  ``rusd --help``
-    explains them.  Durations are in seconds, except ``heartbeat_interval`` and ``election_timeout``,
-    which are in milliseconds, and ``auto_compaction_retention``, which is text, as in the flags.
+    Each field is a flag with underscores for dashes: ``data_dir`` is ``--data-dir``.  Durations are in
+    seconds, except ``heartbeat_interval`` and ``election_timeout``, which are in milliseconds, and
+    ``auto_compaction_retention``, which is text, as in the flags.  A field of URLs or strings takes one,
+    several with commas between them, or a sequence.
 
-    A field of URLs or strings takes one, several with commas between them, or a sequence::
+    Raises:
+        ValueError: A text isn't a URL.  Other checks run when a server starts, or in
+            :func:`~rusd.config.validate`.
 
-        Config(listen_client_urls="http://127.0.0.1:0")
-        Config(listen_client_urls=["http://127.0.0.1:2379", "http://10.0.0.1:2379"])
+    Example:
+        from rusd import Config
 
-    Raises :class:`ValueError` for text that isn't a URL.  Other checks run when a server starts.
+        one = Config(data_dir=":memory:", listen_client_urls="http://127.0.0.1:0")
+        two = Config(listen_client_urls=["http://127.0.0.1:2379", "http://127.0.0.1:2479"])
+        assert two.listen_client_urls[1].port == 2479
     """
 
     name: str = flag(STRING, "default", "the name of this member in its cluster", heading="Member")
@@ -581,8 +590,9 @@ class Config:
     )
 
     discovery: str = ""
+    """Must be empty.  It was for the discovery of etcd 2, which etcd 3.7 has dropped."""
     discovery_proxy: str = ""
-    """These two must be empty.  They were for the discovery of etcd 2, which etcd 3.7 has dropped."""
+    """Must be empty, like ``discovery``."""
 
     explicit: frozenset[str] = frozenset()
     """The names of the flags that were given, rather than left at their default."""
@@ -647,4 +657,8 @@ class Config:
 
 
 FLAGS: Mapping[str, Flag] = MappingProxyType(flags_of(Config))
-"""Every flag that is a setting, by name, in the order of ``--help``."""
+"""A mapping with every flag that is a setting, by its name without ``--``, in the order of ``--help``.
+
+Each value has a ``name``, a ``default``, its help text ``about``, and ``attribute``, which is its field in
+:class:`Config`.  For example, ``FLAGS["data-dir"].attribute`` is ``"data_dir"``.
+"""

@@ -24,6 +24,11 @@ class Notice:
     """A log line about the configuration.
 
     It is kept for later, because the log can be opened only after the configuration has been read.
+
+    Attributes:
+        level: The level of the line, such as "info", "warn" or "fatal".
+        msg: The message.
+        fields: The further fields of the line, by name.  By default, there are none.
     """
 
     level: str
@@ -41,11 +46,14 @@ def ignored(setting: str, reason: str) -> Notice:
 
 
 class UsageError(Exception):
-    """The configuration can't be used, so the process must end with ``exit_code``.
+    """The configuration can't be used, so the process must end.
 
-    Exit code 2 is for a malformed command line: ``stderr`` is the text to print.  With exit code 1,
-    ``notices`` are the lines to log; the last one has the message.  An unknown command has exit code 1,
-    as in etcd, and ``stderr``.
+    Attributes:
+        exit_code: The status with which etcd would exit: 2 for a malformed command line, and 1 for settings
+            that are refused or an unknown command.
+        message: The reason, which ``str()`` gives too.
+        stderr: The text to print, for a malformed command line or an unknown command.
+        notices: The lines to log, for settings that are refused.  The last one has the message.
     """
 
     def __init__(
@@ -59,9 +67,12 @@ class UsageError(Exception):
 
 
 class ExitRequest(Exception):  # noqa: N818  (not an error: the user asked for it)
-    """Raised for ``--help`` and ``--version``.
+    """Raised by :func:`parse` for ``--help`` and ``--version``.  The caller prints both texts, and exits with
+    status 0.
 
-    The caller prints ``stderr`` to standard error and ``output`` to standard output, and exits with status 0.
+    Attributes:
+        output: The text for standard output.
+        stderr: The text for standard error.
     """
 
     def __init__(self, output: str, *, stderr: str = "") -> None:

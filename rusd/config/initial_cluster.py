@@ -106,10 +106,13 @@ def check_unique(members: Mapping[str, Sequence[Url]]) -> None:
 
 
 def mismatch(config: Config, own: Sequence[Url], difference: str) -> UsageError:
-    """Return the :class:`UsageError` which says that ``--initial-cluster`` and
-    ``--initial-advertise-peer-urls`` give this member different URLs.  ``own`` are the URLs from the first
-    flag, and ``config`` has the second flag.  ``difference`` is a text for the message, which says how they
-    differ after host names were resolved.
+    """Return the error which says that ``--initial-cluster`` and ``--initial-advertise-peer-urls`` give this
+    member different URLs.  The caller raises it.
+
+    Args:
+        config: The configuration, which has ``--initial-advertise-peer-urls``.
+        own: This member's URLs in ``--initial-cluster``.
+        difference: A text for the message, which says how they differ after host names were resolved.
     """
     advertised = config.initial_advertise_peer_urls
     missing = [url for url in own if url not in advertised]

@@ -75,7 +75,12 @@ KINDS: Mapping[str, Kind[Any]] = MappingProxyType(
 
 @frozen
 class Parsed:
-    """A valid configuration, and the lines to log about how it was read."""
+    """The result of :func:`parse`.
+
+    Attributes:
+        config: The valid configuration.
+        notices: The lines to log about how it was read.
+    """
 
     config: Config
     notices: tuple[Notice, ...]
@@ -93,12 +98,31 @@ def parse(
     *,
     exists: Callable[[str], bool] = lambda _path: False,
 ) -> Parsed:
-    """Return the configuration that ``argv`` (without the program's name) and ``environ`` ask for.
+    """Read and check a configuration as the command ``rusd`` does, but print nothing and never exit.
 
-    ``read_file`` returns the content of a file, or raises :class:`OSError`.  It is called only for the
-    configuration file.  ``exists`` says whether there is a file or a directory at a path.  Raises
-    :class:`UsageError` if the process must not start, and :class:`ExitRequest` for ``--version`` and
-    ``--help``.
+    Settings come from the command line together with ``ETCD_*`` variables, or from a YAML file alone.
+
+    Args:
+        argv: The command line, without the program's name.
+        environ: The environment variables, such as ``os.environ``.
+        read_file: A function that returns the content of a file, or raises :class:`OSError`.  It is called
+            only for the configuration file.
+        exists: A function that says whether there is a file or a directory at a path.
+
+    Returns:
+        A :class:`Parsed`, with the configuration and the lines to log.
+
+    Raises:
+        UsageError: The process must not start.
+        ExitRequest: The command line has ``--version`` or ``--help``.
+
+    Example:
+        from pathlib import Path
+
+        from rusd.config import parse
+
+        parsed = parse(["--name=a"], {"ETCD_MAX_TXN_OPS": "10"}, lambda path: Path(path).read_text())
+        assert (parsed.config.name, parsed.config.max_txn_ops) == ("a", 10)
     """
     if argv and argv[0] in SUB_COMMANDS:
         raise refusal(f'sub command "{argv[0]}" is not supported')

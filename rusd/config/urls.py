@@ -13,13 +13,19 @@ SCHEMES = ("http", "https", "unix", "unixs")
 
 @frozen
 class Url:
-    """One URL.  For a unix URL, ``host`` is the path of the socket and ``port`` is 0.
+    """One URL to listen on or to advertise.  :func:`parse_url` reads it, and ``str()`` writes it.
 
-    ``separator`` is ``":"`` for a unix URL written without slashes: ``unix:/run/etcd.sock``.
+    The last four fields have no effect on connections.  They are kept because other members and clients see
+    the text of a URL, and the id of a member is computed from it.
 
-    The last fields have no effect on connections.  They are kept because other members and clients see the
-    text of a URL, and the id of a member is computed from it.  ``user`` is like ``name:password@``,
-    ``suffix`` like ``?query#fragment``, and ``port_text`` a port that is empty or begins with zeros.
+    Attributes:
+        scheme: "http", "https", "unix" or "unixs".
+        host: The host name or IP address.  For a unix URL, the path of the socket.
+        port: The port.  For a unix URL, it is 0.
+        separator: ``"://"``, or ``":"`` for a unix URL that is written like ``unix:/run/etcd.sock``.
+        user: The text before the host, like ``name:password@``.
+        suffix: The text after the port, like ``?query#fragment``.
+        port_text: The port as it was written, if it is empty or begins with zeros.
     """
 
     scheme: str
@@ -60,7 +66,17 @@ class Url:
 
 
 def parse_url(text: str) -> Url:
-    """Read one URL.  Raises :class:`ValueError` with etcd's message."""
+    """Read one URL, which has a scheme and an address, but no path.
+
+    Raises:
+        ValueError: etcd would refuse the text.  The message is etcd's.
+
+    Example:
+        from rusd.config import parse_url
+
+        url = parse_url("https://127.0.0.1:2379")
+        assert (url.host, url.port, url.is_tls) == ("127.0.0.1", 2379, True)
+    """
     text = text.strip()
     scheme, _, rest = text.partition(":")
     scheme = scheme.lower()

@@ -29,11 +29,24 @@ TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 
 
 def validate(config: Config, notices: list[Notice]) -> Config:
-    """Check ``config``, and return it with harmless mistakes corrected.  If ``initial_cluster`` has its
-    default, the member's own name is filled in.
+    """Check that the settings make sense together, as a server does when it starts.
 
-    Lines to log are added to ``notices``.  A second call changes nothing.  Raises
-    :class:`UsageError`.
+    Args:
+        config: The settings to check.
+        notices: A list to which the lines to log are added.
+
+    Returns:
+        The configuration with harmless mistakes corrected.  If ``initial_cluster`` has its default, the
+        member's own name is filled in.  A second call changes nothing.
+
+    Raises:
+        UsageError: etcd would refuse these settings.  The message is etcd's.
+
+    Example:
+        from rusd.config import Config, validate
+
+        config = validate(Config(name="a"), [])
+        assert config.initial_cluster == "a=http://localhost:2380"
     """
     _check_supported(config)
     _check_encoding(config)

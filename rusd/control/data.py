@@ -26,7 +26,7 @@ _SHOWN_KEYS = 5
 
 @attrs.frozen
 class Exclusion:
-    """What a restore leaves alone: keys with these ``prefixes`` and their leases.
+    """The data that a restore leaves alone: keys with these ``prefixes`` and their leases.
 
     With ``other_leases``, so are all leases that no saved key needs.
     """
@@ -64,14 +64,14 @@ PRESETS: Mapping[str, Exclusion] = {
 
 @attrs.frozen(repr=False, eq=False)
 class Checkpoint:
-    """A copy of keys and leases, which ``etcd.checkpoint()`` returns.  You can pass it to ``restore`` many
-    times, and on any server.
+    """A copy of keys and leases, which :meth:`Member.checkpoint` returns.  You can pass it to
+    :meth:`Member.restore` many times, and on any server.
     """
 
     keys: Mapping[bytes, tuple[bytes, int]]
-    """The value and the lease of each key."""
+    """For each key, its value and the id of its lease, or 0."""
     leases: Mapping[int, int]
-    """The granted TTL of each lease, in seconds."""
+    """For the id of each lease, its granted TTL in seconds."""
     exclusion: Exclusion
     spared: frozenset[int] = frozenset()
     """The ids of the leases that were left out because of the arguments ``exclude`` and ``preset`` of

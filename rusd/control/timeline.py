@@ -29,12 +29,19 @@ _HEADER_TAG = b"\x0a"
 
 
 class Timeline:
-    """A list of what has happened on a server or in a cluster, which you get as ``etcd.timeline``.  Each
-    entry is a call, a watch event, the end of a lease, or an action of the test.  ``str()`` gives one line
-    for each entry.
+    """The record of what has happened on a server or in a cluster, which you get as ``etcd.timeline``.  Each
+    entry is a call, a watch event, the end of a lease, or an action of the test.
 
-    The latest ``most_entries`` are kept, or fewer if their messages have more than ``most_bytes`` together.
-    Any thread may read it.
+    ``print(timeline)`` shows one line for each entry, and ``"some text" in timeline`` searches these lines.
+    ``len()`` and ``for`` work too.  The latest 10,000 entries are kept, or fewer if their messages have more
+    than 64 MiB together.  Any thread may read it.
+
+    Example:
+        def test_show_what_the_program_does(etcd, client):
+            since = etcd.timeline.last_number
+            client.put("jobs/1", "done")
+            print(etcd.timeline.text(values=True, since=since))
+            assert etcd.timeline.json(last=1)[0]["method"] == "KV/Put"
     """
 
     def __init__(self, clock: Clock, *, most_entries: int = 10_000, most_bytes: int = 64 << 20) -> None:
@@ -68,7 +75,13 @@ class Timeline:
         return self.text()
 
     def entries(self, *, last: int | None = None, since: int = 0) -> list[Entry]:
-        """Return the entries after entry number ``since``.  ``last=5`` returns only the last five."""
+        """Return the entries as objects, oldest first.  Each has a ``number``, a ``time`` in seconds since
+        the timeline began, and a ``kind``: "call", "event", "lease" or "action".
+
+        Args:
+            last: Return only this many of the newest entries.  None returns all.
+            since: Return only the entries after this number (see :attr:`last_number`).
+        """
         entries = list(self)
         del entries[: bisect_right(entries, since, key=lambda entry: entry.number)]
         if last is None:
@@ -76,15 +89,26 @@ class Timeline:
         return entries[max(0, len(entries) - checked_count("last", last, least=0)) :]
 
     def text(self, values: bool = False, *, last: int | None = None, since: int = 0) -> str:
-        """Return one line for each of the :meth:`entries`.  The values of keys can be secret, so they are
-        shown only with ``values=True``.
+        """Return one line for each of the :meth:`entries`.
+
+        Args:
+            values: If true, show the values of keys too.  They are left out by default, because they can be
+                secret.
+            last: Show only this many of the newest entries.  None shows all.
+            since: Show only the entries after this number (see :attr:`last_number`).
         """
         from rusd.control.describing import as_lines
 
         return "\n".join(as_lines(self.entries(last=last, since=since), values))
 
     def json(self, values: bool = False, *, last: int | None = None, since: int = 0) -> list[dict[str, Any]]:
-        """Return the same as :meth:`text`, as dictionaries for :func:`json.dumps`."""
+        """Return the same as :meth:`text`, as data for :func:`json.dumps`.  The arguments are the same too.
+
+        Returns:
+            A dictionary for each entry, with the keys "number", "time", "kind" and "text".  Where they are
+            set, it also has "client", "member", "method", "keys", "lease", "request", "outcome", "revision",
+            "error", "applied" and "faults".
+        """
         from rusd.control.describing import as_json
 
         return [as_json(entry, values) for entry in self.entries(last=last, since=since)]

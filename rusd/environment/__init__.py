@@ -153,7 +153,22 @@ def _unknown_wait() -> None:
 
 @attrs.frozen
 class Environment:
-    """The clock, disk, network and other things from the outside world that one server uses."""
+    """The clock, disk, network and other things from the outside world that one server uses.
+
+    :func:`real_environment` returns the real ones, and :func:`rusd.testing.make_environment` takes fakes.
+
+    Attributes:
+        clock: The time, for all timers and timeouts.
+        disk: The file system, for the data directory.
+        transport: The network, for clients and other members.
+        random: The source of all random numbers.
+        log_sink: The destination of the server's log lines.
+        hooks: The points at which a test can step in.  By default, they do nothing.
+        threads: The runner of blocking calls, by default :class:`WorkerThreads`.
+        resolver: The look-up of host names, by default :class:`SystemResolver`.
+        service_records: The look-up of SRV records for ``--discovery-srv``, by default
+            :class:`DnsServiceRecords`.
+    """
 
     clock: Clock
     disk: Disk
@@ -217,7 +232,15 @@ class Environment:
 def real_environment(*, fsync: bool = True, log_sink: LogSink | None = None) -> Environment:
     """Return the environment of a real process, with the system's clock, files, sockets and randomness.
 
-    The log goes to standard error unless a ``log_sink`` is given.
+    Args:
+        fsync: If false, syncs of files do nothing, as with ``--unsafe-no-fsync``.  A power cut can then lose
+            acknowledged writes.
+        log_sink: The destination of the log.  None means standard error.
+
+    Example:
+        import rusd.testing
+
+        environment = rusd.real_environment(log_sink=rusd.testing.ListSink())
     """
     return Environment(
         clock=RealClock(),

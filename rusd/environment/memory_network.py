@@ -273,8 +273,11 @@ class MemoryListener:
 class MemoryTransport:
     """A network in memory.  It is a :class:`rusd.environment.Transport` that servers and clients share.
 
-    ``latency()`` is asked after each write how many seconds the bytes take.  ``bandwidth()`` is asked how
-    many bytes per second can pass.  That limit holds for each connection and each direction separately.
+    Args:
+        buffer_bytes: How many bytes each direction of a connection holds until the receiver reads them.
+        latency: A function that is called after each write, and returns how many seconds the bytes take.
+        bandwidth: A function that returns how many bytes per second can pass.  That limit holds for each
+            connection and each direction separately.
     """
 
     def __init__(

@@ -16,7 +16,7 @@ from rusd.explore.rules.failure import Advice
 
 
 class Answer(Enum):
-    """What becomes of the call that a fault strikes."""
+    """The outcome of the call that a fault strikes."""
 
     USUAL = auto()
     """The call goes on as without the fault."""
@@ -33,7 +33,7 @@ class Answer(Enum):
 
 
 class Leases(Enum):
-    """What a fault does to leases.  Unless they are kept, a service may have to write its keys again."""
+    """The effect of a fault on leases.  Unless they are kept, a service may have to write its keys again."""
 
     KEPT = auto()
     """Nothing happens to them."""
@@ -177,7 +177,9 @@ _ROWS = (
 KINDS = {row.name: row for row in _ROWS}
 
 FAULTS = tuple(row.name for row in _ROWS if row.is_default)
-"""The names of the faults that the explorer causes by default."""
+"""A tuple with the names of the faults that the explorer causes by default, such as "lost" and "expire".
+docs/explore.md#faults explains each.
+"""
 
 FORMS = {
     f"{row.name}.{form}".removesuffix("."): attrs.evolve(row, **row.variants.get(form, {}))

@@ -23,7 +23,8 @@ class ProposalDropped(RaftError):  # noqa: N818 - an answer, not an error
 class NotLeader(ProposalDropped):
     """Only the leader accepts proposals.
 
-    ``leader_id`` is the leader's id, or 0 if this replica knows of no leader.
+    Attributes:
+        leader_id: The leader's id, or 0 if this replica knows of no leader.
     """
 
     def __init__(self, leader_id: int) -> None:
@@ -32,7 +33,11 @@ class NotLeader(ProposalDropped):
 
 
 class TransferInProgress(ProposalDropped):
-    """The leader accepts no proposals while it transfers leadership to ``target`` (thesis 3.10)."""
+    """The leader accepts no proposals while it transfers leadership (thesis 3.10).
+
+    Attributes:
+        target: The id of the replica that is to take over.
+    """
 
     def __init__(self, target: int) -> None:
         super().__init__(f"no proposals are accepted while leadership is transferred to {target:x}")
@@ -42,7 +47,10 @@ class TransferInProgress(ProposalDropped):
 class TooManyUncommitted(ProposalDropped):
     """The leader has reached its limit of proposed but uncommitted data.
 
-    ``held`` and ``limit`` are in bytes; see :class:`rusd.raft.state.ReplicationLimits`.
+    Attributes:
+        held: The size of that data, in bytes.
+        limit: The limit in bytes, which is ``uncommitted_bytes`` of
+            :class:`rusd.raft.state.ReplicationLimits`.
     """
 
     def __init__(self, held: int, limit: int) -> None:

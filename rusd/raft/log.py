@@ -49,6 +49,13 @@ class Log:
     ``max_bytes`` bytes, :meth:`trim` drops old entries.
 
     Raises :class:`InvariantViolation` if the indexes have a gap or the terms decrease.
+
+    Attributes:
+        base_index: The index of the entry just before the first one in memory.
+        base_term: The term of that entry.
+        last_index: The index of the last entry.
+        persisted_index: All entries up to and including this one are durable.
+        handed_index: The last entry that was handed to the caller for writing.
     """
 
     __slots__ = (

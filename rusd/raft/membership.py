@@ -37,7 +37,14 @@ from rusd.raft.state import NOBODY, Options, Role, State
 
 
 class ChangeKind(Enum):
-    """The possible changes.  ``ADD_VOTER`` also turns a learner into a voter, and ``DEMOTE`` undoes that."""
+    """The possible changes of a configuration.
+
+    Attributes:
+        ADD_VOTER: Add a voter, or turn a learner into a voter.
+        ADD_LEARNER: Add a learner.
+        REMOVE: Remove a voter or a learner.
+        DEMOTE: Turn a voter into a learner.
+    """
 
     ADD_VOTER = "add voter"
     ADD_LEARNER = "add learner"
@@ -47,7 +54,12 @@ class ChangeKind(Enum):
 
 @frozen
 class Change:
-    """One change of the configuration.  ``member`` is the id of the replica to add or remove."""
+    """One change of the configuration.
+
+    Attributes:
+        kind: The kind of change.
+        member: The id of the replica that it is about.
+    """
 
     kind: ChangeKind
     member: int

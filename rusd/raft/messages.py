@@ -22,10 +22,11 @@ from rusd.base.values import frozen
 
 
 class EntryType(IntEnum):
-    """What an entry contains.
+    """The kind of an entry's content.
 
-    A ``NORMAL`` entry contains data of the caller.  A ``CONFIGURATION`` entry contains a
-    new cluster configuration.
+    Attributes:
+        NORMAL: The entry contains data of the caller.
+        CONFIGURATION: The entry contains a new cluster configuration.
     """
 
     NORMAL = 0
@@ -36,16 +37,17 @@ class EntryType(IntEnum):
 class Entry:
     """One entry of the replicated log.
 
-    ``term`` is the term of the leader that created the entry.  ``index`` is the entry's
-    position in the log; the first entry has index 1.  The core never reads the ``data`` of
-    a ``NORMAL`` entry.  The ``data`` of a ``CONFIGURATION`` entry is decoded by
-    :func:`rusd.raft.membership.decode_configuration`.
-
     A ``NORMAL`` entry without data is the first entry of a new leader's term (see
-    :meth:`rusd.raft.elections.Elections.append_blank_entry`).  The caller must not apply it to
-    its data.
+    :meth:`rusd.raft.elections.Elections.append_blank_entry`).  The caller must not apply it to its data.
 
     Never change an entry, because the log, messages and batches share the same objects.
+
+    Attributes:
+        term: The term of the leader that created the entry.
+        index: The entry's position in the log.  The first entry has index 1.
+        type: The kind of its content.
+        data: The content.  The core never reads that of a ``NORMAL`` entry.  That of a ``CONFIGURATION``
+            entry is decoded by :func:`rusd.raft.membership.decode_configuration`.
     """
 
     __slots__ = ("data", "index", "term", "type")
@@ -83,12 +85,12 @@ class Entry:
 class HardState:
     """The state that has to survive a restart, apart from the log entries (figure 2, "persistent state").
 
-    ``term`` is the latest term that this replica has seen.  ``vote`` is the id of the
-    candidate that it voted for in that term, or 0.
-
-    ``commit`` is the commit index.  It is written only together with other changes, so it
-    can be too low after a restart.  This is harmless, because the leader's messages contain
-    the current commit index.  In the paper, the commit index is not written to disk at all.
+    Attributes:
+        term: The latest term that this replica has seen.
+        vote: The id of the candidate that it voted for in that term, or 0.
+        commit: The commit index.  It is written only together with other changes, so it can be too low after
+            a restart.  This is harmless, because the leader's messages contain the current commit index.  In
+            the paper, the commit index is not written to disk at all.
     """
 
     term: int = 0  # currentTerm
@@ -100,8 +102,9 @@ class HardState:
 class Configuration:
     """The ids of the replicas that belong to the cluster.
 
-    ``voters`` elect the leader and count towards a majority.  ``learners`` receive the log,
-    but have no vote (thesis 4.2.1).
+    Attributes:
+        voters: The replicas that elect the leader and count towards a majority.
+        learners: The replicas that receive the log, but have no vote (thesis 4.2.1).
     """
 
     voters: frozenset[int] = frozenset()
@@ -117,12 +120,12 @@ class Configuration:
 class Snapshot:
     """The position of a snapshot in the log.
 
-    A snapshot replaces all entries up to and including ``index``.  ``term`` is the term of
-    the entry at ``index``, and ``configuration`` is the cluster configuration that was in
-    effect at this entry.
+    The snapshot's content never passes through the core.  The caller writes, sends and loads it.
 
-    The snapshot's content never passes through the core.  The caller writes, sends and
-    loads it.
+    Attributes:
+        index: The snapshot replaces all entries up to and including this one.
+        term: The term of the entry at ``index``.
+        configuration: The cluster configuration that was in effect at this entry.
     """
 
     index: int  # lastIncludedIndex (figure 13)
@@ -137,6 +140,20 @@ class MessageType(IntEnum):
     paper.  The others come from the thesis: PreVote (9.6), TimeoutNow (3.10) and ReadIndex
     (6.4).  Heartbeats have their own message type here.  In the paper, they are
     AppendEntries calls without entries.
+
+    Attributes:
+        REQUEST_VOTE: A candidate asks for a vote.
+        VOTE_RESPONSE: A voter grants or refuses it.
+        REQUEST_PRE_VOTE: A replica asks whether it would get a vote in the next term.
+        PRE_VOTE_RESPONSE: A voter says whether it would grant that vote.
+        APPEND_ENTRIES: The leader sends entries and its commit index.
+        APPEND_RESPONSE: A follower accepts or rejects entries, or answers a snapshot.
+        HEARTBEAT: The leader says that it still leads.
+        HEARTBEAT_RESPONSE: A follower answers a heartbeat.
+        INSTALL_SNAPSHOT: The leader sends a snapshot in place of entries that it has dropped.
+        TIMEOUT_NOW: The leader tells its successor to start an election at once.
+        READ_INDEX: A follower asks the leader to confirm a linearizable read.
+        READ_INDEX_RESPONSE: The leader confirms that read.
     """
 
     REQUEST_VOTE = 1
@@ -209,6 +226,20 @@ class Message:
         ``context`` is copied from the request, and ``index`` is the read index.
 
     Never change a message, because a simulation may deliver the same object twice.
+
+    Attributes:
+        type: The kind of message.
+        from_: The id of the sender.
+        to: The id of the receiver.
+        term: The sender's term, except in a PreVote.
+        index: A position in the log, or the number of a round of reads.
+        log_term: The term of the entry at ``index`` or at ``reject_hint``.
+        entries: The entries of an append.
+        commit: The index up to which the follower may commit.
+        reject: Whether a response refuses the request.
+        reject_hint: In a rejected append, the last index at which the two logs can still match.
+        context: The bytes that identify a read, or mark a leadership transfer.
+        snapshot: The position of the snapshot that is sent.
     """
 
     __slots__ = _MESSAGE_FIELDS
@@ -272,8 +303,9 @@ not ignore the candidate.
 class ReadState:
     """A linearizable read that a majority has confirmed (thesis 6.4).
 
-    ``context`` is the value that the caller has passed to ``read_index()`` for this read.
-    The caller may execute the read as soon as it has applied all entries up to ``index``.
+    Attributes:
+        index: The caller may execute the read as soon as it has applied all entries up to this index.
+        context: The value that the caller has passed to :meth:`Node.read_index` for this read.
     """
 
     index: int
@@ -294,10 +326,15 @@ _READY_FIELDS: Final = (
 
 
 class Ready:
-    """The work that ``Node.ready()`` hands to the caller: what to write to disk, which messages to send, and
-    which entries to apply.
+    """The work that :meth:`Node.ready` hands to the caller: what to write to disk, which messages to send,
+    and which entries to apply.
 
-    The docstring of :mod:`rusd.raft.node` shows a loop that does this work.
+    The example of :class:`~rusd.raft.node.Node` has a loop that does this work.
+
+    Attributes:
+        hard_state: The term, vote and commit index to write, or None if there is nothing to write.
+        entries: The entries to write.  They replace all entries on disk from their first index on.
+        snapshot: The position of a snapshot from the leader that replaces the log, or None.
     """
 
     __slots__ = _READY_FIELDS

@@ -73,18 +73,67 @@ _NORMAL: Final = EntryType.NORMAL
 class Node(Elections):
     """The Raft core of one replica.
 
-    ``id`` is the replica's id, which must not be 0.  The caller has read ``log``,
-    ``hard_state`` and ``configuration`` from disk.  ``configuration`` is the cluster
-    configuration that is in effect at the log's base index.  ``applied`` is the index of
-    the last entry that the caller has already applied.  ``random`` is used for the election
-    timeouts.  The other arguments are explained in :class:`rusd.raft.state.Options`.
+    The caller calls :meth:`tick` at regular intervals, :meth:`step` for each message from a peer,
+    :meth:`propose` for each write, and :meth:`read_index` for each linearizable read.  Then it does the work
+    that :meth:`ready` returns.  Most other methods are single rules of Raft, which a test can override.
 
-    These attributes may be read at any time: ``role``, ``term``, ``leader_id``,
-    ``commit_index``, ``applied_index``, ``last_index``, ``configuration`` and ``progress``.
-    The constructor of :class:`rusd.raft.state.State` declares all fields, with their names in
-    figure 2.
+    The attributes may be read at any time.  The constructor of :class:`rusd.raft.state.State` declares all
+    fields, with their names in figure 2.
 
-    Raises :class:`ValueError` if the arguments contradict each other.
+    Args:
+        id: The replica's id, which must not be 0.
+        log: The log that the caller has read from disk.
+        hard_state: The term, vote and commit index that the caller has read from disk.
+        configuration: The cluster configuration that is in effect at the log's base index.
+        applied: The index of the last entry that the caller has already applied.
+        random: The source of the election timeouts.
+        election_ticks: The shortest election timeout.  :class:`rusd.raft.state.Options` explains this
+            argument and the following ones.
+        heartbeat_ticks: The time between two heartbeats.
+        pre_vote: Whether a replica asks before it starts an election.
+        check_quorum: Whether a leader steps down when it no longer hears from a majority.
+        limits: How much a leader sends and keeps.  The default is ``ReplicationLimits()``.
+
+    Attributes:
+        id: The replica's id.
+        options: The settings from the constructor.
+        term: The latest term that this replica has seen.
+        vote: The id of the candidate that it has voted for in that term, or 0.
+        log: The part of its log that is in memory.
+        commit_index: The index of the last entry that it knows to be committed.
+        applied_index: The index of the last entry that the caller has applied.
+        delivered_index: The index of the last entry that ``Ready.committed`` has returned.
+        role: Its :class:`Role`.
+        leader_id: The id of this term's leader, or 0 if it knows of none.
+
+    Raises:
+        ValueError: The arguments contradict each other.
+
+    Example:
+        import random
+
+        from rusd.raft import Configuration, HardState, Log, Node, Role
+
+        def work(node):
+            while node.has_ready():
+                ready = node.ready()
+                # Send ready.messages here.
+                if ready.must_sync:
+                    # Write ready.snapshot, ready.hard_state and ready.entries, and sync.
+                    node.persisted(*ready.mark)
+                # Send ready.messages_after_persist here.
+                for entry in ready.committed:
+                    print(entry.index, entry.data)
+                    node.applied(entry.index)
+
+        voters = Configuration(voters=frozenset({1}))
+        node = Node(1, Log(), HardState(), voters, applied=0, random=random.Random())
+        while node.role is not Role.LEADER:
+            node.tick()
+            work(node)
+        node.propose(b"hello")
+        work(node)
+        assert node.applied_index == 2  # after the leader's blank entry
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What a leader knows about one peer, and how fast it sends to that peer.
+"""A leader's knowledge about one peer, and how fast it sends to that peer.
 
 For each peer, the leader stores the values that figure 2 calls ``nextIndex`` and
 ``matchIndex``.  An *append* is an AppendEntries message.  Each peer is in one of three
@@ -31,11 +31,13 @@ from rusd.raft.messages import Entry
 
 
 class Flow(Enum):
-    """What a leader sends to a peer.  In the state ``PROBE``, it sends one append at a time, to find out how
-    far their logs match.  In ``REPLICATE``, it sends appends without waiting for the answers.  In
-    ``SNAPSHOT``, it sends no appends, because the peer is getting a snapshot.
+    """The way in which a leader sends entries to a peer.  The docstring of :mod:`rusd.raft.progress` says
+    when it changes.
 
-    The module's docstring says when the state changes.
+    Attributes:
+        PROBE: The leader sends one append at a time, to find out how far their logs match.
+        REPLICATE: It sends appends without waiting for the answers.
+        SNAPSHOT: It sends no appends, because the peer is getting a snapshot.
     """
 
     PROBE = "probe"
@@ -46,28 +48,23 @@ class Flow(Enum):
 class Progress:
     """A leader's knowledge about one peer.
 
-    ``match``
-        The peer has all entries up to this index on disk (figure 2, matchIndex).
-    ``next``
-        The index of the next entry to send (figure 2, nextIndex).
-    ``active``
-        Whether the peer has answered since the last quorum check.  In a quorum check, the
-        leader counts how many peers are active.  It does this once per ``election_ticks``.
-    ``was_active``
-        The value of ``active`` just before the last quorum check.  If both values are
-        false, the leader assumes that the peer is down.
-    ``paused``
-        In the state PROBE: whether the leader waits for an answer before it sends the next
-        append.  An answer to the last append or to a heartbeat ends the wait.
-    ``awaited``
-        The last entry that a client of the peer waits for.  The peer is told at once when it
-        is committed, even if the leader expects more entries.
-    ``log_kept_after``
-        While the peer receives a snapshot, the leader keeps all entries after this index.
-        If the peer receives no snapshot, the value is None.
+    ``next_index`` is the first value of ``next``.  ``max_messages`` and ``max_bytes`` limit the appends that
+    are sent but not yet acknowledged (thesis 10.2.2).
 
-    ``max_messages`` and ``max_bytes`` limit the appends that are sent but not yet
-    acknowledged (thesis 10.2.2).
+    Attributes:
+        match: The peer has all entries up to this index on disk (figure 2, matchIndex).
+        next: The index of the next entry to send (figure 2, nextIndex).
+        flow: The way in which the leader sends entries to the peer.
+        active: Whether the peer has answered since the last quorum check.  In a quorum check, the leader
+            counts how many peers are active.  It does this once per ``election_ticks``.
+        was_active: The value of ``active`` just before the last quorum check.  If both values are false, the
+            leader assumes that the peer is down.
+        paused: In the state PROBE: whether the leader waits for an answer before it sends the next append.
+            An answer to the last append or to a heartbeat ends the wait.
+        awaited: The last entry that a client of the peer waits for.  The peer is told at once when it is
+            committed, even if the leader expects more entries.
+        log_kept_after: While the peer receives a snapshot, the leader keeps all entries after this index.  If
+            the peer receives no snapshot, the value is None.
     """
 
     __slots__ = (

@@ -45,7 +45,14 @@ _NEVER_WAIT: Final = frozenset(
 
 
 class Role(Enum):
-    """The three roles of §5.1, and the PreVote phase before an election (thesis 9.6)."""
+    """The three roles of §5.1, and the PreVote phase before an election (thesis 9.6).
+
+    Attributes:
+        FOLLOWER: The replica answers leaders and candidates.
+        PRE_CANDIDATE: It asks whether it could win an election, without raising its term.
+        CANDIDATE: It has started an election, and asks for votes.
+        LEADER: It accepts proposals and replicates them.
+    """
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -57,20 +64,19 @@ class Role(Enum):
 class ReplicationLimits:
     """How much a leader sends and keeps.  Sizes are in bytes and count only the entries' data.
 
-    ``append_bytes``
-        The largest size of one AppendEntries message.  A message with a single entry may be
-        larger.
-    ``inflight_messages``, ``inflight_bytes``
-        The largest number of AppendEntries messages, and of bytes in them, that the leader
-        sends to a peer before the peer acknowledges some of them.
-    ``uncommitted_bytes``
-        The largest size of all uncommitted proposals together.  The leader refuses a
-        proposal that would exceed it.  A single proposal may have any size if there are no
-        other uncommitted ones.
-    ``kept_entries``, ``kept_bytes``
-        While a slow peer still needs old entries, the leader keeps them in memory.  If the
-        log in memory exceeds one of these two limits, the leader drops the old entries, and
-        the peer gets a snapshot instead.
+    Attributes:
+        append_bytes: The largest size of one AppendEntries message.  A message with a single entry may be
+            larger.
+        inflight_messages: The largest number of AppendEntries messages that the leader sends to a peer before
+            the peer acknowledges some of them.
+        inflight_bytes: The same limit for the bytes in these messages.
+        uncommitted_bytes: The largest size of all uncommitted proposals together.  The leader refuses a
+            proposal that would exceed it.  A single proposal may have any size if there are no other
+            uncommitted ones.
+        kept_entries: While a slow peer still needs old entries, the leader keeps them in memory.  If the log
+            in memory has more entries than this, the leader drops the old ones, and the peer gets a snapshot
+            instead.
+        kept_bytes: The same limit for the bytes of the log in memory.
     """
 
     append_bytes: int = 1024 * 1024
@@ -85,20 +91,19 @@ class ReplicationLimits:
 class Options:
     """The settings of a node.  Times are in ticks; the caller decides how long a tick is.
 
-    ``election_ticks``
-        The shortest election timeout, at least 2.  Each timeout is a random number from
-        ``election_ticks`` up to, but not including, twice that.
-    ``heartbeat_ticks``
-        The time between two heartbeats of a leader.  It must be shorter than
-        ``election_ticks``.
-    ``pre_vote``
-        If true, a replica first asks the others whether it could win, and only then starts
-        an election (thesis 9.6).
-    ``check_quorum``
-        If true, a leader steps down when it no longer hears from a majority (thesis 6.2),
-        and followers ignore candidates while their leader is active (thesis 4.2.3).
+    Attributes:
+        election_ticks: The shortest election timeout, at least 2.  Each timeout is a random number from
+            ``election_ticks`` up to, but not including, twice that.
+        heartbeat_ticks: The time between two heartbeats of a leader.  It must be shorter than
+            ``election_ticks``.
+        pre_vote: If true, a replica first asks the others whether it could win, and only then starts an
+            election (thesis 9.6).
+        check_quorum: If true, a leader steps down when it no longer hears from a majority (thesis 6.2), and
+            followers ignore candidates while their leader is active (thesis 4.2.3).
+        limits: How much a leader sends and keeps.
 
-    Raises :class:`ValueError` if a time is out of range.
+    Raises:
+        ValueError: A time is out of range.
     """
 
     election_ticks: int = 10
@@ -177,12 +182,12 @@ class State:
         self._durable_term = hard_state.term  # the term on disk.  At most ``term``.
         self._durable_vote = hard_state.vote  # the vote on disk
         self._outstanding: HardState | None = None  # what is being written now.  One batch at a time.
-        # What was being written at the last quorum check.  Each batch has its own HardState object, so the
+        # The batch in progress at the last quorum check.  Each batch has its own HardState object, so the
         # same object means that the same batch is still written.
         self._watched: HardState | None = None
         self._watched_for = 0  # how many quorum checks in a row have found the same batch again
 
-        # -- What the next Ready returns
+        # -- The content of the next Ready
         self._messages: list[Message] = []
         self._messages_after_persist: list[Message] = []
         self._reads: list[ReadState] = []

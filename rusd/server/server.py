@@ -57,8 +57,11 @@ class Server:
     def __init__(self, components: Components, lifecycle: Lifecycle) -> None:
         config, member = components.inputs.config, components.inputs.member
         self.name = config.name
+        """The name of this member."""
         self.member_id = member.member_id
+        """The id of this member, an ``int``.  ``etcdctl`` shows it in hexadecimal."""
         self.cluster_id = member.cluster_id
+        """The id of its cluster, an ``int``."""
         self.client_urls = [str(url) for url in config.listen_client_urls]
         """The URLs on which the server listens for clients.  All URLs that it listens on have the real
         ports, also if the configuration says 0."""
@@ -79,13 +82,14 @@ class Server:
         self._lifecycle = lifecycle
 
     async def drain(self, grace: float | None = None) -> None:
-        """Accept no more connections, and give open calls ``grace`` seconds to finish.
-
-        Then the remaining connections are closed, and if this member is the leader, another one takes over.
-        ``grace`` is ``request_timeout`` by default.
+        """Accept no more connections, and give open calls time to finish.  Then close the remaining
+        connections, and if this member is the leader, let another one take over.
 
         Watches and other calls that may last for ever are not waited for.  They end at once with UNAVAILABLE,
         and etcd's clients open them again on another member.
+
+        Args:
+            grace: How many seconds open calls may still take.  None means :attr:`request_timeout`.
         """
         clock = self.components.inputs.environment.clock
         deadline = clock.monotonic() + (self.request_timeout if grace is None else grace)
@@ -104,16 +108,42 @@ async def serve(
     log: Logger | None = None,
     memory: Disk | None = None,
 ) -> AsyncIterator[Server]:
-    """Run a server for the duration of an ``async with`` block, under Trio.  If ``config.data_dir`` is
-    ``:memory:``, the data goes to a new ``MemoryDisk``.  To use a disk of your own, pass it as ``memory``.
+    """Run a server for the duration of an ``async with`` block, under Trio.  The block gets the
+    :class:`Server`.
 
     The block begins when the server answers clients.  A member of a cluster needs a leader for that, so it
     waits until a majority is running.  At the end of the block, all connections are closed at once.  Call
     :meth:`Server.drain` before, if clients should be able to finish.  No acknowledged write is lost.
 
-    Raises :class:`StartError` if the server can't start.  While it runs, an exception group can come out
-    of the block: with :class:`~rusd.member.storage.WalFailedError` if the log can't be written any more, or
-    with :class:`RemovedError` if this member was removed from its cluster.
+    Args:
+        config: The settings.
+        environment: The clock, disk and network.  None means those of :func:`real_environment`, with the
+            log going to ``config.log_outputs``.
+        log: The logger.  None makes one that writes to the ``log_sink`` of the environment.
+        memory: The disk for the data if ``config.data_dir`` is ``:memory:``.  None is a new
+            :class:`~rusd.testing.MemoryDisk`.
+
+    Raises:
+        StartError: The server can't start.
+        ExceptionGroup: The server has ended during the block.  The group has a ``WalFailedError`` if the
+            write-ahead log can't be written any more, or a ``RemovedError`` if this member was removed from
+            its cluster.
+
+    Example:
+        import rusd
+        import trio
+
+        async def main():
+            config = rusd.Config(
+                data_dir=":memory:",
+                listen_client_urls="http://127.0.0.1:0",  # any free port
+                listen_peer_urls="http://127.0.0.1:0",
+            )
+            async with rusd.serve(config) as server:
+                print(server.client_urls)  # any client of etcd can connect there
+                await server.drain()
+
+        trio.run(main)
     """
     if not trio.lowlevel.in_trio_task():
         raise RuntimeError(

@@ -1,4 +1,4 @@
-"""What a test gets to aim its faults: the address of a client with a name, a hold, and an outage."""
+"""The objects that aim a test's faults: the address of a client with a name, a hold, and an outage."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
 class Address:
-    """A separate address of the server for one client, which ``etcd.address_for(name)`` and
-    ``cluster.address_for(name)`` return.  In a cluster, ``url``, ``host`` and ``port`` lead to member 0.
+    """A separate address of the server for one client.  :meth:`Member.address_for` returns it, and the
+    explorer passes one to each function.  In a cluster, ``url``, ``endpoint``, ``host`` and ``port`` lead to
+    member 0.
     """
 
     def __init__(self, name: str, urls: Sequence[str], env: Mapping[str, str]) -> None:
@@ -51,8 +52,9 @@ class Address:
 
 
 class Held:
-    """Calls or watch events that the server holds back.  ``etcd.hold()`` and ``etcd.hold_events()`` return
-    this object.  Call :meth:`release` to let them go, or use the object in a ``with`` block.
+    """Calls or watch events that the server holds back.  :meth:`Member.hold`, :meth:`Member.hold_events` and
+    :meth:`Member.lag_events` return this object.  Use it in a ``with`` block, whose end calls
+    :meth:`release`.
     """
 
     def __init__(self, loop: EventLoop, hold: Hold | EventHold) -> None:
@@ -61,14 +63,33 @@ class Held:
 
     @property
     def calls(self) -> list[SeenCall]:
-        """The calls that were held so far."""
+        """The calls that were held so far.  The list is empty if events are held."""
         return list(self._hold.seen) if isinstance(self._hold, Hold) else []
 
     def wait(self, timeout: float = WAIT_SECONDS, count: int = 1) -> SeenCall | None:
-        """Wait until ``count`` calls or events are held.  Return the last of these calls.
+        """Wait until calls or events are held.  This blocks the thread, so the client must run in another
+        one.
 
-        This blocks the thread, so the client must run in another one.  After ``timeout`` seconds, it raises
-        :class:`TimeoutError`, which shows what came instead.
+        Args:
+            timeout: How many seconds to wait at most.
+            count: How many calls or events to wait for.
+
+        Returns:
+            Call number ``count``, with the attributes ``request`` and ``client``.  For events, the result is
+            None.
+
+        Raises:
+            TimeoutError: Fewer have come within ``timeout``.  The message shows what came instead.
+            ValueError: The hold was released before they came.
+
+        Example:
+            from concurrent.futures import ThreadPoolExecutor
+
+            def test_the_write_is_on_its_way(etcd, client):
+                with ThreadPoolExecutor() as pool, etcd.hold("KV/Put") as held:
+                    pool.submit(client.put, "jobs/1", "done")
+                    assert held.wait().request.key == b"jobs/1"
+                    assert etcd.get("jobs/1") is None
         """
         try:
             return self._loop.run(self._hold.wait, timeout, count)
@@ -76,11 +97,17 @@ class Held:
             raise error.with_traceback(None) from None
 
     def release(self, timeout: float = WAIT_SECONDS) -> None:
-        """Release all held calls and events, and wait until the server has carried out the calls in order.
+        """Release all held calls and events, hold no more, and wait until the server has carried out the
+        calls in order.
+
         This does not wait for a call of etcd's Lock or Election service that is queued behind another client.
 
-        Raises :class:`TimeoutError` with the calls that are left as soon as one takes longer than ``timeout``
-        seconds, for example on a paused member.  They stay released.
+        Args:
+            timeout: How many seconds each call may take.
+
+        Raises:
+            TimeoutError: A call takes longer, for example on a paused member.  The message lists the calls
+                that are left.  They stay released.
         """
         check_seconds("timeout", timeout)
         with suppress(RuntimeError):  # the server has ended, and with it the hold
@@ -102,8 +129,8 @@ class Held:
 
 
 class Outage:
-    """A time in which the server is unavailable.  ``etcd.outage()`` returns this object.  Call :meth:`end` to
-    end the outage, or use the object in a ``with`` block.
+    """A time in which the server is unavailable.  :meth:`Member.outage` returns this object.  Use it in a
+    ``with`` block, whose end calls :meth:`end`.
     """
 
     def __init__(self, loop: EventLoop, end: Callable[[], Awaitable[None]]) -> None:

@@ -10,6 +10,10 @@ class ManualClock:
 
     Several servers may share one.  Unlike Trio's ``MockClock``, it only affects the timers of the server,
     so it works with real sockets, threads and clients.
+
+    Args:
+        start: The first value of :meth:`monotonic`, in seconds.
+        epoch: The first value of :meth:`time`, in seconds since 1970.
     """
 
     def __init__(self, *, start: float = 1000.0, epoch: float = 1_700_000_000.0) -> None:
@@ -29,7 +33,11 @@ class ManualClock:
             await self._sleepers.park()
 
     def advance(self, seconds: float) -> None:
-        """Let ``seconds`` pass at once.  Timers that are due then fire."""
+        """Let ``seconds`` pass at once.  Timers that are due then fire.  Call it in the server's event loop.
+
+        Raises:
+            ValueError: ``seconds`` is negative.
+        """
         if seconds < 0:
             raise ValueError(f"a clock only moves forwards: {seconds} must not be negative")
         self._now += seconds
@@ -41,6 +49,9 @@ class TrioClock:
 
     Under Trio's ``MockClock(autojump_threshold=0)``, minutes in the life of a server pass in a moment.
     That needs the disk and the network in memory, and :class:`~rusd.testing.InlineThreads`.
+
+    Args:
+        epoch: The value of :meth:`time` when Trio's clock shows 0, in seconds since 1970.
     """
 
     def __init__(self, *, epoch: float = 1_700_000_000.0) -> None:

@@ -32,23 +32,41 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
 class Cluster(WithBlock, WithData, WithCredentials):
-    """A cluster of ``size`` members in memory, for the duration of a ``with`` block::
+    """A cluster in memory, for the duration of a ``with`` block.  ``async with`` works too, under Trio and
+    asyncio.
+
+    Members are numbered from 0, and ``cluster[0]`` is a :class:`~rusd.testing.Member`.  ``len(cluster)`` and
+    ``for member in cluster`` work too.  A member that is killed keeps its data and its port.
+
+    A fault that is planned on the cluster, as with :meth:`fail`, hits the calls of any member.
+    ``cluster[0].fail`` is for one of them.  Methods such as :meth:`put` and :meth:`get` go to the leader, and
+    raise :class:`RuntimeError` if there is none after 30 s.
+
+    An election takes one to two seconds.  The settings ``heartbeat_interval=20, election_timeout=200`` make
+    it five times as fast.
+
+    Args:
+        size: The number of members.
+        frozen_time: If true, leases get older only through :meth:`advance`, so a slow machine can't make them
+            expire.
+        tls: If true, clients must use TLS, and trust :attr:`ca_file`.
+        auth: If true, access control is on, and clients log in with :attr:`user` and :attr:`password`.
+        **settings: Fields of :class:`rusd.Config`, for all members.
+
+    Raises:
+        ValueError: ``size`` is less than 1.
+        TypeError: There is no such setting.  The message names similar ones.
+        rusd.StartError: At the start of the block, if a member can't start.  The message has its log.
+        AssertionError: At the end of the block, if a planned error or crash has not happened (see
+            :meth:`check_faults`).
+
+    Example:
+        import rusd.testing
 
         with rusd.testing.Cluster(3) as cluster:
-            client = etcd3.client(cluster[0].host, cluster[0].port)
-            cluster.kill(cluster.leader)
-
-    Members are numbered from 0, and ``cluster[0]`` is a :class:`~rusd.testing.Member`.  A member that is
-    killed keeps its data and its port.  ``async with`` works too, under Trio and asyncio.
-
-    Errors that are planned with :meth:`fail` are met by the calls of any member.  ``cluster[0].fail`` is for
-    one of them.
-
-    ``settings`` are fields of :class:`rusd.Config` for all members.  With ``frozen_time``, leases expire only
-    when the test calls :meth:`advance`.  ``tls`` and ``auth`` are as for :class:`~rusd.testing.Etcd`.
-
-    Raises :class:`rusd.StartError` with the log of a member if it can't start.  At the end of the block,
-    raises :class:`AssertionError` if an error was planned that no call has met.
+            print(cluster.urls)
+            cluster.put("greeting", "hello")
+            assert cluster[2].get("greeting") == b"hello"
     """
 
     def __init__(
@@ -127,34 +145,114 @@ class Cluster(WithBlock, WithData, WithCredentials):
         return self._loop.run(self._wait_for_leader)
 
     def move_leader(self, to: int | None = None) -> int:
-        """Make member ``to`` the leader, by default any other one, and return its number."""
+        """Make another member the leader, as ``etcdctl move-leader`` does, and wait until a majority follows
+        it.
+
+        Args:
+            to: The number of the new leader.  None chooses any other member.  If it leads already, nothing
+                happens.
+
+        Returns:
+            The number of the new leader.
+
+        Raises:
+            ValueError: That member is not running, or is not linked to the leader.
+            RuntimeError: There is no leader after 30 s.
+
+        Example:
+            def test_member_2_leads(etcd_cluster):
+                assert etcd_cluster.move_leader(2) == 2
+                assert etcd_cluster[2].is_leader
+        """
         return self._loop.run(self._move_leader, to)
 
     def lose_leader(self, seconds: float = 3.0) -> None:
-        """Leave the cluster without a leader for the next ``seconds``.  This method returns at once.
+        """Leave the cluster without a leader for some time.  This returns at once.
 
         No member can talk to another one meanwhile.  A later call replaces an earlier one.
+
+        Args:
+            seconds: How long it takes until the members begin an election.
+
+        Raises:
+            ValueError: ``seconds`` is negative or infinite.
+
+        Example:
+            def test_no_member_leads(etcd_cluster):
+                etcd_cluster.lose_leader(60)
+                assert not any(member.is_leader for member in etcd_cluster)
         """
         self._loop.call(lambda: self._lose_leader(seconds))
 
     # -- data
 
     def advance(self, seconds: float) -> None:
-        """Make all leases ``seconds`` older.  When this returns, the expired leases are gone.
+        """Make all leases older, without waiting.  When this returns, the expired leases and their keys are
+        gone.
 
         If there is no leader, this waits for one first, as :attr:`leader` does.
+
+        Args:
+            seconds: How much older the leases get.
+
+        Raises:
+            ValueError: ``seconds`` is negative or infinite.
+            RuntimeError: There is no leader after 30 s.
+
+        Example:
+            import etcd3gw
+
+            def test_a_key_ends_with_its_lease(etcd_cluster):
+                member = etcd_cluster[0]
+                client = etcd3gw.client(member.host, member.port, api_path="/v3/")
+                client.put("workers/1", "alive", lease=client.lease(ttl=60))
+                etcd_cluster.advance(61)
+                assert etcd_cluster.get("workers/1") is None
         """
         check_step(seconds)
         self._loop.run(self._advance, seconds)
 
     def compact(self, revision: int = 0) -> int:
-        """Delete the history that is older than ``revision``, and return this revision.  The default is the
-        current revision.
+        """Delete the old revisions of all keys, as :meth:`Member.compact` does on the leader.
+
+        Args:
+            revision: The oldest revision that can still be read or watched afterwards. 0 means the current
+                one.
+
+        Returns:
+            That revision.
+
+        Raises:
+            ValueError: The revision is in the future.
+            RuntimeError: There is no leader after 30 s.
+
+        Example:
+            def test_only_the_newest_revision_stays(etcd_cluster):
+                newest = etcd_cluster.put("config", "new")
+                assert etcd_cluster.compact() == newest
         """
         return self[self.leader].compact(revision)
 
     def fill_quota(self) -> None:
-        """Refuse writes with "database space exceeded" from now on, as a full cluster does."""
+        """Refuse clients' writes with "database space exceeded" from now on, as a full cluster does.
+
+        This calls :meth:`Member.fill_quota` on the leader, and the alarm holds for all members.
+
+        Raises:
+            RuntimeError: There is no leader after 30 s.
+
+        Example:
+            import etcd3gw
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_a_full_cluster_refuses_writes(etcd_cluster):
+                member = etcd_cluster[0]
+                client = etcd3gw.client(member.host, member.port, api_path="/v3/")
+                etcd_cluster.fill_quota()
+                with pytest.raises(Etcd3Exception):
+                    client.put("jobs/1", "done")
+        """
         self[self.leader].fill_quota()
 
     def break_watches(
@@ -165,10 +263,38 @@ class Cluster(WithBlock, WithData, WithCredentials):
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> int:
-        """Do what :meth:`Member.break_watches` does, on all members.  Return how many streams were ended.
+        """End each stream that has a selected watch, as :meth:`Member.break_watches` does, but on all
+        members.
 
         Watches on paused members go on.  With "required revision has been compacted", so do those on members
         that can't reach a leader, because these members can't compact their history.
+
+        Args:
+            error: The text of one of etcd's errors, with which the streams end.  "required revision has been
+                compacted" compacts the history and cancels the selected watches instead.
+            key: Select only watches that include this key.
+            prefix: Select only watches that include a key with this prefix.  Give ``key`` or ``prefix``, not
+                both.
+            client: Select only the watches of this client.  It is an address from :meth:`address_for`, or its
+                name.
+
+        Returns:
+            The number of streams that were ended, or of watches that were cancelled.
+
+        Raises:
+            ValueError: The error or the client is unknown, or both ``key`` and ``prefix`` are given.
+
+        Example:
+            import etcd3gw
+
+            def test_a_watch_breaks(etcd_cluster):
+                member = etcd_cluster[1]
+                client = etcd3gw.client(member.host, member.port, api_path="/v3/")
+                events, cancel = client.watch("config", start_revision=1)
+                etcd_cluster.put("config", "new")
+                next(events)  # the watch is open
+                assert etcd_cluster.break_watches() == 1
+                cancel()
         """
         if find_error(error).message == errors.COMPACTED.text:
             members = self._loop.run(self._wait_for_agreement)
@@ -182,7 +308,31 @@ class Cluster(WithBlock, WithData, WithCredentials):
         return self._loop.run(breaking, error, partial(_compact, members))
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
-        """Do what :meth:`Member.expire_logins` does, on all members.  Return how many tokens have expired."""
+        """Make the tokens of clients expire, as :meth:`Member.expire_logins` does, but on all members.
+
+        Args:
+            client: The only client whose tokens expire: an address from :meth:`address_for`, or its name.
+                None means all clients.
+
+        Returns:
+            The number of tokens that have expired.
+
+        Raises:
+            ValueError: The client is unknown, or the tokens are JSON Web Tokens, which a server can't
+                withdraw.
+
+        Example:
+            import etcd3gw
+            import pytest
+
+            @pytest.mark.etcd(auth=True)
+            def test_a_login_expires(etcd_cluster):
+                member = etcd_cluster[0]
+                client = etcd3gw.client(member.host, member.port, api_path="/v3/")
+                login = {"name": etcd_cluster.user, "password": etcd_cluster.password}
+                client.post(client.get_url("/auth/authenticate"), json=login)
+                assert etcd_cluster.expire_logins() == 1
+        """
         return self._loop.run(self._expire_logins, client.name if isinstance(client, Address) else client)
 
     async def _expire_logins(self, client: str | None) -> int:
@@ -195,18 +345,46 @@ class Cluster(WithBlock, WithData, WithCredentials):
     # -- members
 
     def kill(self, index: int) -> None:
-        """End a member at once, as ``kill -9`` does.  Its disk keeps its data."""
+        """End a member at once, as ``kill -9`` does.  It keeps its data and its port for :meth:`restart`.
+
+        Args:
+            index: The number of the member, from 0.
+
+        Raises:
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_write_survives_its_leader(etcd_cluster):
+                etcd_cluster.put("jobs/1", "done")
+                etcd_cluster.kill(etcd_cluster.leader)
+                assert etcd_cluster.get("jobs/1") == b"done"  # waits for the next leader
+        """
         self._loop.run(self._machines.kill, self._noted("kill", index))
 
     def restart(self, index: int | None = None, *, wiped: bool = False) -> None:
-        """Start a member again.  If it is still running, kill it first.  Without ``index``, restart all
-        members at once.
+        """Start a member again.  If it is still running, kill it first.
 
-        This returns when the member serves clients again, or at once if it may not reach a leader.  With
-        ``wiped``, its disk is empty.  Then the other members refuse it, because it could have forgotten
-        acknowledged writes, and this raises :class:`rusd.StartError`.  To replace the member, let a client
-        remove it and add it again with the same peer URL before.  Like etcd, a new cluster refuses such
-        changes for some seconds, unless it has the setting ``strict_reconfig_check=False``.
+        This returns when the member serves clients again, or at once if it may not reach a leader.
+
+        Args:
+            index: The number of the member, from 0.  None restarts all members at once.
+            wiped: If true, the member starts with an empty disk.  The other members refuse it, because it
+                could have forgotten acknowledged writes.  To replace the member, first let a client remove it
+                and add it again with the same peer URL.  Like etcd, a new cluster refuses such changes for
+                some seconds, unless it has the setting ``strict_reconfig_check=False``.
+
+        Raises:
+            rusd.StartError: The member can't start, or is refused.  The message has its log.
+            ValueError: ``wiped`` is given without ``index``.
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_member_catches_up(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.kill(follower)
+                etcd_cluster.put("jobs/1", "done")
+                etcd_cluster.restart(follower)
+                assert etcd_cluster[follower].get("jobs/1") == b"done"
         """
         if index is not None:
             self._noted("wipe and restart" if wiped else "restart", index)
@@ -218,11 +396,42 @@ class Cluster(WithBlock, WithData, WithCredentials):
             self._loop.run(self._restart_all)
 
     def pause(self, index: int) -> None:
-        """Pause a member, as SIGSTOP does, until :meth:`resume`."""
+        """Pause a member until :meth:`resume`, as SIGSTOP does.  Its connections stay open, but it answers
+        neither clients nor other members.
+
+        Args:
+            index: The number of the member, from 0.
+
+        Raises:
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_paused_leader_is_replaced(etcd_cluster):
+                old = etcd_cluster.leader
+                etcd_cluster.pause(old)
+                assert etcd_cluster.leader != old
+        """
         self._loop.call(partial(self._set_paused, self._noted("pause", index), True))
 
     def resume(self, index: int) -> None:
-        """Let a paused member continue.  This returns when it knows the leader."""
+        """Let a paused member continue, as SIGCONT does.  This returns when all members that can talk to the
+        leader follow it, or at once if there is no majority.
+
+        Args:
+            index: The number of the member, from 0.
+
+        Raises:
+            IndexError: There is no such member.
+            RuntimeError: The members don't agree on a leader after 30 s.
+
+        Example:
+            def test_a_paused_member_catches_up(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.pause(follower)
+                etcd_cluster.put("jobs/1", "done")
+                etcd_cluster.resume(follower)
+                assert etcd_cluster[follower].get("jobs/1") == b"done"
+        """
         self._loop.call(partial(self._set_paused, self._noted("resume", index), False))
         self._loop.run(self._wait_for_agreement)
 
@@ -233,29 +442,82 @@ class Cluster(WithBlock, WithData, WithCredentials):
     # -- crash points
 
     def crash_at(self, index: int, point: str, *, skip: int = 0, power_loss: bool = False) -> None:
-        """Make a member crash when it reaches a named point in its code, such as "walBeforeSync".  With
-        ``skip=2``, it passes the point twice and crashes the third time.
+        """Make a member crash when it reaches a named point in its code.  This returns at once.
 
-        With ``power_loss``, it also loses all that it has not synced.  A member that is not running gets the
-        point for its next start.  Raises :class:`ValueError` for an unknown point.
+        A member that is not running gets the point for its next start.  If the crash never happens, the test
+        fails at its end (see :meth:`check_faults`).
+
+        Args:
+            index: The number of the member, from 0.
+            point: The name of a crash point, such as "walBeforeSync"
+                (docs/testing/crash-points.md#the-points).
+            skip: How often the member passes the point first.  With 2, it crashes the third time.
+            power_loss: If true, the member also loses all data that it has not synced.
+
+        Raises:
+            ValueError: The point is unknown.
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_follower_dies_in_the_middle_of_a_write(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.crash_at(follower, "walBeforeSync", power_loss=True)
+                etcd_cluster.put("jobs/1", "done")
+                etcd_cluster.wait_for_crash(follower)
+                etcd_cluster.restart(follower)
+                assert etcd_cluster[follower].get("jobs/1") == b"done"
         """
         self._loop.call(partial(self._member(index).plan_crash, point, skip, power_loss))
 
     def sleep_at(
         self, index: int, point: str, seconds: float, *, skip: int = 0, times: int | None = 1
     ) -> None:
-        """Pause a member for ``seconds`` when it reaches a crash point.  This happens ``times`` times, or
-        every time with ``times=None``.
+        """Pause a whole member for some time when it reaches a named point in its code.  This returns at
+        once.
+
+        Args:
+            index: The number of the member, from 0.
+            point: The name of a crash point, such as "walBeforeSync"
+                (docs/testing/crash-points.md#the-points).
+            seconds: How long the member is paused.  :meth:`clear_faults` wakes it earlier.
+            skip: How often the member passes the point first.
+            times: How often it is paused.  None pauses it every time.
+
+        Raises:
+            ValueError: The point is unknown, or a number is out of range.
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_slow_follower_delays_no_write(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.sleep_at(follower, "walBeforeSync", 60)
+                etcd_cluster.put("jobs/1", "done")
         """
         member = self._member(index)
         set_paused = partial(self._machines.set_paused, member)
         self._loop.call(partial(member.crashes.sleep_at, point, seconds, skip, times, set_paused))
 
     def wait_for_crash(self, index: int, timeout: float = START_SECONDS) -> str:
-        """Wait until a member has died at a point that you have set with :meth:`crash_at`, and return this
-        point.
+        """Wait until a member has died at a point that you have set with :meth:`crash_at`.
 
-        Raises :class:`TimeoutError` after ``timeout`` seconds, and :class:`ValueError` without such a plan.
+        Args:
+            index: The number of the member, from 0.
+            timeout: How many seconds to wait at most.
+
+        Returns:
+            The name of the point.
+
+        Raises:
+            TimeoutError: The member has not reached the point within ``timeout``.
+            ValueError: No crash is planned for this member.
+            IndexError: There is no such member.
+
+        Example:
+            def test_a_follower_dies_after_its_sync(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.crash_at(follower, "walAfterSync")
+                etcd_cluster.put("jobs/1", "done")
+                assert etcd_cluster.wait_for_crash(follower) == "walAfterSync"
         """
         check_seconds("timeout", timeout, may_be_endless=True)
         return self._loop.run(self._wait_for_crash, self._member(index), timeout)
@@ -274,16 +536,41 @@ class Cluster(WithBlock, WithData, WithCredentials):
     # -- links
 
     def cut(self, one: int, other: int | None = None) -> None:
-        """Cut the link between two members, or all links of ``one`` to other members.
+        """Cut links between members, in both directions, until :meth:`heal`.  Clients still reach all
+        members.
 
-        Clients still reach both.
+        Args:
+            one: The number of a member, from 0.
+            other: The member at the other end of the link.  None cuts all links of ``one``.
+
+        Raises:
+            IndexError: There is no such member.
+
+        Example:
+            def test_the_majority_elects_a_new_leader(etcd_cluster):
+                old = etcd_cluster.leader
+                etcd_cluster.cut(old)
+                assert etcd_cluster.leader != old
         """
         ends = [self._member(one)] if other is None else [self._member(one), self._member(other)]
         self._note(f"cut {ends[0].name} from {'the others' if other is None else ends[1].name}")
         self._loop.call(partial(self._machines.cut, *ends))
 
     def heal(self) -> None:
-        """Restore all links.  This returns when all members that run follow the same leader."""
+        """Restore all links that :meth:`cut` has cut.  This returns when all members that can talk to the
+        leader follow it, or at once if there is no majority.
+
+        Raises:
+            RuntimeError: The members don't agree on a leader after 30 s.
+
+        Example:
+            def test_a_member_catches_up_after_a_cut(etcd_cluster):
+                follower = (etcd_cluster.leader + 1) % 3
+                etcd_cluster.cut(follower)
+                etcd_cluster.put("jobs/1", "done")
+                etcd_cluster.heal()
+                assert etcd_cluster[follower].get("jobs/1") == b"done"
+        """
         self._note("heal")
         self._loop.call(self._machines.heal)
         self._loop.run(self._wait_for_agreement)

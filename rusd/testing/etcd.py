@@ -17,20 +17,32 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 
 class Etcd(Member, Explorable, WithBlock):
-    """An etcd server in memory, on a free port, for the duration of a ``with`` block::
-
-        with rusd.testing.Etcd() as etcd:
-            client = etcd3.client(etcd.host, etcd.port)
+    """An etcd server in memory, on a free port, for the duration of a ``with`` block.
 
     It runs in a thread of its own, so it serves clients of any kind.  ``async with`` works too, under Trio
-    and asyncio.
+    and asyncio.  It has all methods and attributes of :class:`Member`, such as :meth:`fail` and :meth:`hold`.
 
-    ``settings`` are fields of :class:`rusd.Config`, for example ``quota_backend_bytes=1_000_000``.  With
-    ``frozen_time``, leases expire only when the test calls :meth:`advance`.  ``tls`` makes certificates
-    (:attr:`ca_file`), and ``auth`` enables access control (:attr:`user`).  :attr:`env` has both.
+    Args:
+        frozen_time: If true, leases get older only through :meth:`advance`, so a slow machine can't make them
+            expire.
+        tls: If true, clients must use TLS, and trust :attr:`ca_file`.
+        auth: If true, access control is on, and clients log in with :attr:`user` and :attr:`password`.
+        **settings: Fields of :class:`rusd.Config`, which are etcd's flags.  For example,
+            ``quota_backend_bytes=1_000_000`` is ``--quota-backend-bytes=1000000``.
 
-    Raises :class:`rusd.StartError` with the server's log if it can't start.  At the end of the block, raises
-    :class:`AssertionError` if an error was planned with :meth:`fail` that no call has met.
+    Raises:
+        TypeError: There is no such setting.  The message names similar ones.
+        rusd.StartError: At the start of the block, if the server can't start.  The message has its log.
+        AssertionError: At the end of the block, if a planned error has not happened (see
+            :meth:`check_faults`).
+
+    Example:
+        import rusd.testing
+
+        with rusd.testing.Etcd(frozen_time=True) as etcd:
+            print(etcd.url)  # any client of etcd can connect there
+            etcd.put("greeting", "hello")
+            assert etcd.get("greeting") == b"hello"
     """
 
     def __init__(

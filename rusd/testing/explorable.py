@@ -41,29 +41,64 @@ class Explorable(FaultyServer, WithData):
         verbose: bool = False,
     ) -> Run:
         """Search for races and retry bugs in ``actors``, which are the functions or commands under test.
-        Each call of this method runs the actors once.  rusd repeats your whole test function many times, and
-        each time puts the actors' requests in another order, or causes other faults.  The options are in
-        docs/explore/details.md#options.
 
-        An actor is a function or a coroutine function, which gets an address as from :meth:`address_for`, or
-        a command.  ``services`` never end, and run until the test does.  Their names are a, b, and so on.
-        With ``processes``, functions run in forked children, which the fault ``crash`` can kill.
-        ``async_library`` is "asyncio" or "trio", if the code of a coroutine function does not show it.
+        Each call of this method runs the actors once. rusd repeats your whole test function many times, each
+        time with another *schedule*: another order of the actors' requests, or other faults.  The code after
+        the call checks the result.  If that check fails, or one of the explorer's rules is broken, the test
+        fails with a :class:`~rusd.explore.Finding`.
 
-        ``faults`` are names of faults, by default :data:`rusd.explore.FAULTS`.  A schedule has at most
-        ``depth`` departures from the default order, and at most ``runs`` schedules are run.  Calls for keys
-        without ``prefix`` are not explored.  Switch ``skip_equivalent`` off if actors share memory or files,
-        or compare the revisions of different keys.  Actors that sleep for ``patience`` seconds hang.
+        The test must run under pytest with the fixture ``etcd``, or under :func:`rusd.explore.run_test`.
+        Leases don't get older from this call on, except by :meth:`advance` and by faults.
 
-        The search ends after ``time`` seconds, and with ``first`` at the first failure.  The rules in
-        ``allow`` only warn, and those in ``strict`` fail the test; True means all.  With ``verbose``, stories
-        have every step and all output.
+        Args:
+            *actors: The programs that run to their end.  A function or a coroutine function gets an
+                :class:`~rusd.testing.Address` as its argument.  A command is a line for the shell or a list
+                of arguments, and gets its address in variables such as ``RUSD_ENDPOINT``.  The programs are
+                named a, b, and so on.
+            services: Programs that never end, and run until the test does.
+            faults: The names of the faults to cause (docs/explore.md#faults), as a list or as text with
+                commas.  None means :data:`rusd.explore.FAULTS`.  "none" tries only orders of calls, and "all"
+                means every fault.
+            runs: The highest number of schedules that are run.
+            depth: The highest number of faults and changes of order in one schedule.
+            prefix: Explore only the calls for keys with this prefix.
+            processes: If true, functions run in forked processes instead of threads, so that the fault
+                ``crash`` can kill them.
+            skip_equivalent: If true, skip schedules that differ only in the order of calls that don't affect
+                each other.  Switch it off if actors share memory or files, or compare the revisions of
+                different keys.
+            patience: After how many seconds blocked actors count as hung.  Most other waits of the explorer
+                grow with it (docs/explore/details.md#waits).
+            async_library: "asyncio" or "trio", if the code of a coroutine function does not show which one it
+                needs.
+            time: After how many seconds the search ends.  None sets no limit.
+            first: If true, the search ends at the first failure.
+            allow: The names of rules (docs/explore/rules.md) that only warn, instead of failing the test.
+            strict: The names of rules that fail the test, instead of only warning.  True means all rules.
+            auth: If true, each program must log in with the ``user`` and ``password`` of its address.
+            endpoints: How many URLs each program gets.  With 3, it sees the server as three members.
+            port: A fixed port for the first service, or else for the first actor. 0 chooses a free one.
+            verbose: If true, a finding shows every step and all output.
 
-        With ``auth``, each actor must log in with the ``user`` and ``password`` of its address.  It gets
-        ``endpoints`` URLs.  The first service, or else the first actor, gets the fixed ``port``.
+        Returns:
+            A :class:`~rusd.explore.Run`, which says how the actors of this run have ended.
 
-        Leases don't get older from here on, except by :meth:`advance`.  Needs pytest or
-        :func:`rusd.explore.run_test`, and raises :class:`rusd.explore.ExploreError` otherwise.
+        Raises:
+            rusd.explore.ExploreError: The test runs neither under pytest nor under ``run_test``, or nothing
+                could be explored, for example because no actor has made a call.
+            TypeError: An actor is neither a function nor a command.
+            ValueError: An option is wrong, or there are no programs or more than 26.
+
+        Example:
+            import etcd3gw
+
+            def claim(address):
+                client = etcd3gw.client(address.host, address.port, api_path="/v3/")
+                return client.create("owner", address.name)
+
+            def test_only_one_worker_gets_the_job(etcd):
+                run = etcd.explore(claim, claim, faults="none")
+                assert sorted(run.results.values()) == [False, True]
         """
         # The only import that points up.  It lets a test say etcd.explore(...) without importing anything.
         with real_files():

@@ -30,9 +30,24 @@ class _Fault:
 
 
 class FaultDisk:
-    """A disk that passes every operation on to ``disk``, except those that are planned to fail.
+    """A :class:`~rusd.environment.Disk` that passes every operation on to ``disk``, except those that are
+    planned to fail.
 
-    ``counts`` is the number of times that each :data:`Operation` was tried.
+    Attributes:
+        disk: The disk that does the work.
+        counts: How often each operation was tried.
+        is_stopped: Whether :meth:`stop_after` has stopped the disk.
+
+    Example:
+        import pytest
+        from rusd.testing import FaultDisk, MemoryDisk
+
+        disk = FaultDisk(MemoryDisk())
+        disk.make_directory("/data")
+        file = disk.open("/data/log", create=True)
+        disk.fail("sync")
+        with pytest.raises(OSError):
+            file.sync()
     """
 
     def __init__(self, disk: Disk) -> None:
@@ -44,16 +59,24 @@ class FaultDisk:
         self._faults: list[_Fault] = []
 
     def fail(self, operation: Operation | None, nth: int = 1, error: OSError | None = None) -> None:
-        """Make one operation raise ``error``, by default EIO, instead of doing its work.  For example,
-        ``fail("sync", 2)`` lets the next sync pass, and fails the second.  ``operation`` is "write", "sync",
-        "truncate", "create", "rename", "remove", "sync_directory", or None for any of them.
+        """Make one operation raise an error instead of doing its work.
+
+        Args:
+            operation: The kind of operation, or None for any kind.
+            nth: Which of the next such operations fails.  ``fail("sync", 2)`` lets the next sync pass, and
+                fails the second.
+            error: The error to raise.  None means an :class:`OSError` with EIO.
         """
         self._faults.append(_Fault(operation, nth, error or disk_error(errno.EIO), 0))
 
     def stop_after(self, operation: Operation | None, nth: int = 1, *, written: int = 0) -> None:
-        """Make one operation fail as :meth:`fail` does, and then stop the disk, so that all later operations
-        fail too.  If that operation is a write, its first ``written`` bytes still reach the disk, which is
-        called a torn write.
+        """Make one operation fail with EIO, and then stop the disk, so that all later operations fail too.
+
+        Args:
+            operation: The kind of operation, or None for any kind.
+            nth: Which of the next such operations fails. 1 is the next one.
+            written: If the operation is a write, how many of its first bytes still reach the disk.  This is
+                called a torn write.
         """
         self._faults.append(_Fault(operation, nth, None, written))
 

@@ -50,20 +50,19 @@ class Faulty:
 
     @property
     def calls(self) -> list[SeenCall]:
-        """The calls that clients have made, in order, for example ``["KV/Put", "KV/Range"]``.
+        """The calls that clients have made, in order, for example ``["KV/Put", "KV/Range"]``.  The latest
+        10,000 calls are kept, or fewer if their requests have more than 64 MiB together.
 
-        Each call is text with the attributes ``request``, which is etcd's protobuf message, and ``client``.
-        The latest 10,000 calls are kept.
+        Each call is a ``str`` with two attributes.  ``request`` is etcd's protobuf message.  ``client`` is
+        the name from :meth:`address_for`, or "" for the server's own address.
         """
         return self._faults.calls
 
     @property
     def timeline(self) -> Timeline:
-        """The :class:`~rusd.testing.Timeline`, which records what has happened: calls of clients, watch
-        events, leases that have ended, and the test's own actions.  ``print(etcd.timeline)`` shows one line
-        for each.
-
-        ``timeline.text(values=True)`` also shows the values.  The members of a cluster share one timeline.
+        """The record of what has happened: calls of clients, watch events, leases that have ended, and the
+        test's own actions.  ``print(etcd.timeline)`` shows one line for each.  The members of a cluster share
+        one :class:`~rusd.testing.Timeline`.
         """
         return self._faults.timeline
 
@@ -73,12 +72,34 @@ class Faulty:
         raise NotImplementedError
 
     def address_for(self, name: str, *, port: int = 0, endpoints: int = 1) -> Address:
-        """Return a separate address for one client.  All calls to this address count as calls of the client
-        ``name``.
+        """Give one client an address of its own, so that faults can be aimed at this client alone.
 
-        A name keeps its address, also when the server restarts.  On a single server, ``port`` fixes the port,
-        and raises :class:`ValueError` if it is in use.  With ``endpoints=3``, the client gets three ports,
-        and sees a member for each of them.
+        All calls to this address count as calls of the client ``name``.  A name keeps its address, also when
+        the server restarts.
+
+        Args:
+            name: Any name of 1 to 100 characters.
+            port: A fixed port, for a program whose address you can't change. 0 chooses a free one.  Only for
+                a single server.
+            endpoints: The number of ports, at most 9.  With 3, the client sees one server as three members.
+                Only for a single server.
+
+        Returns:
+            The :class:`~rusd.testing.Address`.  You can pass it, or its name, as ``client`` to other methods.
+
+        Raises:
+            ValueError: The port is in use, the name already has another port or number of endpoints, or a
+                cluster was given ``port`` or ``endpoints``.
+
+        Example:
+            import etcd3gw
+
+            def test_the_server_tells_clients_apart(etcd, client):
+                address = etcd.address_for("worker")
+                worker = etcd3gw.client(address.host, address.port, api_path="/v3/")
+                client.put("jobs/1", "new")
+                worker.get("jobs/1")
+                assert etcd.calls_matching(client="worker") == ["KV/Range"]
         """
         return Address(name, self._loop.run(self._open_address, name, port, endpoints), self.env)
 
@@ -91,10 +112,35 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> list[SeenCall]:
-        """Return the :attr:`calls` that the arguments select.  For example, ``calls_matching("KV/Put",
-        key="a")`` selects the Puts of the key a, and ``skip=2`` leaves out the first two of them.
-        :meth:`fail`, :meth:`delay`, :meth:`drop_answer` and :meth:`hold` select calls with the same arguments
-        (docs/testing.md#selecting-calls).
+        """Return the past :attr:`calls` that the arguments select.  :meth:`fail`, :meth:`delay`,
+        :meth:`drop_answer` and :meth:`hold` select future calls with the same arguments.
+
+        Args:
+            method: A gRPC method such as "KV/Put" or "Watch/Watch", or a pattern such as ``"KV/*"``.  Calls
+                over HTTP and JSON have the same names.  "write" stands for the calls that can change a key,
+                and "read" for those that only read keys.  A transaction is a write if any of its branches can
+                change a key.
+            key: Select only calls that name this key anywhere in their request, also in a range or in a
+                nested transaction.
+            prefix: The same for any key with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
+            skip: Leave out this many of the first selected calls.
+
+        Returns:
+            The calls, oldest first.  Each is the name of its method, with the attributes ``request`` and
+            ``client``.
+
+        Raises:
+            ValueError: The method or the client is unknown, or ``key`` or ``prefix`` is given for a method
+                without keys.
+
+        Example:
+            def test_the_job_is_written_once(etcd, client):
+                client.put("jobs/1", "done")
+                client.put("other", "x")
+                (call,) = etcd.calls_matching("write", prefix="jobs/")
+                assert call == "KV/Put"
+                assert call.request.value == b"done"
         """
         return self._faults.calls_matching(method, **_selected(key, prefix, client, skip))
 
@@ -110,13 +156,36 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Make the next ``times`` selected calls fail.  ``times=None`` fails all of them.  ``error`` is the
-        text of one of etcd's errors, for example "request timed out".  With ``applied=True``, the server
-        carries the calls out before they fail.
+        """Make the next selected calls fail with one of etcd's errors.
 
-        Real clients also see a call fail that was carried out, when its answer gets lost.
+        If fewer than ``times`` calls come, the test fails at its end (see :meth:`check_faults`).
 
-        If fewer calls come, the test fails at its end.
+        Args:
+            method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
+                ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
+            error: The text of one of etcd's errors, such as "request timed out", "no leader" or "too many
+                requests".  The prefix "etcdserver: " can be left out.
+            times: How many calls fail.  None fails all of them, until :meth:`clear_faults`.
+            applied: If true, the server carries each call out before it fails.  Real clients see this when a
+                write commits after its timeout.  It applies to no stream but "KV/RangeStream".
+            key: Select only calls that name this key, or a range that includes it.
+            prefix: Select only calls that name a key with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
+            skip: Let this many selected calls pass first.
+
+        Raises:
+            ValueError: An argument is wrong, such as an unknown method, error or client.  The message says
+                what would be right.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_a_write_times_out_but_is_applied(etcd, client):
+                etcd.fail("write", "request timed out", applied=True)
+                with pytest.raises(Etcd3Exception):
+                    client.put("jobs/1", "done")
+                assert etcd.get("jobs/1") == b"done"
         """
         which = _selected(key, prefix, client, skip)
         self._loop.call(
@@ -134,8 +203,30 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Make the next ``times`` selected calls wait for ``seconds`` before they are served.  ``times=None``
-        delays all of them.
+        """Make the selected calls wait before the server carries them out.
+
+        Args:
+            method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
+                ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
+            seconds: How long each call waits.
+            times: How many calls wait.  None delays all of them, until :meth:`clear_faults`.
+            key: Select only calls that name this key, or a range that includes it.
+            prefix: Select only calls that name a key with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
+            skip: Let this many selected calls pass first.
+
+        Raises:
+            ValueError: An argument is wrong, such as an unknown method or client.  The message says what
+                would be right.
+
+        Example:
+            import time
+
+            def test_a_slow_read(etcd, client):
+                etcd.delay("read", 0.2)
+                began = time.monotonic()
+                client.get("jobs/1")
+                assert time.monotonic() - began >= 0.2
         """
         which = _selected(key, prefix, client, skip)
         self._loop.call(lambda: self._faults.delay(method, seconds, times=times, **which))
@@ -150,10 +241,34 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> None:
-        """Carry out the next ``times`` selected calls, but don't answer them.  ``times=None`` does this to
-        all of them.
+        """Carry out the next selected calls, but don't answer them.  Their clients wait until they give up.
 
-        Their clients wait until they give up.  If fewer calls come, the test fails at its end.
+        This applies to no stream but "KV/RangeStream".  If fewer than ``times`` calls come, the test fails at
+        its end (see :meth:`check_faults`).
+
+        Args:
+            method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
+                ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
+            times: How many answers are dropped.  None drops all of them, until :meth:`clear_faults`.
+            key: Select only calls that name this key, or a range that includes it.
+            prefix: Select only calls that name a key with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
+            skip: Let this many selected calls pass first.
+
+        Raises:
+            ValueError: ``method`` selects only streams, or another argument is wrong.
+
+        Example:
+            import etcd3gw
+            import pytest
+            from etcd3gw.exceptions import ConnectionTimeoutError
+
+            def test_a_write_is_never_answered(etcd):
+                client = etcd3gw.client(etcd.host, etcd.port, api_path="/v3/", timeout=1)
+                etcd.drop_answer("KV/Put")
+                with pytest.raises(ConnectionTimeoutError):
+                    client.put("jobs/1", "done")
+                assert etcd.get("jobs/1") == b"done"
         """
         which = _selected(key, prefix, client, skip)
         self._loop.call(lambda: self._faults.drop_answer(method, times=times, **which))
@@ -168,11 +283,39 @@ class Faulty:
         client: str | Address | None = None,
         skip: int = 0,
     ) -> Held:
-        """Hold back the next ``times`` selected calls until the test releases them.  ``times=None`` holds all
-        of them.
+        """Hold back the next selected calls before the server carries them out, until the test releases them.
 
-        Use the result in a ``with`` block.  After the block, the calls have been carried out, even if their
-        clients have given up.
+        Use this to test a race: hold one call, and let something else happen meanwhile.  The method returns
+        at once.  A held call blocks its client, so run that client in another thread.
+
+        Args:
+            method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
+                ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
+            times: How many calls are held.  None holds all of them.
+            key: Select only calls that name this key, or a range that includes it.
+            prefix: Select only calls that name a key with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
+            skip: Let this many selected calls pass first.
+
+        Returns:
+            A :class:`~rusd.testing.Held`, for a ``with`` block.  :meth:`Held.wait` waits until a call has
+            arrived.  At the end of the block, the server carries out the held calls, even if their clients
+            have given up.  If one of them takes more than 10 s, the block raises :class:`TimeoutError`.
+
+        Raises:
+            ValueError: An argument is wrong, such as an unknown method or client.  The message says what
+                would be right.
+
+        Example:
+            from concurrent.futures import ThreadPoolExecutor
+
+            def test_a_late_create_overwrites_nothing(etcd, client):
+                with ThreadPoolExecutor() as pool, etcd.hold("write", key="owner") as held:
+                    slow = pool.submit(client.create, "owner", "slow")
+                    held.wait()  # the write has arrived
+                    etcd.put("owner", "fast")
+                assert not slow.result()
+                assert etcd.get("owner") == b"fast"
         """
         which = _selected(key, prefix, client, skip)
         return Held(self._loop, self._loop.call(lambda: self._faults.hold(method, times=times, **which)))
@@ -180,9 +323,32 @@ class Faulty:
     def hold_events(
         self, *, key: Text | None = None, prefix: Text | None = None, client: str | Address | None = None
     ) -> Held:
-        """Hold back the watch events of the selected keys until the end of a ``with`` block.
+        """Hold back the watch events of the selected keys, while the writes themselves succeed.
 
-        Later events of the same watch wait behind them, and so do progress notifications.
+        Later events of the same watch wait behind them, and so do progress notifications.  Without arguments,
+        all events are held.
+
+        Args:
+            key: Select only the events of this key.
+            prefix: Select only the events of keys with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only the watches of this client.  It is an address from :meth:`address_for`, or its
+                name.
+
+        Returns:
+            A :class:`~rusd.testing.Held`, for a ``with`` block.  At the end of the block, the events are
+            sent.
+
+        Raises:
+            ValueError: The client is unknown, or both ``key`` and ``prefix`` are given.
+
+        Example:
+            def test_a_watcher_learns_of_a_write_later(etcd, client):
+                events, cancel = client.watch("config", start_revision=1)
+                with etcd.hold_events(key="config") as held:
+                    etcd.put("config", "new")
+                    held.wait()  # the event exists, but the watcher does not have it
+                assert next(events)["kv"]["value"] == b"new"
+                cancel()
         """
         name = _name_of(client)
         hold = self._loop.call(lambda: self._faults.hold_events(key=key, prefix=prefix, client=name))
@@ -196,50 +362,160 @@ class Faulty:
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> Held:
-        """Send the watch events of the selected keys ``seconds`` late, until the end of a ``with`` block.
+        """Send each watch event of the selected keys late.
 
         Each watch stays in order.  Progress notifications wait only behind events.
+
+        Args:
+            seconds: How long each event waits.
+            key: Select only the events of this key.
+            prefix: Select only the events of keys with this prefix.  Give ``key`` or ``prefix``, not both.
+            client: Select only the watches of this client.  It is an address from :meth:`address_for`, or its
+                name.
+
+        Returns:
+            A :class:`~rusd.testing.Held`, for a ``with`` block.  At the end of the block, the lag ends, and
+            the waiting events are sent.
+
+        Raises:
+            ValueError: ``seconds`` is negative, the client is unknown, or both ``key`` and ``prefix`` are
+                given.
+
+        Example:
+            import time
+
+            def test_a_slow_watch(etcd, client):
+                events, cancel = client.watch("config", start_revision=1)
+                with etcd.lag_events(0.2, key="config"):
+                    began = time.monotonic()
+                    etcd.put("config", "new")
+                    next(events)
+                    assert time.monotonic() - began >= 0.2
+                cancel()
         """
         name = _name_of(client)
         hold = self._loop.call(lambda: self._faults.lag_events(seconds, key=key, prefix=prefix, client=name))
         return Held(self._loop, hold)
 
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
-        """Make the server unavailable to ``client``, or to all clients, until the end of a ``with`` block.
-        ``kind`` is "refused", "no leader", "cut off" or "silent" (docs/testing.md#the-server-is-unavailable).
+        """Make the server unavailable until the end of a ``with`` block.  There are four kinds of outage:
 
-        "refused"    connections are closed, and new ones are refused
-        "no leader"  streams end and calls fail with this error
-        "cut off"    the member has no leader: it answers serializable reads, and other calls time out
-        "silent"     connections stay open, but nothing answers.  The calls are carried out afterwards
+        * "refused": Connections are closed, and new ones are refused.
+        * "no leader": Streams end, and calls fail with this error.
+        * "cut off": The server acts like a member that has lost the others.  It answers serializable reads,
+          but other calls time out after 7 s.  Watches stay open without events.
+        * "silent": Connections stay open, but nothing is answered.  The waiting calls are carried out when
+          the outage ends.
 
-        Leases get older meanwhile, and the test's own methods such as ``put`` and ``advance`` work.
+        Leases get older meanwhile, and the test's own methods such as :meth:`put` and :meth:`advance` work.
+
+        Args:
+            kind: One of the four kinds.
+            client: The only client that sees the outage: an address from :meth:`address_for`, or its name.
+                None means all clients.
+
+        Returns:
+            An :class:`~rusd.testing.Outage`.  Use it in a ``with`` block, or call :meth:`Outage.end`.
+
+        Raises:
+            ValueError: The kind or the client is unknown.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_the_server_comes_back(etcd, client):
+                with etcd.outage("refused"), pytest.raises(Etcd3Exception):
+                    client.get("jobs/1")
+                assert client.get("jobs/1") == []
         """
         outage = self._loop.call(partial(self._faults.begin_outage, kind, _name_of(client)))
         return Outage(self._loop, partial(self._faults.end_outage, outage))
 
     def break_renewals(self, error: str = "no leader", *, client: str | Address | None = None) -> int:
-        """End the streams that renew leases, with one of etcd's errors.  Return how many streams were ended.
+        """End the open streams that renew leases, which are the calls of "Lease/LeaseKeepAlive".
 
         The leases stay until they expire, so a client that opens a new stream keeps them.
+
+        Args:
+            error: The text of one of etcd's errors, with which the streams end.
+            client: End only the streams of this client.  It is an address from :meth:`address_for`, or its
+                name.
+
+        Returns:
+            The number of streams that were ended.
+
+        Raises:
+            ValueError: The error or the client is unknown.
+
+        Example:
+            import queue
+
+            import grpc  # of the package grpcio
+            import pytest
+
+            def test_a_renewal_breaks(etcd):
+                requests = queue.SimpleQueue()
+                with grpc.insecure_channel(etcd.endpoint) as channel:
+                    renew = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive")
+                    answers = renew(iter(requests.get, None))
+                    requests.put(b"")
+                    next(answers)  # the stream is open
+                    assert etcd.break_renewals() == 1
+                    with pytest.raises(grpc.RpcError, match="no leader"):
+                        next(answers)
+                    requests.put(None)
         """
         return self._loop.call(partial(self._faults.break_renewals, error, _name_of(client)))
 
     def clear_faults(self) -> None:
-        """Drop all planned errors, delays and dropped answers, release all holds, and end all outages."""
+        """Drop all planned errors, delays and dropped answers, release all holds, and end all outages.
+
+        In a cluster, this also drops planned crashes and sleeps.  It does not undo ``kill``, ``pause``,
+        ``cut``, :meth:`lose_leader` or :meth:`fill_quota`.  The fixtures call it after each test.
+
+        Example:
+            def test_writes_work_again(etcd, client):
+                etcd.fail("write", "too many requests", times=None)
+                etcd.clear_faults()
+                client.put("jobs/1", "done")
+        """
         must_wait = bool(self._faults.holds or self._faults.outages)
         self._loop.call(self._faults.clear)
         if must_wait:
             self._loop.run(self._faults.wait_released)
 
     def clear_calls(self) -> None:
-        """Empty :attr:`calls` and :attr:`timeline`."""
+        """Empty :attr:`calls` and :attr:`timeline`.  A member of a cluster keeps the timeline, because it is
+        the cluster's.
+
+        Example:
+            def test_only_the_second_step_counts(etcd, client):
+                client.put("jobs/1", "new")
+                etcd.clear_calls()
+                client.get("jobs/1")
+                assert etcd.calls == ["KV/Range"]
+        """
         self._loop.call(self._faults.forget_calls)
 
     def check_faults(self) -> None:
-        """Raise :class:`AssertionError` if an error was planned that no call has met.
+        """Check that the planned errors, dropped answers and crashes have happened.
 
-        This happens by itself at the end of the ``with`` block.
+        The fixtures do this at the end of each test, and so does the end of the server's ``with`` block.  So
+        a test can't pass only because its fault never happened.
+
+        Raises:
+            AssertionError: Fewer calls have come than :meth:`fail` or :meth:`drop_answer` has planned for, or
+                a member has not reached its crash point.
+
+        Example:
+            import pytest
+
+            def test_no_write_has_come(etcd):
+                etcd.fail("write", "no leader")
+                with pytest.raises(AssertionError):
+                    etcd.check_faults()
+                etcd.clear_faults()
         """
         if unmet := self._faults.unmet():
             raise UnmetFaultError("; ".join(unmet))
@@ -284,22 +560,22 @@ class FaultyServer(Faulty):
 
     @property
     def control(self) -> Control | ProxyControl:
-        """What can be done to the running server."""
+        """The commands for the running server."""
         raise NotImplementedError
 
     @property
     def endpoint(self) -> str:
-        """The address without the scheme: ``127.0.0.1:41234``."""
+        """The address for clients without the scheme, for example ``127.0.0.1:41234``."""
         return urlsplit(self.url).netloc
 
     @property
     def host(self) -> str:
-        """The host of the address."""
+        """The host of the address for clients, for example ``127.0.0.1``."""
         return urlsplit(self.url).hostname or ""
 
     @property
     def port(self) -> int:
-        """The port of the address."""
+        """The port of the address for clients."""
         return urlsplit(self.url).port or 0
 
     @property
@@ -318,15 +594,48 @@ class FaultyServer(Faulty):
         self._run(self.control.advance, seconds)
 
     def compact(self, revision: int = 0) -> int:
-        """Delete the history that is older than ``revision``, and return this revision.  The default is the
-        current revision.
+        """Delete the old revisions of all keys, as ``etcdctl compact`` does.
+
+        Args:
+            revision: The oldest revision that can still be read or watched afterwards. 0 means the current
+                one.
+
+        Returns:
+            That revision.  If it is compacted already, nothing else happens.
+
+        Raises:
+            ValueError: The revision is in the future, or the server has no leader.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_an_old_revision_is_gone(etcd, client):
+                old = etcd.put("config", "old")
+                new = etcd.put("config", "new")
+                assert etcd.compact() == new
+                with pytest.raises(Etcd3Exception):
+                    client.get("config", revision=old)
         """
         return self._run(self.control.compact, revision)
 
     def fill_quota(self) -> None:
-        """Refuse writes with "database space exceeded" from now on, as a full server does.
+        """Refuse clients' writes with "database space exceeded" from now on, as a full server does.
 
-        ``etcdctl alarm disarm`` ends this.
+        This raises etcd's alarm NOSPACE.  ``etcdctl alarm disarm`` ends it, and so does :meth:`restore`.
+        Reads, deletes and the test's own :meth:`put` still work.
+
+        Raises:
+            ValueError: The server has no leader.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_a_full_server_refuses_writes(etcd, client):
+                etcd.fill_quota()
+                with pytest.raises(Etcd3Exception):
+                    client.put("jobs/1", "done")
         """
         self._run(self.control.fill_quota)
 
@@ -338,27 +647,89 @@ class FaultyServer(Faulty):
         prefix: Text | None = None,
         client: str | Address | None = None,
     ) -> int:
-        """End each stream that has a watch which matches ``key``, ``prefix`` and ``client``.  The client gets
-        ``error``, which is one of etcd's errors.  Return how many streams were ended.
+        """End each stream that has a selected watch.  Without arguments, all watches are selected.
 
-        The other watches of these streams end too, and many clients have only one stream.  Only "required
-        revision has been compacted" ends no stream: it compacts the history, cancels the selected watches as
-        if they had missed changes, and returns their number.  Events that are held for a watch end with it.
+        The other watches of these streams end too, and many clients have only one stream.  Events that are
+        held for a watch end with it.  This hits only open watches, so first wait until your program has
+        reacted to a write.
+
+        Args:
+            error: The text of one of etcd's errors, with which the streams end.  Only "required revision has
+                been compacted" ends no stream: it compacts the history, and cancels the selected watches as
+                if they had missed changes.
+            key: Select only watches that include this key.
+            prefix: Select only watches that include a key with this prefix.  Give ``key`` or ``prefix``, not
+                both.
+            client: Select only the watches of this client.  It is an address from :meth:`address_for`, or its
+                name.
+
+        Returns:
+            The number of streams that were ended, or of watches that were cancelled.
+
+        Raises:
+            ValueError: The error or the client is unknown, or both ``key`` and ``prefix`` are given.
+
+        Example:
+            def test_a_watch_breaks(etcd, client):
+                events, cancel = client.watch("config", start_revision=1)
+                etcd.put("config", "new")
+                next(events)  # the watch is open
+                assert etcd.break_watches(key="config") == 1
+                cancel()
         """
         return self._run(self.control.break_watches, error, key, prefix, _name_of(client))
 
     def expire_logins(self, *, client: str | Address | None = None) -> int:
-        """Make the login tokens of ``client``, or of all clients, expire.  Return how many have expired.
+        """Make the tokens expire that clients have got by logging in.
 
-        Calls and new watches with these tokens fail with "invalid auth token", and a new login works.
+        Calls and new watches with these tokens fail with "invalid auth token".  Open watches continue, and a
+        new login works.
+
+        Args:
+            client: The only client whose tokens expire: an address from :meth:`address_for`, or its name.
+                None means all clients.
+
+        Returns:
+            The number of tokens that have expired.
+
+        Raises:
+            ValueError: The client is unknown, or the tokens are JSON Web Tokens, which a server can't
+                withdraw.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            @pytest.mark.etcd(auth=True)
+            def test_a_login_expires(etcd, client):
+                login = {"name": etcd.user, "password": etcd.password}
+                answer = client.post(client.get_url("/auth/authenticate"), json=login)
+                client.session.headers["Authorization"] = answer["token"]
+                assert etcd.expire_logins() == 1
+                with pytest.raises(Etcd3Exception):
+                    client.get("jobs/1")
         """
         return self._run(self.control.expire_logins, _name_of(client))
 
     def lose_leader(self, seconds: float = 3.0) -> None:
-        """Make the server act as if it had no leader for ``seconds``.  This method returns at once.
+        """Make the server give up its leadership, and start no election for some time.  This returns at once.
 
         Writes and reads wait meanwhile, and time out after 7 s.  Clients that require a leader get the error
-        "no leader".
+        "no leader".  In a cluster, the other members can elect a leader meanwhile, unless you call
+        :meth:`Cluster.lose_leader` instead.
+
+        Args:
+            seconds: How long the server starts no election.
+
+        Raises:
+            ValueError: ``seconds`` is negative or infinite.
+
+        Example:
+            def test_a_write_waits_for_a_leader(etcd, client):
+                etcd.lose_leader(0.5)
+                assert not etcd.is_leader
+                client.put("jobs/1", "done")
+                assert etcd.is_leader
         """
         self._loop.call(lambda: self.control.lose_leader(seconds))
 

@@ -25,7 +25,11 @@ from rusd.testing.disk import MemoryDisk
 
 
 class ListSink:
-    """A destination for the server's log that keeps all lines, as text, in the list ``lines``."""
+    """A :class:`~rusd.environment.LogSink` that keeps all lines of a server's log.
+
+    Attributes:
+        lines: The lines as text, oldest first.
+    """
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -34,7 +38,11 @@ class ListSink:
         self.lines.append(line)
 
     def events(self, message: str | None = None) -> list[dict[str, Any]]:
-        """Return the log lines as dictionaries: all of them, or those with this ``message``."""
+        """Return the log lines as dictionaries: all of them, or those with this ``message``.
+
+        This needs a log in the format "json".  :class:`~rusd.testing.Etcd` writes that only with the setting
+        ``log_format="json"``.
+        """
         parsed: list[dict[str, Any]] = [json.loads(line) for line in self.lines]
         return [event for event in parsed if message is None or event["msg"] == message]
 
@@ -87,8 +95,19 @@ def member_settings(
 
 def local_config(**settings: Any) -> Config:
     """Return the configuration of a member with its data in memory, on free ports of the loopback interface.
+    It logs only warnings and errors.
 
-    ``settings`` are fields of :class:`~rusd.Config`, which replace the defaults.
+    Args:
+        **settings: Fields of :class:`~rusd.Config`, which replace these defaults.
+
+    Raises:
+        TypeError: There is no such field.
+
+    Example:
+        import rusd.testing
+
+        config = rusd.testing.local_config(max_txn_ops=10)
+        assert config.in_memory
     """
     any_port = "http://127.0.0.1:0"
     defaults = member_settings("default", any_port, any_port) | {"data_dir": ":memory:", "log_level": "warn"}
@@ -105,10 +124,29 @@ def make_environment(
     log_sink: ListSink | None = None,
     threads: Threads | None = None,
 ) -> Environment:
-    """Return an environment with the given fakes.
+    """Return an environment for :func:`rusd.serve` with the given fakes.
 
-    By default, clock and sockets are real, and the disk is in memory.  A server uses ``disk`` only if the
-    ``data_dir`` of its configuration isn't ``:memory:``.
+    Args:
+        clock: The server's clock, such as a :class:`ManualClock`.  None is the real clock.
+        disk: The server's disk.  None is a new :class:`MemoryDisk`.  The server uses it only if the
+            ``data_dir`` of its configuration isn't ``:memory:``.
+        transport: The network, such as a :class:`MemoryTransport`.  None means real sockets.
+        seed: The seed of the server's random numbers.
+        hooks: The points at which the test steps in, such as an :class:`ApplyGate`.
+        log_sink: The destination of the log.  None is a new :class:`ListSink`.
+        threads: The runner of blocking calls, such as :class:`InlineThreads`.  None means real threads.
+
+    Example:
+        import rusd.testing
+        import trio
+
+        async def main():
+            disk = rusd.testing.MemoryDisk()
+            environment = rusd.testing.make_environment(disk=disk)
+            async with rusd.serve(rusd.testing.local_config(data_dir="/data"), environment):
+                assert disk.exists("/data")
+
+        trio.run(main)
     """
     return Environment(
         clock=clock or RealClock(),

@@ -19,10 +19,12 @@ class Machine:
 
     def __init__(self, name: str, standstill: Pause | None = None) -> None:
         self.name = name
+        """The name of this member, such as "default", or "member0" in a cluster."""
         self.standstill = standstill or Pause()
         self.server: rusd.Server | None = None
-        """The ``Server`` object from this member's latest successful start, or None."""
+        """The :class:`rusd.Server` from this member's latest successful start, or None."""
         self.is_serving = False
+        """Whether the server has started and has not ended.  A paused server still counts."""
         self.failure: Exception | None = None
         """The exception that has ended this member since its latest start, or None."""
         self.ended = trio.Event()

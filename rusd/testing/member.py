@@ -69,8 +69,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     """A server that a test controls.  An :class:`~rusd.testing.Etcd` is a ``Member``, and so is each server
     of a :class:`~rusd.testing.Cluster`, for example ``cluster[0]``.
 
-    All methods can be called from any thread, also from that of another event loop.  They block it for about
-    a millisecond.
+    All methods can be called from any thread, also from that of another event loop.  Most of them block it
+    for about a millisecond.  Methods that need a running server, such as :meth:`put` and :meth:`compact`,
+    raise :class:`RuntimeError` if it is not started, or is killed or paused.
     """
 
     def __init__(
@@ -113,18 +114,34 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def env(self) -> dict[str, str]:
-        """Environment variables with which ``etcdctl`` finds the server, trusts it, and logs in."""
+        """The environment variables with which ``etcdctl`` finds the server, trusts it, and logs in.  Pass
+        ``env=os.environ | etcd.env`` to ``subprocess.run``.
+        """
         return super().env | self._credentials.env
 
     @property
     def log(self) -> str:
-        """What the server has logged since it first served clients: the latest 2000 lines."""
+        """The latest 2000 lines that the server has logged since it first served clients."""
         return str(self._log)
 
     def advance(self, seconds: float) -> None:
-        """Make all leases ``seconds`` older.  When this returns, the expired leases are gone.
+        """Make all leases older, without waiting.  When this returns, the expired leases and their keys are
+        gone.
 
-        Raises :class:`ValueError` on a member of a cluster that is not its leader.
+        No other clock moves.  If there is no leader, this waits for one first.
+
+        Args:
+            seconds: How much older the leases get.
+
+        Raises:
+            ValueError: ``seconds`` is negative, no leader has come in time, or this is a member of a cluster
+                that is not its leader.  Use :meth:`Cluster.advance` there.
+
+        Example:
+            def test_a_key_ends_with_its_lease(etcd, client):
+                client.put("workers/1", "alive", lease=client.lease(ttl=60))
+                etcd.advance(61)
+                assert etcd.get("workers/1") is None
         """
         if self._is_in_cluster and not self.is_leader:
             raise ValueError("leases expire only on the leader: call advance() on the cluster instead")
@@ -135,6 +152,15 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
         Clients lose their connections.  Planned faults stay.  This returns when clients are served again, or
         at once if the member of a cluster may not reach a leader.
+
+        Raises:
+            rusd.StartError: The server can't start again.  The message has its log.
+
+        Example:
+            def test_a_write_survives_a_restart(etcd, client):
+                client.put("jobs/1", "done")
+                etcd.restart()
+                assert etcd.get("jobs/1") == b"done"
         """
         if self._restart_in_cluster is None:
             self._loop.call(lambda: self._faults.note("restart"))
@@ -250,11 +276,39 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
             self._disk.allow_crash()
 
     def copy_log_to(self, sink: LogSink) -> None:
-        """Write the log to ``sink`` too."""
+        """Write each further line of the server's log to ``sink`` too.
+
+        Args:
+            sink: An object with a method ``write(line)``, such as a :class:`~rusd.testing.ListSink`.  It is
+                called in the server's thread.
+
+        Example:
+            import rusd.testing
+
+            def test_a_start_is_logged(etcd):
+                sink = rusd.testing.ListSink()
+                etcd.copy_log_to(sink)
+                etcd.restart()
+                assert sink.lines
+        """
         self._log.copies.append(sink)
 
     def configure(self, **settings: Any) -> None:
-        """Change settings.  They take effect at the next start."""
+        """Change settings of the server.  They take effect at its next start.
+
+        Args:
+            **settings: Fields of :class:`rusd.Config`.  They are checked only at that start.
+
+        Example:
+            import pytest
+            from etcd3gw.exceptions import Etcd3Exception
+
+            def test_a_lower_limit(etcd, client):
+                etcd.configure(max_request_bytes=1000)
+                etcd.restart()
+                with pytest.raises(Etcd3Exception):
+                    client.put("large", "x" * 2000)
+        """
         self._settings = self._settings | settings
 
     async def start(self, *, wiped: bool = False) -> None:

@@ -181,16 +181,31 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
 
 @pytest.fixture
 def etcd(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
-    """An empty etcd for this test alone.  Clients reach it at ``etcd.host`` and ``etcd.port``."""
+    """An empty :class:`~rusd.testing.Etcd` for this test alone.  Clients reach it at ``etcd.host`` and
+    ``etcd.port``.
+
+    The test fails if it plans an error that no call triggers.  When it fails, pytest shows the server's
+    timeline and log.  With ``--etcd-binary``, the server is a real etcd behind a proxy, and tests that use
+    ``advance``, ``lose_leader``, ``frozen_time`` or ``tls`` are skipped.
+
+    Example:
+        def test_the_server_is_empty(etcd):
+            assert etcd.items() == {}
+    """
     with _listed(request, _single) as server:
         yield server
 
 
 @pytest.fixture(scope="session")
 def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
-    """An etcd for the whole test run, or with pytest-xdist for all tests of one worker.
+    """An :class:`~rusd.testing.Etcd` for the whole test run, or with pytest-xdist for all tests of one
+    worker.
 
-    It keeps its keys between the tests, unless ``etcd_restore`` is set.
+    Planned faults end with each test.  Keys and leases stay, unless you run pytest with ``--etcd-restore``.
+
+    Example:
+        def test_with_a_shared_server(etcd_session):
+            etcd_session.put("jobs/1", "done")
     """
     with _listed(request, _single) as server:
         if _resets in request.config.stash:
@@ -200,7 +215,14 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
 
 @pytest.fixture
 def etcd_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """A cluster of three members for this test alone."""
+    """A :class:`~rusd.testing.Cluster` of three members for this test alone.
+
+    For five members, use ``@pytest.mark.etcd(size=5)``.  With ``--etcd-binary``, the test is skipped.
+
+    Example:
+        def test_there_is_a_leader(etcd_cluster):
+            assert etcd_cluster.leader in (0, 1, 2)
+    """
     with _listed(request, _cluster) as cluster:
         yield cluster
 

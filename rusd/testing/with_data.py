@@ -32,23 +32,90 @@ class WithData(Faulty):
         raise NotImplementedError
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
-        """Write a key, and return the revision.  To attach the key to a lease that a client has created, pass
-        its id as ``lease``.
+        """Write a key for the test itself.  This needs no login, meets no faults, and is not in
+        :attr:`calls`.  Watchers see it like any other write.
+
+        Args:
+            key: The key.  A ``str`` is encoded as UTF-8.
+            value: The value.  A ``str`` is encoded as UTF-8.
+            lease: The id of a lease that a client has created, to which the key is attached. 0 means no
+                lease.
+
+        Returns:
+            The revision of the write.
+
+        Raises:
+            ValueError: The key is empty, the lease does not exist, or the server has no leader.
+
+        Example:
+            def test_the_program_reads_its_settings(etcd, client):
+                etcd.put("config/colour", "blue")
+                assert client.get("config/colour") == [b"blue"]
         """
         return self._loop.run(self.data.put, key, value, lease)
 
     def get(self, key: Text) -> bytes | None:
-        """Return the value of a key, or None if it doesn't exist."""
+        """Read a key for the test itself.  This needs no login, meets no faults, and is not in :attr:`calls`.
+
+        Args:
+            key: The key.  A ``str`` is encoded as UTF-8.
+
+        Returns:
+            The value, or None if the key doesn't exist.
+
+        Raises:
+            ValueError: The key is empty, or the server has no leader.
+
+        Example:
+            def test_the_program_has_written(etcd, client):
+                client.put("jobs/1", "done")
+                assert etcd.get("jobs/1") == b"done"
+                assert etcd.get("jobs/2") is None
+        """
         return self._loop.run(self.data.get, key)
 
     def items(self, prefix: Text = "") -> dict[bytes, bytes]:
-        """Return the keys with ``prefix`` and their values, sorted by key."""
+        """Read many keys for the test itself.  This needs no login, meets no faults, and is not in
+        :attr:`calls`.
+
+        Args:
+            prefix: Read only the keys that begin with this.  "" reads all keys.
+
+        Returns:
+            The value of each key, sorted by key.
+
+        Raises:
+            ValueError: The server has no leader.
+
+        Example:
+            def test_there_is_one_job(etcd, client):
+                client.put("jobs/1", "done")
+                client.put("other", "x")
+                assert etcd.items("jobs/") == {b"jobs/1": b"done"}
+        """
         return self._loop.run(self.data.items, prefix)
 
     def checkpoint(self, exclude: Iterable[Text] = (), *, preset: str | None = None) -> Checkpoint:
-        """Return a copy of all keys and leases, for :meth:`restore`.  ``exclude`` is a list of prefixes.
-        ``restore`` does not touch the keys with these prefixes, or their leases.  ``preset="kubernetes"``
-        excludes what a running API server of Kubernetes needs.
+        """Copy all keys and leases, so that :meth:`restore` can bring them back.
+
+        Args:
+            exclude: Prefixes of keys that ``restore`` must leave alone, together with their leases.
+            preset: "kubernetes" excludes the keys and leases that a running API server of Kubernetes needs.
+                There is no other preset.
+
+        Returns:
+            A :class:`~rusd.testing.Checkpoint`.  It is a copy, so it survives a compaction.
+
+        Raises:
+            ValueError: The preset is unknown, or the server has no leader.
+
+        Example:
+            def test_excluded_keys_stay(etcd, client):
+                saved = etcd.checkpoint(exclude=["own/"])
+                client.put("own/1", "stays")
+                client.put("jobs/1", "goes")
+                etcd.restore(saved)
+                assert etcd.items() == {b"own/1": b"stays"}
         """
         return self._loop.run(self.data.checkpoint, exclude, preset)
 
@@ -61,15 +128,35 @@ class WithData(Faulty):
         until_quiet: float = 0.0,
         timeout: float = 10.0,
     ) -> int:
-        """Reset the keys and leases to their state at ``checkpoint``.  Return how many of them had changed.
-        If your program is still writing, ``until_quiet=0.3`` repeats the reset until nothing has changed for
-        0.3 seconds (docs/testing.md#a-reset-between-tests).
+        """Reset the keys and leases to their state at a checkpoint.
 
-        All keys change in one new revision, so watchers and caches follow.  Leases get their full TTL, and
-        :meth:`fill_quota` ends.  ``exclude`` and ``preset`` add to those of the checkpoint.  Calls that
-        :meth:`delay` keeps waiting are carried out before, so they are undone too.
+        All keys change in one new revision, or in several above 32 MiB.  So watchers see the changes, but
+        revisions and versions don't go back.  Leases get their full TTL again, and :meth:`fill_quota` ends.
+        Calls that :meth:`delay` keeps waiting are carried out before, so they are undone too.  Users and
+        roles are not restored.
 
-        With ``until_quiet``, raises :class:`TimeoutError` if clients still write after ``timeout`` seconds.
+        Args:
+            checkpoint: The result of :meth:`checkpoint`, from this server or another one.
+            exclude: Prefixes of keys to leave alone, besides those of the checkpoint.
+            preset: "kubernetes" also leaves alone what a running API server of Kubernetes needs.
+            until_quiet: For a program that is still writing: repeat the reset until nothing has changed for
+                this many seconds. 0 resets once.
+            timeout: For how many seconds ``until_quiet`` repeats the reset at most.
+
+        Returns:
+            The number of keys and leases that had changed.
+
+        Raises:
+            TimeoutError: With ``until_quiet``, clients still write after ``timeout`` seconds.  The message
+                names some of their keys.
+            ValueError: The preset is unknown, or the server has no leader.
+
+        Example:
+            def test_a_restore_undoes_a_write(etcd, client):
+                saved = etcd.checkpoint()
+                client.put("jobs/1", "done")
+                assert etcd.restore(saved) == 1
+                assert etcd.get("jobs/1") is None
         """
         restore = partial(
             self.data.restore, exclude=exclude, preset=preset, until_quiet=until_quiet, timeout=timeout

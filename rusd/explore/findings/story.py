@@ -57,8 +57,20 @@ class Line:
 
 
 class Finding(AssertionError):  # noqa: N818 - it is what the search is for
-    """A schedule with which the program fails.  ``str()`` gives its *story*, which lists what happened step
-    by step.
+    """A schedule with which the program fails.  It is an :class:`AssertionError`.  ``str()`` gives its
+    *story*, which lists what happened step by step.
+
+    Attributes:
+        headline: One line that says what went wrong.
+        details: Further lines about the failure, such as a traceback.
+        actors: The names of the programs, sorted.
+        commands: The command line of each program that is a command, by its name.
+        lines: The steps of the story.  Each has an ``actor``, a ``text``, an ``outcome`` and a ``fault``,
+            which are text and may be empty.
+        command: The command line that repeats this finding.
+        origin: A short text that says which run has found it, and with how many faults.
+        notes: The remarks that follow the story, as lines of text.
+        verbose: Whether the story shows every step and all output.
     """
 
     def __init__(
@@ -163,7 +175,7 @@ def _size(lines: Sequence[Line]) -> int:
 
 
 def _rows(line: Line, width: int) -> Iterator[str]:
-    """Yield a line as text, with its outcome after ``width`` columns.  What doesn't fit goes under that."""
+    """Yield a line as text, with its outcome after ``width`` columns.  The rest goes under that."""
     row = f"  {line.actor}  {'| ' if line.is_output else ''}{line.text}"
     indent = " " * (width + len(line.actor) + 4)
     if line.outcome and len(line.text) > width:

@@ -41,17 +41,44 @@ def run_test(
     **settings: Any,
 ) -> Coverage:
     """Run the explorer without pytest: call ``test(etcd)`` once for each schedule, each time with a new
-    :class:`~rusd.testing.Etcd`.  Raise a :class:`Finding` for a bug, and otherwise return a
-    :class:`Coverage`, which says what was tried.  With ``remember``, a failing schedule is saved in the
-    folder ``.rusd-explore``, and the next search tries it first.
+    :class:`~rusd.testing.Etcd`.
 
-    The test calls :meth:`~rusd.testing.Etcd.explore` and then checks the result, as it would under pytest.
-    ``settings`` are those of the servers.
+    Args:
+        test: A function that calls :meth:`~rusd.testing.Etcd.explore` and then checks the result, as it would
+            under pytest.
+        replay: The token of a finding, to run only its schedule.  None takes it from the variable
+            ``RUSD_REPLAY``, if that is set.
+        report: The path of an HTML page to write about the search.
+        etcd_binary: The path of a real etcd, on which a finding is replayed.
+        remember: If true, a failing schedule is saved in the folder ``.rusd-explore``, and the next search
+            tries it first.
+        **settings: The arguments for each :class:`~rusd.testing.Etcd`.
 
-    ``replay`` is the token of a finding, by default from the variable ``RUSD_REPLAY``.  ``report`` is the
-    path of an HTML page to write.  With ``etcd_binary``, a finding is replayed on that real etcd.
+    Returns:
+        A :class:`Coverage`, which says what was tried.  Its ``warnings`` are the findings that are only
+        warnings.
 
-    The coverage lists the ``warnings``.  Raises :class:`ExploreError` if nothing could be explored.
+    Raises:
+        Finding: The explorer has found a bug.  Further bugs are in its ``others``.
+        ExploreError: Nothing could be explored.
+
+    Example:
+        import etcd3gw
+        import rusd.explore
+
+        def count(address):  # has a race between its read and its write
+            client = etcd3gw.client(address.host, address.port, api_path="/v3/")
+            client.put("count", str(int(client.get("count")[0]) + 1))
+
+        def count_twice(etcd):
+            etcd.put("count", "0")
+            etcd.explore(count, count, faults="none")
+            assert etcd.get("count") == b"2"
+
+        try:
+            rusd.explore.run_test(count_twice, remember=False)
+        except rusd.explore.Finding as finding:
+            print(finding)
     """
     token = replay or os.environ.get("RUSD_REPLAY")
     name = f"{getattr(test, '__module__', '')}.{getattr(test, '__qualname__', '')}"

@@ -61,11 +61,11 @@ class Run:
     after a fault.
     """
     results: dict[str, Any]
-    """What each function has returned, by the name of its actor."""
+    """The return value of each function, by the name of its actor: ``results["a"]`` is that of the first."""
     errors: dict[str, BaseException]
-    """The exceptions of the actors that gave up."""
+    """The exception of each actor that gave up, by its name."""
     output: dict[str, str]
-    """What each actor has printed."""
+    """The text that each actor has printed, by its name."""
     faults: list[str]
     """The names of the faults in this run."""
 
@@ -76,7 +76,7 @@ class Run:
 
 @attrs.frozen
 class Stage:
-    """What a run needs of a server.  ``freeze`` stops the time of leases, and is None for a real etcd."""
+    """The parts of a server that a run needs.  ``freeze`` stops the time of leases, and is None for etcd."""
 
     loop: EventLoop
     faults: Faults

@@ -1,4 +1,4 @@
-"""What a search has covered, and which of its runs have given no verdict.  Sans-IO."""
+"""The coverage of a search, and the runs that have given no verdict.  Sans-IO."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rusd.explore.schedules.schedule import Plan, Scheduler
 
 
 class Stop(StrEnum):
-    """What can end a search early.  The values are those of :attr:`Coverage.stopped_by`."""
+    """The reasons for an early end of a search.  The values are those of :attr:`Coverage.stopped_by`."""
 
     TIME = "the time"
     FIRST_FAILURE = "the first failure"
@@ -75,8 +75,8 @@ class Coverage:
     that was missing or unexpected, or "".
     """
     stopped_by: str = ""
-    """What ended the search early, for example "the first failure".  It is "" if the search has finished, or
-    has reached its limit of runs.
+    """The reason for an early end of the search: "the time", "the first failure", "an interruption" or "an
+    error".  It is "" if the search has finished, or has reached its limit of runs.
     """
     warnings: list[AssertionError] = attrs.Factory(list)
     """The findings that are only warnings."""

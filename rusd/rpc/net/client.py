@@ -46,7 +46,13 @@ DEFAULT_LIMITS = ConnectionLimits(
 
 @attrs.frozen
 class Answer:
-    """The answer of a unary call, with its metadata."""
+    """The answer of a unary call, with its metadata.
+
+    Attributes:
+        payload: The encoded message.
+        headers: The metadata at the start of the server's response.
+        trailers: The metadata at its end.
+    """
 
     payload: bytes
     headers: Metadata
@@ -181,9 +187,20 @@ class Client:
     async def unary(
         self, path: str, payload: bytes, metadata: Pairs = (), timeout: float | None = None
     ) -> bytes:
-        """Call ``path`` with one message and return the one that comes back.
+        """Make a call that has one request and one answer.
 
-        ``timeout`` is in seconds.  Raises :class:`StatusError`.
+        Args:
+            path: The method, such as ``"/etcdserverpb.KV/Put"``.
+            payload: The encoded request.
+            metadata: The headers to send, as pairs of name and value.
+            timeout: How many seconds the call may take.  None sets no limit.
+
+        Returns:
+            The encoded answer.
+
+        Raises:
+            rusd.rpc.grpc.StatusError: The call has failed.  The error has gRPC's ``code`` and a ``message``.
+                If the connection is lost, the code is UNAVAILABLE.
         """
         return (await self.call(path, payload, metadata, timeout)).payload
 
@@ -209,7 +226,12 @@ class Client:
         return Answer(answer, call.headers, call.trailers)
 
     def stream(self, path: str, metadata: Pairs = (), timeout: float | None = None) -> ClientStream:
-        """Begin a streaming call, for ``async with``.  Raises :class:`StatusError` if it can't begin."""
+        """Begin a streaming call, for ``async with``.  ``path``, ``metadata`` and ``timeout`` are as for
+        :meth:`unary`.
+
+        Raises:
+            rusd.rpc.grpc.StatusError: The call can't begin.
+        """
         stream = ClientStream(self.engine.start(path, metadata, timeout))
         self.wrote()
         return stream
@@ -330,10 +352,40 @@ def connect(
     *,
     dialer: TlsDialer | None = None,
 ) -> AbstractAsyncContextManager[Client]:
-    """Connect to the server at ``host:port``.  The :class:`Client` lives as long as the ``async with`` block.
+    """Connect to a gRPC server, for the duration of an ``async with`` block under Trio.  The block gets the
+    :class:`Client`.
 
-    With a ``dialer``, the connection uses TLS.  Raises :class:`OSError` if the connection fails.  Put a
-    cancel scope around it to bound how long that may take.
+    A lost connection is not opened again.  To limit how long connecting may take, put a cancel scope around
+    it.
+
+    Args:
+        environment: The network and the clock.
+        host: The server's host.
+        port: The server's port.
+        log: The logger for problems of the connection.
+        limits: The sizes of messages and buffers.  By default, an answer can have up to 2 GiB.
+        dialer: With a dialer, the connection uses TLS.
+
+    Raises:
+        OSError: The connection fails.
+
+    Example:
+        import rusd.testing
+        import trio
+        from etcdpb import rpc_pb2
+        from rusd.base.logs import make_logger
+        from rusd.rpc.net import connect
+
+        async def main():
+            environment = rusd.real_environment()
+            log = make_logger(environment.log_sink, environment.clock)
+            request = rpc_pb2.PutRequest(key=b"greeting", value=b"hello")
+            async with rusd.testing.Etcd() as etcd:
+                async with connect(environment, etcd.host, etcd.port, log) as client:
+                    answer = await client.unary("/etcdserverpb.KV/Put", request.SerializeToString())
+            print(rpc_pb2.PutResponse.FromString(answer).header.revision)
+
+        trio.run(main)
     """
 
     async def open_channel() -> Channel:
