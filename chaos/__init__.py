@@ -17,7 +17,7 @@ Start reading with ``runs/run``.  Each row imports only from the rows under it:
 ``checkers/``
     The checks that compare the history with the model.
 ``faults/``, ``workloads/``
-    What is done to the cluster, and what the clients do.
+    The faults that hit the cluster, and the requests that the clients send.
 ``members/``
     The processes of the cluster, with their certificates and clocks.  :mod:`rusd.testing.process` runs them.
 ``programs/``

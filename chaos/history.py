@@ -152,7 +152,7 @@ class WatchEnd:
 
 
 class Effect(StrEnum):
-    """What has come of a fault."""
+    """The result of a fault."""
 
     HAPPENED = "happened"
     CUT_OFF = "cut off"
@@ -453,7 +453,7 @@ class Edges:
 
 @attrs.define
 class Forgotten:
-    """What a running test still knows of the records that are only in its file.
+    """A running test's summary of the records that are only in its file.
 
     ``writes`` are the times at which writes were acknowledged, in order.
     """

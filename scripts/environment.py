@@ -30,7 +30,7 @@ CHECKOUT = Path(__file__).resolve().parent.parent
 ENVIRONMENT = CHECKOUT / ".venv"
 PYTHON = ENVIRONMENT / "bin" / "python"
 RECORD = ENVIRONMENT / "rusd-installed.json"
-"""What was installed.  Written last, so it is missing after an installation that was interrupted."""
+"""The record of the installation.  It is written last, so it is missing after an interrupted one."""
 
 INTERRUPTIONS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 

@@ -19,7 +19,7 @@ Start reading with ``judge``, which runs all of them:
 ``windows``
     Applies the checks to a long history, a few minutes at a time.
 ``limits``
-    What a run on a cluster of the user can't show.
+    The limits of a run on a cluster of the user: the properties that it can't check.
 ``totals``
     Counters, lists and accounts.
 ``hashes``, ``election``

@@ -112,7 +112,7 @@ class Verdict:
 
     @property
     def lacking(self) -> str:
-        """What a run that has passed did not find."""
+        """The words for what a run that has passed did not find."""
         has_accepted = self.accepted or any(one.outcome == ACCEPTED for one in self.scenarios)
         return "violation but for known bugs" if has_accepted else "violation"
 

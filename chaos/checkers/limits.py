@@ -1,4 +1,4 @@
-"""What a run on a cluster of the user can't show."""
+"""The limits of a run on a cluster of the user: the properties that it can't check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the application of a user has done with the cluster, and whether this has tested it."""
+"""The calls of a user's application to the cluster, and whether they have tested it."""
 
 from __future__ import annotations
 

@@ -153,7 +153,7 @@ class _Windows:
 
 
 class _Past:
-    """What still matters of the pieces before a window.  ``awaited`` are the watchers that must catch up."""
+    """The state that earlier pieces pass on to a window.  ``awaited`` are the watchers that must catch up."""
 
     def __init__(self, awaited: set[str]) -> None:
         self.edges = Edges()

@@ -1,4 +1,4 @@
-"""What the system calls of a member do to its files, in the terms of a :class:`~chaos.disks.power.PageCache`.
+"""The effects of a member's system calls on its files, for a :class:`~chaos.disks.power.PageCache`.
 
 A power cut that misses a sync would take back durable data, and one that misses a write would spare a server
 that never syncs.  So each way to write or sync is either followed, or refused with its reason.

@@ -1,4 +1,4 @@
-"""What a power cut does to the data directory of a member.
+"""The effects of a power cut on the data directory of a member.
 
 ``syscalls`` holds each write and sync of the member until a :class:`PageCache` has seen it.  So the
 cache knows which content and which names are not synced yet, and can take them back when the member is dead.
@@ -9,7 +9,7 @@ A verdict must never be false, so the cache loses only what a real disk can lose
 * A directory has its names of the last sync, or its newest ones.
 * A sync of a file also makes its name durable, and the names of the directories above.  POSIX doesn't promise
   this, but the usual file systems of Linux do it for a new file, and etcd relies on it.
-* Whatever the cache has not seen or can't be sure of has reached the disk, as the kernel may write any change
+* A change that the cache has not seen or can't be sure of counts as on disk, as the kernel may write it
   at any time.  For example, a file that was made shorter stays shorter.
 
 Neither rusd nor etcd moves a file from one directory to another, so directories are treated one by one.

@@ -17,7 +17,7 @@ NEED_ADDRESSES = (*OF_A_MEMBER, "LEADER")
 
 @attrs.frozen
 class Sight:
-    """What the tool has seen in the last few seconds.  Members are known by their ids."""
+    """The tool's observations of the last few seconds.  Members are known by their ids."""
 
     voters: Mapping[int, str]
     """The names in a new list of the voting members.  It is empty if no member has sent one."""

@@ -51,7 +51,7 @@ _STATUS = "/etcdserverpb.Maintenance/Status"
 
 @attrs.define
 class _Address:
-    """What new connections to one address have shown."""
+    """The results of new connections to one address."""
 
     member: int = 0
     """The member behind the latest one, or 0 if that has failed."""

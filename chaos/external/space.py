@@ -39,7 +39,7 @@ class Space:
 
     @property
     def doubt(self) -> str:
-        """What the user should know if the members have not told these figures, or an empty text."""
+        """A warning for the user if the members have not told these figures, or an empty text."""
         if not self.size:
             return "no member tells the size of its database, so the run can't stop before the quota"
         if self._is_over_default:

@@ -1,4 +1,4 @@
-"""What is done to the cluster.  ``FAULTS`` contains all faults by name."""
+"""The faults that hit the cluster.  ``FAULTS`` contains all faults by name."""
 
 from . import clients, clock, crash, crash_point, disk, impostor, network, processes, replace, storage, upkeep
 from .base import Fault, Plan, Stage

@@ -53,7 +53,7 @@ class Plan:
 
 @attrs.define(eq=False)
 class Stage:
-    """What a fault can use: the cluster, connections to it, and what was observed so far.
+    """The means of a fault: the cluster, connections to it, and the observations so far.
 
     ``full_watchers`` are the watchers of all keys.  ``statuses`` has the latest status of
     each member.  ``compacted`` is the latest revision for which a compaction was requested.

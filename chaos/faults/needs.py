@@ -1,4 +1,4 @@
-"""What faults need of the system and of the server."""
+"""The requirements that faults have of the system and of the server."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ _TEXTS = {
     "clients slow": "{amount:g} s of delay between the application and {all}",
     "clients reset": "resets of the connections to {all}",
 }
-"""What a plan means, by the name of its fault, or by its name and shape."""
+"""The description of a plan, by the name of its fault, or by its name and shape."""
 
 
 def preview(plans: Mapping[int, Plan], nodes: int) -> list[str]:

@@ -53,7 +53,7 @@ OnChange = Callable[[int, str], None]
 
 @attrs.frozen
 class Equipment:
-    """What the members need from their start on, so that certain faults are possible.
+    """The set-up that the members need from their start on, so that certain faults are possible.
 
     With ``caches``, their unsynced data is known, which needs control of their disks.  ``clocks`` and
     ``crash_points`` work only for rusd.

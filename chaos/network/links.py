@@ -18,7 +18,7 @@ Way = tuple[int, int]
 
 @attrs.frozen(eq=False)
 class Rule:
-    """What happens to data on a link while this rule is active.
+    """The treatment of data on a link while this rule is active.
 
     ``hold``: no data passes until the rule is removed.  Then all waiting data is delivered,
     as by TCP after a short failure of the network.  ``delay``: seconds of delay for each

@@ -30,7 +30,7 @@ _HTTP1 = re.compile(rb"(?im)^x-server-from:[ \t]*([0-9a-f]+)[ \t]*\r?$")
 
 @attrs.frozen
 class Head:
-    """What the first bytes of a connection reveal.
+    """The facts that the first bytes of a connection reveal.
 
     ``complete`` means that reading more bytes would reveal nothing new.  ``sender`` is the
     member id in hexadecimal, or empty.

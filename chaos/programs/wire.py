@@ -23,7 +23,7 @@ Headers = Mapping[bytes, bytes]
 """The fields of a head, with lower-case names.  As in HTTP/2, ``:method``, ``:path`` and ``:status`` too."""
 
 UNREADABLE = (h11.ProtocolError, hpack.HPACKError, ConnectionViolationError)
-"""What a reader raises for bytes that are not its protocol.  It is useless afterwards."""
+"""The errors of a reader for bytes that are not its protocol.  The reader is useless afterwards."""
 
 _MOST_HEADER_BYTES = 1 << 20
 

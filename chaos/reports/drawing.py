@@ -1,4 +1,4 @@
-"""What the pictures of the report share: a time axis, and rows for faults and members.
+"""The shared parts of the report's pictures: a time axis, and rows for faults and members.
 
 All horizontal positions are percentages of the width, so the browser can scale a picture without scaling
 its text.  A label is shown only at widths where it fits (see :data:`STYLE`).

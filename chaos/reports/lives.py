@@ -1,4 +1,4 @@
-"""What the pages of a report say about members and faults: who ran, who led, which faults came together."""
+"""Facts for the pages of a report: which members ran and led, and which faults came together."""
 
 from __future__ import annotations
 

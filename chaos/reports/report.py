@@ -144,7 +144,7 @@ _MEANINGS = {
     "election": "Members named different leaders for the same term",
     "exit": "A member exited without a fault",
 }
-"""What a violation of a rule means.  The violations of other rules explain themselves."""
+"""The explanation of a violation, by its rule.  The violations of other rules explain themselves."""
 
 
 def render(history: History, verdict: Verdict, command: str = "", *, recording: str = "") -> str:

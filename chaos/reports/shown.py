@@ -36,7 +36,7 @@ class Shown:
 
     @property
     def text(self) -> str:
-        """What the client has asked for."""
+        """The client's request as text."""
         if isinstance(self.record, Call):
             return self.record.text
         match self.record.request:

@@ -1,4 +1,4 @@
-"""What the tool observes apart from the clients: leaders, its own delays and memory, and hashes."""
+"""The tool's observations apart from the clients: leaders, its own delays and memory, and hashes."""
 
 from __future__ import annotations
 

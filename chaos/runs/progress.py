@@ -1,4 +1,4 @@
-"""What a run says while it lasts.
+"""The messages that a run prints while it lasts.
 
 A terminal gets one line at the bottom that keeps changing.  Files and pipes get a line now and then.
 """

@@ -1,4 +1,4 @@
-"""What the clients do.  ``WORKLOADS`` contains all workloads by name."""
+"""The requests that the clients send.  ``WORKLOADS`` contains all workloads by name."""
 
 from . import access, keys, leases, watches
 from .base import Workload

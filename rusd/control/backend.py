@@ -1,4 +1,4 @@
-"""What tests need of the state of a server, whether it runs in this process or behind the proxy."""
+"""Access for tests to the state of a server, whether it runs in this process or behind the proxy."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Crash points: named places at which a test lets a member die or sleep.
 
-A name is that of etcd's failpoint wherever etcd has the same place.  What happens there is written in the
+A name is that of etcd's failpoint wherever etcd has the same place.  The action at a point is given in the
 language of gofail, which etcd's tests use: ``panic``, ``sleep(100)``, or ``2*off->1*sleep("1s")``.
 
 The server calls :attr:`rusd.Environment.crash_point` at each place.  For a plain server that is None.
@@ -111,7 +111,7 @@ class _Term:
 
 @attrs.define
 class Setting:
-    """What happens at a crash point.  ``count`` is how often one of the terms of ``text`` was chosen.
+    """The action at a crash point.  ``count`` is how often one of the terms of ``text`` was chosen.
 
     ``is_gofail`` is false for a setting of ``crash_at`` or ``sleep_at``.
     """

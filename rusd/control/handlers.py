@@ -22,7 +22,7 @@ from rusd.store.state.proposal import AnyRequest
 
 
 class Plan(Protocol):
-    """What the handlers need of :class:`~rusd.control.gate.Gate`."""
+    """The part of :class:`~rusd.control.gate.Gate` that the handlers need."""
 
     clock: Clock
     timeline: Timeline

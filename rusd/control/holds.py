@@ -30,7 +30,7 @@ _SHOWN_CALLS = 5
 
 @attrs.frozen
 class Effect:
-    """What one call meets, in this order: a hold, a delay, and an error or the loss of its answer.
+    """The faults of one call, in this order: a hold, a delay, and an error or the loss of its answer.
 
     With ``applied``, the call fails only after it was carried out.  With ``revision``, a read is answered as
     it would have been at that revision.  With ``answer_after``, a held call is carried out at once, and its
@@ -55,7 +55,7 @@ class HeldCall:
         self.entry = entry
         self.is_stream = is_stream(self.call)
         self.answer = PendingAnswer()
-        """What the client of a unary call waits for."""
+        """The answer that the client of a unary call waits for."""
         self.scope = trio.CancelScope()
         """Around the work on the call."""
         self._timeline = timeline

@@ -1,4 +1,4 @@
-"""What a member without a leader answers.  Sans-IO.
+"""The answers of a member without a leader.  Sans-IO.
 
 ``tests/differential/test_faults.py`` compares this with a real cluster that has lost its majority.
 """

@@ -22,7 +22,7 @@ Kind = Literal["hold", "delay", "failure"]
 
 @attrs.define(eq=False)
 class Fault:
-    """What happens to the calls of ``selection``: they are held, are late, fail, or get no answer.
+    """A fault for the calls of ``selection``: they are held, are late, fail, or get no answer.
 
     ``left`` is how many calls it still meets, or ``None`` for any number.  With ``applied``, a call fails
     only after it was carried out.  With ``unanswered``, it is carried out too, and its client waits for an
@@ -49,7 +49,7 @@ class Fault:
 
     @property
     def label(self) -> str:
-        """What the timeline shows for a call that has met this fault."""
+        """The text in the timeline for a call that has met this fault."""
         if self.error is not None:
             return describe_failure(self.error, self.applied)
         if self.hold is not None:

@@ -1,4 +1,4 @@
-"""What the HTTP APIs for tests and for the lab share: who may use them, and how commands are called.
+"""The shared parts of the HTTP APIs for tests and for the lab: access checks, and calling commands.
 
 Any web page that is open on the machine can send requests to a port of localhost.  So each request needs a
 token, and requests of other pages are refused (:meth:`Guard.refusal`).

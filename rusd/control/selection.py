@@ -61,7 +61,7 @@ class Selection:
 
     @property
     def details(self) -> str:
-        """What narrows the selection down, for example `` of jobs/* by worker``."""
+        """The filters of the selection as text, for example `` of jobs/* by worker``."""
         return "".join(
             (
                 "" if self.keys is None else f" of {self.keys}",

@@ -1,4 +1,4 @@
-"""What can be done to a running server: time, history, quota, leadership, watches and logins."""
+"""Commands for a running server: time, history, quota, leadership, watches and logins."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class _Components(Protocol):
 
 
 class RunningServer(Protocol):
-    """What :class:`Control` needs of a :class:`rusd.Server`."""
+    """The part of a :class:`rusd.Server` that :class:`Control` needs."""
 
     @property
     def components(self) -> _Components:
@@ -68,7 +68,7 @@ class Storage(Protocol):
 
 
 class Commands(Protocol):
-    """What a test can do to a server and to the fault proxy alike.  :class:`Control` explains each method."""
+    """The commands that a server and the fault proxy both have.  :class:`Control` explains each method."""
 
     faults: Faults
 

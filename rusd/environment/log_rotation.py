@@ -124,7 +124,7 @@ class RotatingFile:
         return f"{stem}-{time:{_TIME_FORMAT}}.{time.microsecond // 1000:03}{extension}"
 
     def _clean_up(self) -> None:
-        """Delete and compress old files.  What fails now is done after the next rotation."""
+        """Delete and compress old files.  A step that fails now is repeated after the next rotation."""
         with _cleaning, contextlib.suppress(OSError):
             old = self._old_files()
             keep = old[: self._rotation.maxbackups or None]

@@ -52,7 +52,7 @@ class EtcdEntry(NamedTuple):
 
 @attrs.frozen
 class EtcdLog:
-    """What a log says about its member.  ``last_index`` and ``last_term`` are those of its last entry.
+    """A member's state according to its log.  ``last_index`` and ``last_term`` are those of its last entry.
 
     ``snapshot_index`` is that of the newest snapshot.  :func:`read_log` says which ``entries`` there are.
     """

@@ -1,4 +1,4 @@
-"""What has happened in one run.  Sans-IO.
+"""The record of one run.  Sans-IO.
 
 Every run records its history.  The rules and the story only read it.
 """
@@ -139,7 +139,7 @@ class Output(Record):
 
 @attrs.frozen
 class Holding(Record):
-    """What a service has from now on: the ranges that it ``awaits``, and its ``keys`` with their leases."""
+    """A service's new holdings: the ranges that it ``awaits``, and its ``keys`` with their leases."""
 
     awaits: tuple[KeyRange, ...]
     keys: Mapping[bytes, int]

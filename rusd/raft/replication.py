@@ -36,7 +36,7 @@ class Replication(Membership):
 
     @property
     def progress(self) -> Mapping[int, Progress]:
-        """What this leader knows about each peer, by replica id.  Empty if this replica is not the leader."""
+        """This leader's view of each peer, by replica id.  Empty if this replica is not the leader."""
         return self._progress
 
     # -- the leader's rules -------------------------------------------------------

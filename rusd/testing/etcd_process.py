@@ -42,7 +42,7 @@ class EtcdProcess(ServerProcess):
 
     @property
     def log(self) -> str:
-        """What etcd has logged since it first served clients."""
+        """The lines that etcd has logged since it first served clients."""
         log = self.log_path.read_bytes() if self.log_path.exists() else b""
         return log[self._start_bytes :].decode(errors="replace")
 

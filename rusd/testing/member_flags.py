@@ -1,4 +1,4 @@
-"""What the flags of a plain server mean for the members of ``rusd cluster`` and ``rusd run``."""
+"""The meaning of a plain server's flags for the members of ``rusd cluster`` and ``rusd run``."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
 
     @property
     def log(self) -> str:
-        """What etcd has logged since it first served clients."""
+        """The lines that etcd has logged since it first served clients."""
         return self._process.log
 
     @property

@@ -17,7 +17,7 @@ PARTS = (
     *("endpoints", "endpoint", "urls", "url", "host", "port"),
     *("ca_file", "cert_file", "key_file", "user", "password"),
 )
-"""What can stand between braces in the value of ``--env``."""
+"""The names that can stand between braces in the value of ``--env``."""
 
 _PART = re.compile(r"\{(\w+)\}")
 

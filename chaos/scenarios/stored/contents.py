@@ -27,7 +27,7 @@ class Lease:
 
 @attrs.frozen
 class Contents:
-    """What all members must have.
+    """The data that all members must have.
 
     ``roles`` have a type of permission for each range: ``a`` is a key, ``a/`` a prefix, and ``a+`` has no
     end.  ``alarms`` are pairs of a member's id and a type.  ``learners`` are never started, and have the

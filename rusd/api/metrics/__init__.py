@@ -1,1 +1,1 @@
-"""What a monitoring system reads: ``/metrics`` and the health checks, also on ``--listen-metrics-urls``."""
+"""The pages for monitoring: ``/metrics`` and the health checks, also on ``--listen-metrics-urls``."""

@@ -1,4 +1,4 @@
-"""Who sends a request.
+"""The identity of the sender of a request.
 
 A client logs in with :mod:`rusd.api.services.auth`, and then sends its token with each call.  With
 ``--client-cert-auth``, the common name of its certificate is enough.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from rusd.base.tasks.long_work import LongWork
 
 _MEASURE_COST = 1 / 8
-"""What adding up the size of one record takes of a turn."""
+"""The share of a turn that it takes to add up the size of one record."""
 
 _PART_PIECES = 4096
 """The most pieces in one part.  The answer to a transaction can have very many of a few bytes each."""

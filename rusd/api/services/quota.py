@@ -25,7 +25,7 @@ _MOST_ADDED_BYTES: Final = (EMPTY_PAGES + 1) * PAGE_BYTES
 """The database is at most so much larger than the state."""
 
 PUT_COST_BYTES: Final = 256
-"""What etcd adds to the size of key and value."""
+"""The bytes that etcd adds to the size of key and value."""
 
 LEASE_COST_BYTES: Final = 64
 

@@ -31,7 +31,7 @@ PeerHandler = Callable[[int, bytes], Awaitable[bytes]]
 
 
 class Remote(Protocol):
-    """What services need of the transport between members."""
+    """The part of the transport between members that services need."""
 
     def active_since(self, member: int) -> float | None:
         """Return since when ``member`` has answered without a break, or None if it doesn't answer now.

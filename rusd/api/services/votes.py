@@ -30,7 +30,7 @@ from rusd.raft import NOBODY, has_majority
 
 @frozen(kw_only=True)
 class Votes:
-    """What a leader knows about the listed voters.  All sets have member ids.
+    """A leader's view of the listed voters.  All sets have member ids.
 
     Each listed voter is either ``voting`` or ``waiting``.  The ``present`` ones answer the leader and have
     caught up with its log.  The ``unstarted`` ones have never served.

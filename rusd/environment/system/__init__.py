@@ -1,4 +1,4 @@
-"""What rusd and its tools do differently on Linux and on other systems, such as macOS.
+"""The code of rusd and its tools that differs between Linux and other systems, such as macOS.
 
 * :mod:`.usage`: what this process uses and may use.  :mod:`.process_name`: how it looks in ``ps``.
 * :mod:`.processes`: other processes.  :mod:`.sleep`: whether they sleep.  :mod:`.sharing`: what they open.

@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from rusd.store.state.snapshot import Cut
 
 _RECORD_COST: Final = 2
-"""What writing one record takes of a turn.  See :mod:`rusd.base.steps`."""
+"""The share of a turn that writing one record takes.  See :mod:`rusd.base.steps`."""
 
 _LEASE_COST: Final = 4
 
 _PAGE_COST: Final = 4
-"""What copying one page takes of a turn.  This matters if the values are large."""
+"""The share of a turn that copying one page takes.  This matters if the values are large."""
 
 _SLICE_COST: Final = 16
-"""What a slice takes of a turn besides its records.  A large value has a slice of its own."""
+"""The share of a turn that a slice takes besides its records.  A large value has a slice of its own."""
 
 _SLICE_RECORDS: Final = 128
 _LONG_FIELD_BYTES: Final = 16_387

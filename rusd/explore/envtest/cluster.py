@@ -1,4 +1,4 @@
-"""What only a real cluster would finish.  Sans-IO.
+"""The work that only a real cluster would finish.  Sans-IO.
 
 envtest has no kubelet, no garbage collector and no built-in controller.  A correct operator may wait for one
 of these for ever, so that is no proof of unfinished work.

@@ -65,7 +65,7 @@ _MOST_RECORDED = 4 * LOOP_WRITES  # writes of the same fields in one phase
 
 @attrs.define
 class _Phase:
-    """What has happened since the test's write of this ``number``, at this ``place``."""
+    """The events since the test's write of this ``number``, at this ``place``."""
 
     number: int = 0
     place: str = ""

@@ -1,4 +1,4 @@
-"""What has happened to Kubernetes' objects during one test.  Sans-IO.
+"""The changes of Kubernetes' objects during one test.  Sans-IO.
 
 Each write of the test begins a *phase*, which lasts while the controller reacts to it.  Runs are compared
 phase by phase, as long as the test has made the same writes.

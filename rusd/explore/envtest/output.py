@@ -42,7 +42,7 @@ _OF_GO = ("runtime.", "sync.", "time.", "internal/")
 
 @attrs.define
 class Report:
-    """What the output says about one test."""
+    """The part of the output that is about one test."""
 
     has_failed: bool = False
     message: list[str] = attrs.Factory(list)
@@ -72,7 +72,7 @@ class Output:
     def __init__(self) -> None:
         self.tests: dict[str, Report] = {}
         self.set_up = Report()
-        """What has happened outside the tests."""
+        """The report on the code that runs outside the tests."""
         self.skipped = 0
         """How many specs Ginkgo has left out because an earlier one has failed."""
         self.current = ""

@@ -75,7 +75,7 @@ class Race:
 
 @attrs.frozen
 class SuitePlan:
-    """What the director does in one run.  A *place* is a sort of write, see :func:`.history.place_of`."""
+    """The director's actions in one run.  A *place* is a sort of write, see :func:`.history.place_of`."""
 
     fault: Fault = Fault.NONE
     targets: frozenset[str] = frozenset()

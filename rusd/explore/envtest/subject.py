@@ -1,4 +1,4 @@
-"""What a run without a fault has shown about some tests, and the plans and rounds that follow.  Sans-IO."""
+"""The results of some tests in a run without a fault, and the plans and rounds that follow.  Sans-IO."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ class Control:
 
     def __init__(self, driver: Driver, note: Callable[[str], None], patience: float) -> None:
         self.reference: Reference | None = None
-        """What the longest run without faults has shown."""
+        """The observations of the longest run without faults."""
         self.masks: Masks = ()
         self.seconds = 0.0
         """For how long the services were observed after they had come to rest."""

@@ -63,7 +63,7 @@ class Workers(Protocol):
 
 
 class Lane(Enum):
-    """What a run in the background is for.  An idle driver sleeps on a run of the first lane that has one."""
+    """The purpose of a background run.  An idle driver sleeps on a run of the first lane that has one."""
 
     SEARCH = auto()
     CONFIRMATION = auto()
@@ -72,7 +72,7 @@ class Lane(Enum):
 
 
 class WaitFor(Enum):
-    """What a schedule of a survey can wait for, in the order of priority.  The surveyor ends each wait."""
+    """The reasons for which a survey's schedule waits, by priority.  The surveyor ends each wait."""
 
     FIRST_CONTROL_RUN = auto()
     ALL_CONTROL_RUNS = auto()

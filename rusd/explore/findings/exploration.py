@@ -72,7 +72,7 @@ class Exploration:
         clock: Clock = time.monotonic,
     ) -> None:
         self.result = Result(baseline)
-        """What was found so far, also after an interruption."""
+        """The findings so far, also after an interruption."""
         self._clock = clock
         self._memory = memory
         self._command = command

@@ -1,4 +1,4 @@
-"""What an exploration has found: its findings, each cause once, and how each kind of fault went.  Sans-IO."""
+"""The result of an exploration: its findings, each cause once, and how each kind of fault went.  Sans-IO."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class Result:
         self.suspicions: dict[tuple[str, str], OpenSuspicion] = {}
         """The failures whose schedules wait for a verdict, by their signatures."""
         self.routines: Mapping[str, str] = {}
-        """What each service does without faults, if there is to be a table."""
+        """The routine of each service without faults, if there is to be a table."""
         self.observed = 0.0
         """For how many seconds the services were observed without faults."""
         self.unsettled: list[str] = []

@@ -60,7 +60,7 @@ class PytestRuns:
         self.trial = self._exploration.trial(*self._exploration.beginning)
         """The latest run."""
         self.remarks: list[str] = []
-        """What the user has to know about the programs, such as the daemons that were killed."""
+        """Remarks for the user about the programs, such as the daemons that were killed."""
         self._listening = contextlib.ExitStack()
         self._listening.enter_context(remarks.told_to(self.remarks.append))
 

@@ -422,7 +422,7 @@ def _drop_sockets(ports: Collection[int]) -> None:
 
 
 def _pickled(ending: Ending) -> bytes:
-    """Return ``ending`` for the parent.  What can't be pickled is replaced by its text."""
+    """Return ``ending`` for the parent.  A value that can't be pickled is replaced by its text."""
     try:
         data = pickle.dumps(ending)
         pickle.loads(data)  # noqa: S301 - many exceptions can be written, but not read

@@ -58,7 +58,7 @@ class Ending:
     bug: str = ""
     """The programming error of which it has died, if any."""
     last_lines: tuple[str, ...] = ()
-    """What a command has printed last."""
+    """The last lines that a command has printed."""
     failed_tests: tuple[FailedTest, ...] = ()
     """The tests that have failed, if the command is a test suite."""
 

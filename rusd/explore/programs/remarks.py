@@ -1,4 +1,4 @@
-"""What the user has to know about the programs of a search, although it is no finding.
+"""Remarks about the programs of a search, which are no findings but which the user has to know.
 
 Each remark is made once, because a search repeats its programs hundreds of times.  A worker of ``--jobs``
 inherits the remarks of the first run.

@@ -16,7 +16,7 @@ from rusd.control.calls import KeyRange
 
 
 class Evidence(Enum):
-    """What proves that a rule is broken.  That decides how long runs wait, and how a failure is confirmed."""
+    """The kind of proof that a rule is broken.  It decides the waits, and how a failure is confirmed."""
 
     HISTORY = auto()
     """The history as it is, so no wait can refute it.  Most rules are of this sort."""
@@ -168,7 +168,7 @@ class Advice(StrEnum):
 
 @attrs.frozen
 class Claim:
-    """What a failure takes for granted about a service without faults.  A control run must bear that out.
+    """A failure's assumption about a service without faults.  A control run must confirm it.
 
     The service keeps up this activity with ``keys``.  Or with "lead", it is the only one that writes them.
     Or with "trust", it relies on its watch, and does not read them again by the clock.
@@ -182,7 +182,7 @@ class Claim:
 
 @attrs.frozen
 class Failure:
-    """What went wrong in one run: a ``headline``, and further lines such as a traceback.
+    """The failure of one run: a ``headline``, and further lines such as a traceback.
 
     ``kind`` is the name of the rule.  ``place`` tells the failure from others of its kind: it names a line of
     the program, or keys.  ``brief`` is a few words for the table of a service.
@@ -217,7 +217,7 @@ class Failure:
 
     @property
     def signature(self) -> tuple[str, str]:
-        """What is equal for two failures that are the same one."""
+        """A value that is equal for two occurrences of the same failure."""
         return self.kind, self.place
 
 

@@ -131,7 +131,7 @@ class _Knowledge:
 
 @attrs.define
 class _Actor:
-    """What one life of an actor has done so far."""
+    """The actions of one life of an actor so far."""
 
     known: _Knowledge = attrs.Factory(_Knowledge)
     followed: _Knowledge = attrs.Factory(_Knowledge)  # up to the starts of its watches

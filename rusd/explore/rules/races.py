@@ -40,7 +40,7 @@ class _Attempt:
 
 @attrs.define
 class _Worker:
-    """What one life of an actor has done so far."""
+    """The actions of one life of an actor so far."""
 
     read: dict[KeyRange, int] = attrs.Factory(dict)  # the index of its last read or watch of each range
     writes: list[tuple[int, Change]] = attrs.Factory(list)  # since its last attempt

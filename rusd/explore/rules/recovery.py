@@ -64,7 +64,7 @@ def missing_routines(history: History, routines: Mapping[str, Routine]) -> Itera
 
 
 class _Service:
-    """What the history says about one service that ``faults`` have hit."""
+    """The history of one service that ``faults`` have hit."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""What each service does when nothing goes wrong, as a control run shows it."""
+"""The routine of each service when nothing goes wrong, as a control run shows it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 Verb = Literal["watch", "keep", "read", "write"]
 
 Name = tuple[str, bytes, bool]
-"""What is equal for an activity in all runs: its verb, the pattern of its keys, and whether it is a range."""
+"""The identity of an activity in all runs: its verb, the pattern of its keys, and whether it is a range."""
 
 
 _NUMBER = re.compile(rb"\d+")
@@ -52,7 +52,7 @@ class Activity:
 
     @property
     def name(self) -> Name:
-        """What is equal for this activity in all runs."""
+        """The identity of this activity in all runs."""
         return name_of(self.verb, self.keys)
 
 

@@ -1,4 +1,4 @@
-"""What a run knows about one actor, besides the calls that it holds.  Sans-IO."""
+"""The state of one actor in a run, besides the calls that it holds.  Sans-IO."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Life:
 
 @attrs.define
 class Reaction:
-    """What an actor has last got from the server, which says how long its next call may take."""
+    """The last thing that an actor has got from the server, which says how long its next call may take."""
 
     is_blocked: bool = False
     """Whether the actor was found quiet, and has got nothing from the server since."""

@@ -34,7 +34,7 @@ _REJECTION = re.compile(r"rejected connection on client endpoint\W*(\{.*\})")
 
 @attrs.frozen
 class Surroundings:
-    """What the caller of a run adds to its start.
+    """The caller's additions to the start of a run.
 
     ``has_helpers`` returns whether other processes run, such as a database, which a service may wait for.
     ``on_false_start`` learns at once that a service has failed before its first call.

@@ -49,7 +49,7 @@ class Offer:
 
     @property
     def signature(self) -> Hashable:
-        """What is equal for calls that an actor repeats."""
+        """A value that is equal for calls that an actor repeats."""
         call = self.held.call
         return str(call), call.access.reads, call.access.writes
 

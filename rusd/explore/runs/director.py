@@ -37,7 +37,7 @@ from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, LISTENING_SECONDS, 
 
 @attrs.frozen
 class Script:
-    """What a run is to do."""
+    """The instructions for a run."""
 
     plan: Plan
     faults: Sequence[str]
@@ -49,14 +49,14 @@ class Script:
     has_sources: bool = False
     """Whether to record at which line of its source an actor makes a call or waits.  A story shows that."""
     routines: Mapping[str, Routine] = attrs.Factory(dict)
-    """What each service does without a fault.  Services that end by themselves are left out."""
+    """The routine of each service without a fault.  Services that end by themselves are left out."""
     note: Callable[[str], None] = lambda text: None
     """Shows the user what the run is waiting for."""
 
 
 @attrs.define
 class Observations:
-    """What a run has shown besides its history."""
+    """The observations of a run besides its history."""
 
     timers: dict[str, float]
     """The actors that have gone on by themselves although they seemed to wait, with the seconds."""

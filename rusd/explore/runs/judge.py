@@ -26,7 +26,7 @@ from rusd.explore.waits import REVIEW_SECONDS, START_SECONDS
 
 @attrs.frozen
 class Reference:
-    """What an undisturbed run has shown: the routines, and the patterns of the keys that it deletes.
+    """The observations of an undisturbed run: the routines, and the patterns of the keys that it deletes.
 
     ``uses`` are its first keys, by which two such runs show the names that are random.
     """
@@ -64,7 +64,7 @@ class Waits:
 
 @attrs.frozen
 class Episode:
-    """What came of the faults between two times at which the services were at rest.
+    """The outcome of the faults between two times at which the services were at rest.
 
     ``hits`` are the kinds of the faults that had something to hit.  ``recovery_seconds`` is None unless a
     service had to set something up again.

@@ -1,4 +1,4 @@
-"""What the steps of a run have done to keys and leases, and the faults that change these."""
+"""The effects of a run's steps on keys and leases, and the faults that change these."""
 
 from __future__ import annotations
 

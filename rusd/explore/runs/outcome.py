@@ -63,7 +63,7 @@ class Mode:
     grace: Mapping[str, float] = attrs.Factory(dict)
     """For some rules, the seconds that those other runs wait, because the program has proved that slow."""
     reference: Reference | None = None
-    """What a run without faults has shown, or None before the first one."""
+    """The observations of a run without faults, or None before the first one."""
     masks: Masks = ()
     """The words of keys that differ from run to run."""
     turns: tuple[str, ...] = ()
@@ -127,7 +127,7 @@ class Mode:
 
 @attrs.frozen
 class Outcome:
-    """What has come of a run.  :class:`~rusd.explore.runs.director.Observations` explains some attributes."""
+    """The outcome of a run.  :class:`~rusd.explore.runs.director.Observations` explains some attributes."""
 
     options: Options
     trace: Trace
@@ -157,7 +157,7 @@ class Outcome:
     data: Data | None
     """The data at the end, if all actors have succeeded."""
     reference: Reference | None
-    """What the run has shown, if it had no fault."""
+    """The observations of the run, if it had no fault."""
     is_waiting: bool = False
     """Whether the run has ended while a suspicion was open."""
     observed: float = 0.0

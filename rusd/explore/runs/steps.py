@@ -51,7 +51,7 @@ class CurrentStep:
 
 @attrs.frozen
 class Server:
-    """What a run needs of its server.  ``restore`` brings it back to the beginning of the run."""
+    """The parts of its server that a run needs.  ``restore`` brings it back to the beginning of the run."""
 
     faults: Faults
     control: Any

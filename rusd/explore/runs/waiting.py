@@ -77,7 +77,7 @@ class State(Enum):
 
 @attrs.frozen
 class Demands:
-    """What the plan and the rules ask of a run at this moment.
+    """The demands of the plan and the rules on a run at this moment.
 
     The functions apply rules and can end the run, so they are called only if the state depends on them.
     """
@@ -95,7 +95,7 @@ class Demands:
 
 
 class ThreadFacts(Protocol):
-    """What is known about the threads.  :class:`~rusd.explore.runs.quiet.Quiet` explains it."""
+    """The known state of the threads.  :class:`~rusd.explore.runs.quiet.Quiet` explains it."""
 
     is_still: bool
     is_served: bool
@@ -113,7 +113,7 @@ class ThreadFacts(Protocol):
 
 
 class ClientFacts(Protocol):
-    """What is known about an actor.  :class:`~rusd.explore.runs.client.Client` explains it."""
+    """The known state of an actor.  :class:`~rusd.explore.runs.client.Client` explains it."""
 
     name: str
     is_service: bool
@@ -137,7 +137,7 @@ class ClientFacts(Protocol):
 
 @attrs.define
 class LearnedTimings:
-    """What the runs so far have shown about the timing of the program."""
+    """The timing of the program, as the runs so far have shown it."""
 
     waits_elsewhere: set[tuple[str, str]] = attrs.Factory(set)
     """Actors, with the move after which it was in vain to wait for them."""

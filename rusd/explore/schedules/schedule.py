@@ -101,7 +101,7 @@ class Departure:
 
 @attrs.frozen
 class Plan:
-    """What one run is to do.
+    """The plan for one run.
 
     ``expected`` has the names of the possible moves at each step of an earlier run, up to the last departure.
     The run waits for these moves, and does not repeat the earlier one if they don't come.

@@ -28,7 +28,7 @@ HTTP2_ADVICE = (
     "members of rusd speak HTTP/2 to each other, so a proxy between them must pass TCP "
     "(nginx: stream, HAProxy: mode tcp), and no member can be etcd"
 )
-"""What to do if the other end of a connection between members speaks another protocol."""
+"""The advice for the operator if the other end of a connection between members speaks another protocol."""
 
 LARGE_REQUEST_BYTES = 64 * 1024 * 1024
 """Entries of this size are accepted from peers even if this member's clients may not make them.

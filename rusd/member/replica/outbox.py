@@ -1,4 +1,4 @@
-"""What a replica sends to the other members, and which members these are."""
+"""The messages that a replica sends to the other members, and which members these are."""
 
 from __future__ import annotations
 

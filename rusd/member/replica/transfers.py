@@ -112,7 +112,7 @@ class SnapshotTransfers:
         self._installations = trio.lowlevel.ParkingLot()
         self._old_states: list[tuple[Store, dict[Any, Any]]] = []
         self.sent: dict[int, TransferCounts] = {}
-        """What the metrics show about sent snapshots, by the id of the follower."""
+        """The metrics of sent snapshots, by the id of the follower."""
         self.received: dict[int, TransferCounts] = {}
         """The same about received snapshots, by the id of the leader."""
         self.sync_seconds = Histogram(doubling(0.001, 14))

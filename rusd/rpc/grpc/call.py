@@ -1,4 +1,4 @@
-"""What a handler sees of a call, and how it answers.
+"""A handler's view of a call, and how it answers.
 
 An *inline* handler gets a :class:`Call` and the request, and returns the encoded answer.  It returns a
 :class:`PendingAnswer` if the answer comes later, and a :class:`LongAnswer` if it is too large to be made or

@@ -1,6 +1,6 @@
 """Whether a request's headers make a call, and the headers that answer it.
 
-The checks, their order and their texts are those of grpc-go's server transport.  What HTTP/2 itself forbids
+The checks, their order and their texts are those of grpc-go's server transport.  A violation of HTTP/2
 has been refused before.
 """
 

@@ -1,4 +1,4 @@
-"""What OpenSSL asks during a handshake: the protocol, and whether to trust the other side's certificates.
+"""OpenSSL's questions in a handshake: the protocol, and whether to trust the other side's certificates.
 
 The callbacks are made with :mod:`ctypes`.  Those of cffi, and so of pyOpenSSL, need memory that is both
 writable and executable, which systemd's ``MemoryDenyWriteExecute=yes`` forbids.

@@ -51,7 +51,7 @@ _ALERTS: Final = {
 
 
 class Context:
-    """What the connections of a listener or a dialer share.  Without a ``judge``, every peer is accepted."""
+    """The state that a listener's or dialer's connections share.  Without a ``judge``, any peer passes."""
 
     def __init__(self, settings: SSL.Context, judge: Judge | None) -> None:
         self.settings = settings

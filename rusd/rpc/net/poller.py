@@ -267,8 +267,8 @@ class Poller:
                 self._flush()
             if not ready:
                 # Again and again, for what has come meanwhile, because the cost of a sync is shared by the
-                # batch.  What is left over goes first next time; the epoll itself would begin with the same
-                # ones.
+                # batch.  Connections that are left over go first next time; the epoll itself would begin
+                # with the same ones.
                 ready.extend(epoll.poll(0, most))
                 if not ready:
                     break

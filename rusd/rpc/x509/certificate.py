@@ -45,7 +45,7 @@ _BMP_STRING: Final = 0x1E
 
 @attrs.define
 class Extensions:
-    """What the extensions of a certificate say.  None means that one is missing."""
+    """The values of a certificate's extensions.  None means that one is missing."""
 
     is_ca: bool | None = None
     max_intermediates: int | None = None

@@ -1,4 +1,4 @@
-"""What the flags say about calls to other members: their timeouts, their source, and their URLs."""
+"""The settings for calls to other members: their timeouts, their source, and their URLs."""
 
 from __future__ import annotations
 

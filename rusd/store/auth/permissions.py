@@ -64,7 +64,7 @@ class KeyRanges:
 
 
 class Rights:
-    """What some roles allow together, at the auth revision ``made_at``."""
+    """The combined rights of some roles, at the auth revision ``made_at``."""
 
     __slots__ = ("is_root", "made_at", "readable", "writable")
 

@@ -12,7 +12,7 @@ from etcdpb import auth_pb2
 from rusd.store.auth.permissions import READ, READWRITE, WRITE, Rights
 
 RECORD_BYTES: Final = 64
-"""What a user or a role takes besides its contents, with its share of the unused room in etcd's pages."""
+"""The size of a user or a role besides its contents, with its share of the unused room in etcd's pages."""
 
 _FIELD_BYTES: Final = 2  # the tag and length of a role of a user, or of a permission of a role
 

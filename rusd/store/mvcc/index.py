@@ -48,7 +48,7 @@ _EVER: Final = 1 << 61
 """A revision above all others."""
 
 _SKIP_COST: Final = 32
-"""What it costs to find the end of a run of deleted keys, in records (see :mod:`rusd.base.steps`)."""
+"""The cost of finding the end of a run of deleted keys, in records (see :mod:`rusd.base.steps`)."""
 
 _SPARSE_BYTES_PER_KEY: Final = 240
 """A dict that has only grown needs at most 60 bytes for each key.  This is four times as much."""

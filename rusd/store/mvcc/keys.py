@@ -1,4 +1,4 @@
-"""What the index needs of ``sortedcontainers`` beyond its public methods.  No other module goes beyond them.
+"""The index's uses of ``sortedcontainers`` beyond its public methods.  No other module goes beyond them.
 
 A ``SortedDict`` is a dict with a ``SortedList`` of its keys, which stores them in chunks of about a thousand.
 An index of the chunks gives the position of a key in O(log n), and so the number of keys in a range.

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 WATCHER_BYTES: Final = 768
-"""What a watcher takes besides its keys (``tests/store/watch/test_memory.py``)."""
+"""The memory that a watcher takes besides its keys (``tests/store/watch/test_memory.py``)."""
 
 DEFAULT_LIMIT_BYTES: Final = 512 << 20
 

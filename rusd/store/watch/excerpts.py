@@ -18,10 +18,10 @@ from rusd.store.watch.matching import in_range
 from rusd.store.watch.watcher import DELETES, PUTS, Watcher
 
 EXCERPT_BYTES: Final = 1024
-"""What an excerpt takes besides its keys and events."""
+"""The memory that an excerpt takes besides its keys and events."""
 
 EVENT_BYTES: Final = 176
-"""What an event takes in an excerpt besides its encoded form."""
+"""The memory that an event takes in an excerpt besides its encoded form."""
 
 PER_INTEREST: Final = 8
 """So many parts of the history are kept for the same interest, for watchers that are far apart."""

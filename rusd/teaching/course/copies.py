@@ -57,7 +57,7 @@ class Audit(Enum):
 
 
 class _Request(NamedTuple):
-    """What a leader has asked a server to confirm: its log up to an entry."""
+    """A leader's request that a server confirm its log up to an entry."""
 
     leader: int
     term: int

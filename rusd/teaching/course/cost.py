@@ -1,4 +1,4 @@
-"""What a Raft needs for each command when there are no faults, beside what the solution needs."""
+"""The cost of each command in a Raft when there are no faults, beside the cost in the solution."""
 
 from __future__ import annotations
 

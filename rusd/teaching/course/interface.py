@@ -1,4 +1,4 @@
-"""What a learner's Raft imports: the entries, the messages, and the host that it runs on.
+"""The names that a learner's Raft imports: the entries, the messages, and the host that it runs on.
 
 The fields have the names of figures 2 and 13 of the paper.  Servers are numbered from 1.
 """
@@ -43,7 +43,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What the messages of the paper have in common.  ``extra`` is free for the learner's own use."""
+    """The common fields of the paper's messages.  ``extra`` is free for the learner's own use."""
 
     term: int
     extra: Any = field(default=None, kw_only=True)

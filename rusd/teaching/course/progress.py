@@ -28,7 +28,7 @@ from rusd.teaching.course.world import CALMS, Kind, Machine, Step, World
 
 
 class Topic(Flag):
-    """What a stage asks for, besides elections."""
+    """The topics that a stage asks for, besides elections."""
 
     ELECTIONS = 0
     WRITES = auto()

@@ -94,7 +94,7 @@ class Search:
         self._make(run, view, play, (move, looks), latest)
         if not move.crash:
             return moves
-        # What the server has found on its disk shows best when it leads.
+        # The state that the server has found on its disk shows best when it leads.
         play.cut_off()
         play.spread(play.leader)
         play.elect(move.crash[0])

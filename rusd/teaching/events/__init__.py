@@ -20,7 +20,7 @@ Members are numbered from 1.  Each event has ``at``, the time in milliseconds, a
 Many have a ``rule``, which is a key of ``rules``.  The kinds and their fields:
 
 ``member``: member, and some of state, role, term, vote, leader, commit, applied, durable, timeout, progress
-    What has changed about a member.  ``durable`` is the last entry on its disk, and ``timeout`` an election
+    The changes of a member.  ``durable`` is the last entry on its disk, and ``timeout`` an election
     timeout that begins now.  A leader's ``progress`` has ``[nextIndex, matchIndex]`` for each other member.
     ``gives_up`` is true if a candidate becomes a follower because a majority has refused it.
 ``log``: member, from, entries, base

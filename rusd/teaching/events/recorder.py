@@ -52,7 +52,7 @@ _RULES = {
 
 
 class Member:
-    """What the recorder knows about a member.  This is a :class:`~rusd.teaching.events.wording.Server`."""
+    """The recorder's view of a member.  This is a :class:`~rusd.teaching.events.wording.Server`."""
 
     def __init__(self, number: int) -> None:
         self.number = number

@@ -30,7 +30,7 @@ MOST_ENTRIES = 4
 
 
 class Server(Protocol):
-    """What the texts need to know about a server.  ``node`` is None while the server is down."""
+    """The facts about a server that the texts need.  ``node`` is None while the server is down."""
 
     @property
     def node(self) -> Node | None: ...

@@ -446,7 +446,7 @@ class Lab:
         self.feed.flush(self._time(), always=always)
 
     def _time(self) -> dict[str, Any]:
-        """What each batch says about the time."""
+        """The fields about the time that each batch has."""
         return {"now": self.clock.milliseconds, "speed": self.clock.speed}
 
     # -- members ------------------------------------------------------------------------------------

@@ -162,7 +162,7 @@ class LabNetwork:
 
 
 class _Sender(Peers):
-    """What one member sends with."""
+    """The sender of one member's messages."""
 
     def __init__(self, network: LabNetwork, member: int, peers: Peers) -> None:
         self._network = network

@@ -20,7 +20,7 @@ _SNAPSHOT = "snapshot"
 
 @attrs.frozen
 class Row:
-    """What a picture shows of one server."""
+    """The row of one server in a picture."""
 
     name: str
     role: str

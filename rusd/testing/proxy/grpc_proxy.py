@@ -114,7 +114,7 @@ class Proxy:
         on_end = environment.hooks.observe_leases() or (lambda _lease, _revision: None)
         self._lease_ends = LeaseEnds(self._clock, self.ask, on_end)
         self.metadata: Sequence[tuple[str, bytes]] = []
-        """What :meth:`ask` sends with each call, for example a token."""
+        """The metadata that :meth:`ask` sends with each call, for example a token."""
         self.login = rpc_pb2.AuthenticateRequest()
         """With which :meth:`ask` gets a token if etcd wants one."""
         self.stale_reads = StaleReads(environment.random)
@@ -322,7 +322,7 @@ class Proxy:
 
 
 class ProxyControl:
-    """What a test can do to an etcd behind ``proxy``, as :class:`~rusd.control.server.Control` for a rusd.
+    """The commands for an etcd behind ``proxy``, as :class:`~rusd.control.server.Control` for a rusd.
 
     ``faults`` are those that the proxy's calls meet.  Methods raise :class:`ValueError` if etcd refuses.
     """

@@ -48,7 +48,7 @@ class Job:
         self._is_running = False
         self._was_woken = False
         self.warnings: list[str] = []
-        """What the cluster says about its flags."""
+        """The cluster's warnings about its flags."""
         self.was_server_used = False
         """Whether a client may have used the server between the last two calls of :meth:`take_calls`."""
         self.interruption = 0

@@ -46,7 +46,7 @@ NO_HAND_OVER = (
 
 
 class Outside(Protocol):
-    """What a bridge needs from the lab.  Members have the learner's numbers, from 1."""
+    """The parts of the lab that a bridge needs.  Members have the learner's numbers, from 1."""
 
     program: Code
     raft_class: Callable[..., Any]

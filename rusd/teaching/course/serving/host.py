@@ -14,7 +14,7 @@ from rusd.teaching.events.requests import describe_entry
 
 @attrs.frozen(repr=False)
 class Command:
-    """What the learner's log holds: the ``data`` of a server's entry, a read by its number, or nothing."""
+    """A command in the learner's log: the ``data`` of a server's entry, a read by its number, or nothing."""
 
     data: bytes = b""
     read: int = 0
