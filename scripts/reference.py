@@ -1,19 +1,28 @@
-"""Write docs/reference/python.md, the list of rusd's public names, from their docstrings.
+"""Write the Python reference from the docstrings: docs/reference/python.md, and a page for each module.
 
 usage: python -m scripts.reference
+
+Docstrings may have the sections ``Args:``, ``Returns:``, ``Raises:``, ``Attributes:`` and ``Example:`` of
+Google's style.  Their text is reStructuredText, and a role such as ``:meth:`` becomes a link.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+import textwrap
+from collections.abc import Iterator, Mapping
+from importlib import import_module
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import griffe
 
+from rusd.config import FLAGS
+
 CHECKOUT = Path(__file__).resolve().parent.parent
-PAGE = CHECKOUT / "docs" / "reference" / "python.md"
+INDEX = CHECKOUT / "docs" / "reference" / "python.md"
+FOLDER = INDEX.with_suffix("")
 
 PUBLIC: dict[str, tuple[str, ...] | None] = {
     "rusd": None,
@@ -27,12 +36,36 @@ PUBLIC: dict[str, tuple[str, ...] | None] = {
 }
 """The public modules and their public names.  None stands for the module's ``__all__``."""
 
-DESCRIBED = ("rusd", "rusd.testing", "rusd.explore")
-"""The modules whose names get a description and their parameters.  Those of the others are only listed."""
+PLUGINS = ("rusd.testing.pytest_plugin", "rusd.explore.frontends.plugin")
+FIXTURES = ("etcd", "etcd_session", "etcd_cluster")
+
+FIRST = "serve Server Etcd Member Cluster Held Outage Address Timeline Checkpoint run_test Node Ready parse"
+"""The names that most readers look for.  They come first on their page, in this order."""
+
+MADE_BY_RUSD = (
+    "Address Answer Checkpoint Client ClientStream Coverage Finding Held Logger Member Outage Ready Run "
+    "Server Timeline"
+)
+"""The classes whose constructor is not shown, because a user gets their objects from rusd."""
+
+USED_BY_RUSD = {
+    "Checkpoint": "exclusion without",
+    "Client": "end dispose engine link monotonic watchdog wrote",
+    "Cluster": "data",
+    "Member": "control copy_disk crashes data ended faults follows hand_over known_voters launch lease_clock "
+    "plan_crash restart_with standstill start start_soon stop wait_serving",
+    "MemoryTransport": "forget",
+    "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
+}
+"""By class, the methods and attributes that are only named, because a user does not need them."""
+
+NO_DESCRIPTION = "*No description.*"
+NEEDS_CLIENT = ", with [the fixture `client`](testing.md#module-rusdtesting)"
+SIGNATURE_WIDTH = 88
+
+GENERATED = "<!-- Generated from the docstrings by `python -m scripts.reference`. -->"
 
 INTRODUCTION = """\
-<!-- Generated from the docstrings by `python -m scripts.reference`. -->
-
 # Python reference
 
 ```python
@@ -42,47 +75,81 @@ with rusd.testing.Etcd() as etcd:
     print(etcd.url)
 ```
 
-The names on this page are rusd's public interface, and keep working in later releases. **Everything else is
-internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too. Each name
-links to its source, where docstrings explain it and its members. So does `help(rusd.testing.Etcd)`.
-What the attribute `components` of a server contains can change in any release.
-"""
+The names on these pages are rusd's public interface, and keep working in later releases. **Everything else is
+internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too.
+The content of a server's attribute `components` can change in any release.
 
-PREFACES = {
-    "rusd": "`async with rusd.serve(rusd.Config()) as server` runs one inside your own program.\n",
-    "rusd.testing": "[The fixtures](../testing.md) are `etcd`, `etcd_session` and `etcd_cluster`.\n",
-    "rusd.explore": "[The guide](../explore/details.md) explains its options.\n",
-    "rusd.raft": "[The guide](../raft.md) explains how the parts work together.\n",
-    "rusd.rpc.net": "Only its gRPC client is public.\n",
-}
-"""Text that follows the summary of a module."""
+## pytest
 
-FIRST = ("Etcd", "Member", "Cluster")
-"""The classes that most readers look for.  They come first in their module, with a line for each method."""
-
-EXPLAINED = ("Run", "Finding")
-"""The classes whose members get a description, because no guide has one."""
-
-MADE_BY_RUSD = "Address Checkpoint Coverage Finding Held Member Outage Run Server Timeline"
-"""The classes whose constructor is not shown, because a user gets their objects from rusd."""
-
-USED_BY_RUSD = {
-    "Checkpoint": "without",
-    "Client": "end dispose engine link monotonic watchdog wrote",
-    "Cluster": "data",
-    "Member": "control copy_disk crashes data faults follows hand_over known_voters launch lease_clock "
-    "plan_crash restart_with standstill start start_soon stop wait_serving",
-    "MemoryTransport": "forget",
-    "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
-}
-"""By class, the methods and attributes that are set apart, because a user does not need them."""
+[The plugin for pytest](python/pytest.md) has the fixtures `etcd`, `etcd_session` and `etcd_cluster`, the
+marker `etcd`, and options such as `--etcd-binary`."""
 
 ETCDPB = """\
 ## `etcdpb`
 
-etcd's messages are in {modules}.
-For each service, a module such as `rpc_grpc` has classes for purerpc, such as `KVStub` and `KVServicer`.
-"""
+etcd's messages, generated from its `.proto` files. For each service, a module such as `rpc_grpc` has classes
+for the gRPC library purerpc, such as `KVStub` and `KVServicer`.
+
+| module | protobuf package | content |
+|---|---|---|"""
+
+PREFACES = {
+    "rusd.testing": """\
+Under pytest, the [fixtures](pytest.md) give you the servers. [The guide](../../testing.md) introduces them.
+
+Most examples on this page are tests, which you can save as `test_example.py` and run with `pytest`. Their
+`client` stands for your program. Install `etcd3gw`, and save this beside them as `conftest.py`:
+
+```python
+import etcd3gw
+import pytest
+
+
+@pytest.fixture
+def client(etcd):
+    return etcd3gw.client(etcd.host, etcd.port, api_path="/v3/")
+```""",
+    "rusd.explore": "[The guide](../../explore.md) introduces it. A search begins with "
+    "[`Etcd.explore`](testing.md#etcdexplore), which has the options.",
+    "rusd.raft": """\
+The package does no I/O, and has no clock. *The caller* is the code that uses a [`Node`](#class-node): it
+passes in messages and clock ticks, and does the writing and sending that each [`Ready`](#class-ready) asks
+for. An *append* is an AppendEntries message, with which a leader sends log entries to a peer. Data is
+*durable* once it is synced to disk.
+
+"§5.1" and "figure 2" refer to the [Raft paper](https://raft.github.io/raft.pdf). "Thesis 6.4" refers to a
+section of [Ongaro's dissertation](https://github.com/ongardie/dissertation). [The guide](../../raft.md)
+explains how the parts work together.""",
+    "rusd.rpc.net": "Only its gRPC client is public.",
+}
+"""Text that follows the summary of a module."""
+
+PYTEST = """\
+# The plugin for pytest
+
+pytest loads the plugin by itself when rusd is installed. [The guide](../../testing.md) introduces it.
+
+## The marker `etcd`
+
+```python
+import pytest
+
+
+@pytest.mark.etcd(size=5, frozen_time=True, max_request_bytes=1000)
+def test_five_members(etcd_cluster):
+    assert len(etcd_cluster) == 5
+```
+
+The marker configures the servers of a test, a class or a module. It takes the arguments of
+[`Etcd`](testing.md#class-etcd), and for `etcd_cluster` those of [`Cluster`](testing.md#class-cluster),
+where `members` is another name for `size`. It wins over `--etcd-option`, which wins over `etcd_options`. It
+has no effect on `etcd_session`."""
+
+_CODE_BLOCK = re.compile(r"\n\n((?: {4}.*\n+)+)")
+_AROUND_FUNCTION = re.compile(r"(?:^ .*\n|(?<=\n)(?=\n(?:@|def |async def )))\n(?=\S)", re.MULTILINE)
+"""The empty lines of an example that ruff doubles, because it also formats the code in Markdown."""
+_DEFINITION = re.compile(r"^([^\s*].*)\n {4}", re.MULTILINE)
+_ROLE = re.compile(r":\w+:`(?P<short>~?)(?P<name>[^`<]+?)(?: <(?P<target>[^>]+)>)?`")
 
 
 def load(checkout: Path) -> griffe.ModulesCollection:
@@ -98,108 +165,344 @@ def public_names(module: Any, names: tuple[str, ...] | None) -> list[str]:
     return [str(name) for name in names or module.exports]
 
 
-def page() -> str:
-    """Return the text of the page."""
-    modules = load(CHECKOUT)
-    lines = [INTRODUCTION]
-    listed = [name for path, names in PUBLIC.items() for name in public_names(modules[path], names)]
-    shown: dict[str, str] = {}
-    for path, names in PUBLIC.items():
-        module = modules[path]
-        lines += [f"## `{path}`\n", summary(module), PREFACES.get(path, "")]
-        own = public_names(module, names)
-        for name in sorted(own, key=lambda name: FIRST.index(name) if name in FIRST else len(FIRST)):
-            member = module[name].final_target if module[name].is_alias else module[name]
-            if member.path in shown:
-                lines.append(f"- `{name}` is `{shown[member.path]}`.")
+def pages() -> dict[Path, str]:
+    """Return the text of each page."""
+    reference = Reference(load(CHECKOUT))
+    blocks = {INDEX: reference.index(), FOLDER / "pytest.md": reference.plugin()}
+    blocks |= {FOLDER / page_of(path): reference.module(path) for path in PUBLIC}
+    return {path: "\n\n".join(filter(None, (GENERATED, *each))) + "\n" for path, each in blocks.items()}
+
+
+class Reference:
+    """The public names of ``modules``.  The methods yield blocks of Markdown."""
+
+    def __init__(self, modules: griffe.ModulesCollection) -> None:
+        self._modules = modules
+        self._names: dict[str, list[str]] = {}  # by module
+        self._objects: dict[str, Any] = {}  # by name
+        self._homes: dict[str, str] = {}  # the module on whose page a name is explained
+        first = FIRST.split()
+        for path, names in PUBLIC.items():
+            listed = public_names(modules[path], names)
+            self._names[path] = sorted(listed, key=lambda it: first.index(it) if it in first else len(first))
+            for name in listed:
+                self._objects.setdefault(name, target(modules[path][name]))
+                self._homes.setdefault(name, path)
+
+    def index(self) -> Iterator[str]:
+        """Yield the first page, which has a link for each name."""
+        yield INTRODUCTION
+        for path, names in self._names.items():
+            yield f"## `{path}`"
+            yield f"{self._summary(path)} [Its page](python/{page_of(path)}) explains these names:"
+            yield ", ".join(self._link(name, name, folder="python/") for name in names)
+        rows = re.findall(r"^``(\w+)`` +(\S+) +(.+)$", self._modules["etcdpb"].docstring.value, re.MULTILINE)
+        table = [f"| `{name}` | `{package}` | {text} |" for name, package, text in rows if name != "rusd_pb2"]
+        yield "\n".join([ETCDPB, *table])
+
+    def module(self, path: str) -> Iterator[str]:
+        """Yield the page of a module."""
+        yield f"# Module `{path}`"
+        yield self._text(self._modules[path].docstring.value.partition("\n\n")[0])
+        yield PREFACES.get(path, "")
+        yield f"**Names:** {', '.join(self._link(name, name) for name in self._names[path])}"
+        for name in self._names[path]:
+            if self._homes[name] != path:
+                continue
+            member = self._objects[name]
+            yield f"## class `{name}`" if member.is_class else f"## `{name}`"
+            yield signature(member, f"{path}.{name}")
+            yield from self._docstring(member, name)
+            source = f"Source: [`{name}`](../../../{member.filepath.relative_to(CHECKOUT)})."
+            if member.is_class:
+                yield " ".join([*self._bases(member), source])
+                yield from self._members(member)
             else:
-                lines.append(item(name, member, listed, described=path in DESCRIBED))
-                shown[member.path] = f"{path}.{name}"
-        lines.append("")
-    messages = re.findall(r"^``(\w+_pb2)`` ", modules["etcdpb"].docstring.value, re.MULTILINE)
-    lines.append(ETCDPB.format(modules=as_code(name for name in messages if name != "rusd_pb2")))
-    return "\n".join(lines)
+                yield source
 
+    def plugin(self) -> Iterator[str]:
+        """Yield the page of the plugin for pytest."""
+        yield PYTEST
+        for name in FIXTURES:
+            yield f"## The fixture `{name}`"
+            yield from self._docstring(self._modules[PLUGINS[0]][name], "")
+        parser = Mock()
+        for plugin in PLUGINS:
+            import_module(plugin).pytest_addoption(parser)
+        yield "## Options"
+        yield "\n".join(
+            f"- `{name}{'=' + more['metavar'] if 'metavar' in more else ''}`: {as_text(more['help'])}"
+            for (name,), more in parser.getgroup().addoption.call_args_list
+        )
+        yield "## Settings in `pytest.ini`"
+        yield "\n".join(f"- `{name}`: {as_text(text)}" for (name, text), _ in parser.addini.call_args_list)
 
-def item(name: str, member: Any, listed: list[str], *, described: bool) -> str:
-    """Return the entry of a public name, with a link to its source."""
-    line = f"- [`{name}`](../../{member.filepath.relative_to(CHECKOUT)})"
-    if described and (parameters := signature(member)):
-        line += f" `{parameters}`"
-    if described and member.docstring:
-        line += f": {summary(member)}"
-    members = list(member_lines(member, listed, described=described)) if member.is_class else []
-    if described or not members:
-        return "\n    - ".join([line, *members])
-    return f"{line}: {'; '.join(members)}"
+    def _bases(self, member: Any) -> Iterator[str]:
+        """Yield a sentence for each base class that is not internal."""
+        for base in member.bases:
+            if base.canonical_name in self._objects or not base.canonical_path.startswith("rusd."):
+                yield f"Base class: {self._link(str(base), str(base))}."
 
+    def _members(self, owner: Any) -> Iterator[str]:
+        """Yield the attributes of a class as a list, and each method under a heading."""
+        attributes, methods, own_use = [], [], []
+        elsewhere: dict[str, list[str]] = {}
+        for name, member in owner.all_members.items():
+            if name.startswith("_"):
+                continue
+            home = self._home_of(owner, name)
+            if name in USED_BY_RUSD.get(home, "").split():
+                own_use.append(name)
+            elif home != owner.name:
+                elsewhere.setdefault(home, []).append(name)
+            elif member.is_function:
+                methods.append(name)
+            else:
+                attributes.append(self._attribute(owner, name))
+        if methods:
+            yield f"**Methods:** {self._links(owner.name, methods)}"
+        for home, names in elsewhere.items():
+            yield f"**As in {self._link(home, home)}:** {self._links(home, names)}"
+        if own_use:
+            yield "**For rusd's own use:** " + ", ".join(f"`{it}`" for it in sorted(own_use))
+        if attributes:
+            yield from (f"### Attributes of `{owner.name}`", "\n".join(attributes))
+        for name in sorted(methods):
+            member = documented(owner, name)
+            yield from (f"### `{owner.name}.{name}`", signature(member, name))
+            yield from self._docstring(member, owner.name)
 
-def member_lines(owner: Any, listed: list[str], *, described: bool) -> Iterator[str]:
-    """Yield the lines that name the public methods, properties and attributes of a class.
+    def _home_of(self, owner: Any, name: str) -> str:
+        """Return the class that explains a member of ``owner``, so that no text is repeated."""
+        member = documented(owner, name)
+        if member.parent in self._objects["Member"].mro():  # Cluster shares these internal base classes
+            return "Member"
+        if member.parent.name in self._objects and member.parent in owner.mro():
+            return str(member.parent.name)
+        if not member.docstring:  # such as RealClock.time, which the protocol Clock explains
+            for other in self._objects.values():
+                if is_protocol(other) and name in other.members and implements(owner, other):
+                    return str(other.name)
+        return str(owner.name)
 
-    Those of a base class are left out if that class is ``listed`` on the page.
-    """
-    if owner.name == "Config":
-        yield "a field for each [flag](command-line.md), such as `data_dir` for `--data-dir`"
-        return
-    base = next((base for base in owner.mro() if base.name in listed), None)
-    if base:
-        yield f"a subclass of `{base.name}`"
-    named, shared, unneeded = [], [], []
-    for name, member in owner.all_members.items():
-        if name.startswith("_") or (base and name in base.all_members):
-            continue
-        if name in USED_BY_RUSD.get(owner.name, "").split():
-            unneeded.append(name)
-        elif owner.name == "Cluster" and member.inherited:
-            shared.append(name)
-        elif owner.name in FIRST and member.is_function:
-            yield f"`{name}{signature(member)}`"
-        elif owner.name in EXPLAINED and member.docstring:
-            yield f"`{name}`: {summary(member)}"
+    def _attribute(self, owner: Any, name: str) -> str:
+        """Return the item of a list for a field or a property."""
+        member = documented(owner, name)
+        flag = FLAGS.get(name.replace("_", "-")) if owner.name == "Config" else None
+        listed = {each.name: each for base in (*owner.mro(), owner) for each in section(base, "attributes")}
+        if flag:
+            default = dict(flag.default) if isinstance(flag.default, Mapping) else flag.default
+            default = tuple(map(str, default)) if isinstance(default, tuple) else default
+            unit = " seconds" if flag.kind.go_type == "time.Duration" else ""
+            about = as_text(flag.about) + (flag.no_effect and f" It has no effect: {flag.no_effect}.")
+            return f"- **`{name}`** (`{written(member.annotation)}`, default `{default!r}`{unit}): {about}"
+        if name in listed:
+            text = self._text(listed[name].description, owner.name)
         else:
-            named.append(name + signature(member) if described else name)
-    for label, names in (("", named), ("as in `Member`: ", shared), ("for rusd's own use: ", unneeded)):
-        if names:
-            yield label + as_code(names)
+            text = "\n\n".join(self._docstring(member, owner.name))
+        is_argument = str(member.value) == name and name in owner.parameters  # self.name = name
+        annotation = member.annotation or (owner.parameters[name].annotation if is_argument else None)
+        return item(name, annotation, None, text)
+
+    def _docstring(self, member: Any, owner: str) -> Iterator[str]:
+        """Yield the sections of a docstring.  Short names in its roles are members of the class ``owner``."""
+        for part in sections(member):
+            match part.kind.value:
+                case "text":
+                    yield self._text(part.value, owner)
+                case "parameters":
+                    yield "**Arguments**"
+                    yield "\n".join(
+                        item(it.name, it.annotation, it.default, self._text(it.description, owner))
+                        for it in part.value
+                    )
+                case "admonition" if part.title == "Result":
+                    yield f"**Returns:** {self._text(part.value.description, owner)}"
+                case "raises":
+                    yield "**Raises**"
+                    yield "\n".join(
+                        f"- {self._link(str(it.annotation), str(it.annotation).rpartition('.')[2])}: "
+                        + self._text(it.description, owner)
+                        for it in part.value
+                    )
+                case "admonition" if part.title == "Example":
+                    code = _AROUND_FUNCTION.sub(r"\g<0>\n", part.value.description)
+                    yield "**Example**" + (NEEDS_CLIENT if "(etcd, client)" in code else "")
+                    yield f"```python\n{code}\n```"
+                case "attributes":
+                    pass  # _members() lists them with the other attributes
+                case _:
+                    raise ValueError(f"{member.path} has a section that scripts/reference.py does not know")
+        if not member.docstring:
+            yield NO_DESCRIPTION
+
+    def _summary(self, path: str) -> str:
+        """Return the first sentence of a module."""
+        return re.split(r"(?<=\.)\s", self._text(self._modules[path].docstring.value))[0]
+
+    def _text(self, text: str, owner: str = "") -> str:
+        """Return reStructuredText as Markdown."""
+
+        def role(match: re.Match[str]) -> str:
+            path = match["target"] or match["name"]
+            label = match["name"].rpartition(".")[2] if match["short"] else match["name"].lstrip(".")
+            *_, outer, name = [owner, *path.split(".")]
+            return self._link(label, f"{outer}.{name}", name)
+
+        blocks = []
+        for number, piece in enumerate(_CODE_BLOCK.split(text + "\n")):
+            if number % 2:
+                blocks.append(f"```python\n{textwrap.dedent(piece).strip()}\n```")
+            elif prose := piece.strip():
+                prose = _DEFINITION.sub(r"* \1: ", prose)
+                prose = re.sub(r"(?<!\n)\n(?![\n*]) *| {2,}", " ", prose)
+                prose = _ROLE.sub(role, re.sub("::$", ":", prose)).replace("``", "`")
+                blocks.append(re.sub(r"`?docs/([\w/-]+\.md)(#[\w-]+)?`?", r"[\1](../../\1\2)", prose))
+        return "\n\n".join(blocks)
+
+    def _links(self, owner: str, names: list[str]) -> str:
+        """Return links to members of a class, in alphabetical order."""
+        return ", ".join(self._link(name, f"{owner}.{name}") for name in sorted(names))
+
+    def _link(self, label: str, *paths: str, folder: str = "") -> str:
+        """Return ``label`` as a link to the first public one of ``paths``, or as code if there is none."""
+        for path in paths:
+            name, _, inner = path.partition(".")
+            owner = self._objects.get(name)
+            if owner is None or (inner and inner not in owner.all_members):
+                continue
+            anchor = f"class-{name}" if owner.is_class else name
+            if inner:
+                name = self._home_of(owner, inner)
+                if inner in USED_BY_RUSD.get(name, "").split():
+                    continue
+                anchor = name + inner if owner.all_members[inner].is_function else f"attributes-of-{name}"
+            return f"[`{label}`]({folder}{page_of(self._homes[name])}#{anchor.lower()})"
+        return f"`{label}`"
 
 
-def as_code(names: Iterable[str]) -> str:
-    """Return names as code, with commas between them."""
-    return ", ".join(f"`{name}`" for name in names)
+def page_of(module: str) -> str:
+    """Return the name of a module's page."""
+    return f"{module.rpartition('.')[2]}.md"
 
 
-def signature(member: Any) -> str:
-    """Return the parameters of a function or a constructor in brackets, without their types."""
-    if member.name in MADE_BY_RUSD.split():
+def target(member: Any) -> Any:
+    """Return the definition of a name that may be imported or inherited."""
+    return member.final_target if member.is_alias else member
+
+
+def documented(owner: Any, name: str) -> Any:
+    """Return a member of a class, or if it has no docstring, the member that it overrides."""
+    found = [target(each.members[name]) for each in (owner, *owner.mro()) if name in each.members]
+    return next((each for each in found if each.docstring), found[0])
+
+
+def is_protocol(member: Any) -> bool:
+    """Return whether ``member`` is a class that only describes an interface."""
+    return bool(member.is_class) and "Protocol" in map(str, member.bases)
+
+
+def implements(owner: Any, protocol: Any) -> bool:
+    """Return whether a class has all members of a protocol."""
+    return bool(protocol.members.keys() <= owner.all_members.keys())
+
+
+def sections(member: Any) -> list[Any]:
+    """Return the sections of a docstring."""
+    if not member.docstring:
+        return []
+    # Under "Returns", griffe would take the text before the colon of a role for a type.
+    text = member.docstring.value.replace("Returns:\n", "Result:\n")
+    return griffe.Docstring(text, parent=member).parse("google", warnings=False)
+
+
+def section(member: Any, kind: str) -> list[Any]:
+    """Return the items of one section of a docstring."""
+    return [each for part in sections(member) if part.kind.value == kind for each in part.value]
+
+
+def item(name: str, annotation: Any, default: Any, text: str) -> str:
+    """Return the item of a list for an argument or an attribute."""
+    facts = [f"`{written(annotation)}`"] if annotation else []
+    if default is not None and not name.startswith("*"):
+        facts.append(f"default `{written(default)}`")
+    brackets = f" ({', '.join(facts)})" if facts else ""
+    return f"- **`{name}`**{brackets}: {textwrap.indent(text, '    ').lstrip()}" + "\n" * ("\n" in text)
+
+
+def as_text(help_text: str) -> str:
+    """Return the help text of an option as Markdown."""
+    return re.sub(r"--[\w-]+|<\w+>[\w.]*", r"`\g<0>`", help_text) + "."
+
+
+def written(expression: Any) -> str:
+    """Return a type or a default value.  Internal constants and aliases are replaced by their values."""
+    if isinstance(expression, str):
+        return expression
+    if not isinstance(expression, griffe.ExprName):
+        return "".join(map(written, expression.iterate(flat=False)))
+    if expression.name.startswith("_"):
+        return "..."
+    path = expression.canonical_path
+    if isinstance(expression.parent, griffe.Object) and re.fullmatch(r"rusd[\w.]+", path):
+        found = target(expression.parent.modules_collection[path])
+        if found.is_attribute and found.parent.is_module and not isinstance(found.value, griffe.ExprCall):
+            return written(found.value)
+    return str(expression)
+
+
+def signature(member: Any, name: str) -> str:
+    """Return the head of a definition as a block of code.  It has the types that no ``Args:`` shows."""
+    if member.is_attribute:
         return ""
-    if member.is_class and "__init__" in member.members:
-        member = member["__init__"]
-    if member.is_class and any(str(one.value).startswith(("attrs.", "frozen")) for one in member.decorators):
-        fields = [name for name, each in member.members.items() if "instance-attribute" in each.labels]
-        return f"({', '.join(fields)})" if fields and member.name != "Config" else ""
-    if not member.is_function:
-        return ""
-    words = []
-    for parameter in member.parameters:
-        kind = parameter.kind
-        if kind is griffe.ParameterKind.keyword_only and not any(word.startswith("*") for word in words):
-            words.append("*")
-        if kind in (griffe.ParameterKind.var_positional, griffe.ParameterKind.var_keyword):
-            words.append(("*" if kind is griffe.ParameterKind.var_positional else "**") + parameter.name)
-        elif parameter.name not in ("self", "cls"):
-            words.append(parameter.name + (f"={parameter.default}" if parameter.default is not None else ""))
-    return f"({', '.join(words)})"
+    keyword, result = "class", ""
+    if member.is_function:
+        keyword, result = "async def" if "async" in member.labels else "def", f" -> {written(member.returns)}"
+    words = list(parameters(member))
+    if member.is_class and (not words or member.name in MADE_BY_RUSD.split()):
+        return f"```python\nclass {name}\n```"
+    head = f"{keyword} {name}({', '.join(words)}){result}"
+    if len(head) > SIGNATURE_WIDTH:
+        head = "\n".join([f"{keyword} {name}(", *(f"    {word}," for word in words), f"){result}"])
+    if "asynccontextmanager" in (str(each.value) for each in member.decorators):
+        head = f"@asynccontextmanager\n{head}"
+    return f"```python\n{head}\n```"
 
 
-def summary(member: Any) -> str:
-    """Return the first sentence of a docstring as Markdown."""
-    text = " ".join(member.docstring.value.partition("\n\n")[0].split()) if member.docstring else ""
-    text = re.sub(r":\w+:`(?:~[\w.]*\.)?([^`<]+?)(?: <[^>]+>)?`", r"`\1`", text).replace("``", "`")
-    text = re.split(r"(?<=\.) ", re.sub("::$", ".", text))[0]
-    text = re.sub(r"docs/([\w/-]+\.md)(#[\w-]+)?", r"[\1](../\1\2)", text)
-    return f"*(async)* {text}" if "async" in member.labels else text
+def parameters(member: Any) -> Iterator[str]:
+    """Yield the parameters of a function or a constructor as they are written."""
+    explained = {each.name.lstrip("*") for each in section(member, "parameters")}
+    has_star = False
+    for each in member.parameters or fields(member):
+        stars = {"variadic positional": "*", "variadic keyword": "**"}.get(each.kind.value, "")
+        if each.kind is griffe.ParameterKind.keyword_only and not has_star:
+            yield "*"
+        has_star = has_star or bool(stars) or each.kind is griffe.ParameterKind.keyword_only
+        if each.name != "self":
+            has_type = each.annotation and each.name not in explained
+            annotation = f": {written(each.annotation)}" if has_type else ""
+            default = "" if stars or each.default is None else written(each.default)
+            yield stars + each.name + annotation + (default and (" = " if annotation else "=") + default)
+
+
+def fields(member: Any) -> list[griffe.Parameter]:
+    """Return the parameters of a class that attrs or ``NamedTuple`` gives a constructor."""
+    makers = [str(each.value) for each in member.decorators]
+    makers += map(str, member.bases if member.is_class else ())
+    if not any(maker.startswith(("attrs.", "frozen", "NamedTuple")) for maker in makers):
+        return []
+    if member.name == "Config":  # it has over a hundred fields
+        return [griffe.Parameter("fields", kind=griffe.ParameterKind.var_keyword)]
+    is_named = any("kw_only=True" in maker for maker in makers)
+    kind = griffe.ParameterKind.keyword_only if is_named else griffe.ParameterKind.positional_or_keyword
+    return [
+        griffe.Parameter(name, kind=kind, default="..." if "attrs." in str(each.value) else each.value)
+        for name, each in member.members.items()
+        if each.is_attribute and "property" not in each.labels
+    ]
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page())
+    FOLDER.mkdir(exist_ok=True)
+    for page, text in pages().items():
+        page.write_text(text)
