@@ -217,4 +217,5 @@ def test_the_project_uses_no_old_path() -> None:
 
 @pytest.mark.full
 def test_the_reference_is_current() -> None:
-    assert reference.PAGE.read_text() == reference.page(), "run: python -m scripts.reference"
+    written = {path: path.read_text() for path in (reference.INDEX, *reference.FOLDER.iterdir())}
+    assert written == reference.pages(), "run: python -m scripts.reference"
