@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import cache
 from itertools import pairwise
 from pathlib import Path
 
@@ -25,6 +26,7 @@ def links(page: Path) -> list[tuple[str, str]]:
     return [(text, target) for text, target in found if not re.match(r"\w+:", target)]
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """Return the anchors of all headings of a page."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
