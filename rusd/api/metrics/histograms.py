@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING
 
+from rusd.api.metrics.definitions import METRICS
 from rusd.base.histogram import Histogram, doubling
 from rusd.rpc.grpc import HandlerKind, Method, Registry
 from rusd.store.state import RequestKind
@@ -38,6 +39,8 @@ _RANGE = "/etcdserverpb.KV/Range"
 Histograms = Iterator[tuple[str, str, Mapping[str, Histogram]]]
 """Name, description and values by their labels, of each metric."""
 
+_Values = Iterator[tuple[str, Mapping[str, Histogram]]]
+
 
 def call_histograms(registry: Registry) -> CallSeconds:
     """Return the histograms that ``--metrics=extensive`` needs: two for each unary method."""
@@ -51,11 +54,15 @@ def call_histograms(registry: Registry) -> CallSeconds:
 
 def histograms(sources: MetricSources) -> Histograms:
     """Yield all histograms of a server."""
-    for name, about, histogram in _single(sources):
-        yield f"etcd_{name}", about, {"": histogram}
+    for name, values in _values(sources):
+        yield name, METRICS[name].about, values
+
+
+def _values(sources: MetricSources) -> _Values:
+    for name, histogram in _single(sources):
+        yield f"etcd_{name}", {"": histogram}
     yield (
         "etcd_server_apply_duration_seconds",
-        "How long it took to apply requests.",
         {
             _apply_labels(kind, succeeded): histogram
             for (kind, succeeded), histogram in sources.apply_seconds.items()
@@ -66,75 +73,48 @@ def histograms(sources: MetricSources) -> Histograms:
         yield from _calls(sources.call_seconds)
 
 
-def _single(sources: MetricSources) -> Iterator[tuple[str, str, Histogram]]:
+def _single(sources: MetricSources) -> Iterator[tuple[str, Histogram]]:
     """Yield the histograms without labels.  All names begin with ``etcd_``."""
     replica, maintenance, compactor = sources.context.replica, sources.services.maintenance, sources.compactor
     snapshotter, transfers = sources.snapshotter, sources.transfers
     received = Histogram(doubling(0.1, 10))
     for counts in transfers.received.values():
         received.add(counts.seconds)
-    yield "disk_wal_fsync_duration_seconds", "Syncs of the log.", replica.log_sync_seconds
-    yield "disk_wal_write_duration_seconds", "Writes to the log, without syncs.", replica.log_write_seconds
-    yield (
-        "debugging_lease_ttl_total",
-        "The TTLs of granted leases, in seconds.",
-        sources.context.lessor.granted,
-    )
-    yield "mvcc_hash_duration_seconds", "Hashes of the whole state.", maintenance.hash_seconds
-    yield "mvcc_hash_rev_duration_seconds", "Hashes of the history.", maintenance.hash_kv_seconds
-    yield (
-        "debugging_mvcc_db_compaction_pause_duration_milliseconds",
-        "The processor time of each batch of a compaction.",
-        compactor.batch_ms,
-    )
-    yield (
-        "debugging_mvcc_db_compaction_total_duration_milliseconds",
-        "Compactions, with their pauses.",
-        compactor.total_ms,
-    )
-    yield "disk_backend_defrag_duration_seconds", "Defragmentations.", maintenance.defragment_seconds
-    yield "disk_backend_snapshot_duration_seconds", "Snapshots for clients.", maintenance.snapshots.seconds
+    yield "disk_wal_fsync_duration_seconds", replica.log_sync_seconds
+    yield "disk_wal_write_duration_seconds", replica.log_write_seconds
+    yield "debugging_lease_ttl_total", sources.context.lessor.granted
+    yield "mvcc_hash_duration_seconds", maintenance.hash_seconds
+    yield "mvcc_hash_rev_duration_seconds", maintenance.hash_kv_seconds
+    yield "debugging_mvcc_db_compaction_pause_duration_milliseconds", compactor.batch_ms
+    yield "debugging_mvcc_db_compaction_total_duration_milliseconds", compactor.total_ms
+    yield "disk_backend_defrag_duration_seconds", maintenance.defragment_seconds
+    yield "disk_backend_snapshot_duration_seconds", maintenance.snapshots.seconds
     # rusd's database on the disk is a snapshot and the log after it.
-    yield (
-        "disk_backend_commit_duration_seconds",
-        "Syncs of the snapshots that this member writes.",
-        snapshotter.sync_seconds,
-    )
-    yield (
-        "snap_fsync_duration_seconds",
-        "Syncs of the snapshots that this member writes.",
-        snapshotter.sync_seconds,
-    )
-    yield (
-        "debugging_snap_save_marshalling_duration_seconds",
-        "The processor time of each snapshot.",
-        snapshotter.encoding_seconds,
-    )
-    yield "debugging_snap_save_total_duration_seconds", "Writing a snapshot.", snapshotter.saving_seconds
-    yield "snap_db_fsync_duration_seconds", "Syncs of snapshots from the leader.", transfers.sync_seconds
-    yield "snap_db_save_total_duration_seconds", "Receiving snapshots from the leader.", received
+    yield "disk_backend_commit_duration_seconds", snapshotter.sync_seconds
+    yield "snap_fsync_duration_seconds", snapshotter.sync_seconds
+    yield "debugging_snap_save_marshalling_duration_seconds", snapshotter.encoding_seconds
+    yield "debugging_snap_save_total_duration_seconds", snapshotter.saving_seconds
+    yield "snap_db_fsync_duration_seconds", transfers.sync_seconds
+    yield "snap_db_save_total_duration_seconds", received
 
 
-def _peers(sources: MetricSources) -> Histograms:
+def _peers(sources: MetricSources) -> _Values:
     channels, transfers = sources.network.channels, sources.transfers
     yield (
         "etcd_network_peer_round_trip_time_seconds",
-        "How long other members took to answer an empty request.",
         {f'To="{peer:x}"': channel.round_trip_seconds for peer, channel in channels.items()},
     )
     yield (
         "etcd_network_snapshot_send_total_duration_seconds",
-        "Sending snapshots to other members.",
         {f'To="{peer:x}"': counts.seconds for peer, counts in transfers.sent.items()},
     )
     yield (
         "etcd_network_snapshot_receive_total_duration_seconds",
-        "Receiving snapshots from other members.",
         {f'From="{peer:x}"': counts.seconds for peer, counts in transfers.received.items()},
     )
 
 
-def _calls(call_seconds: CallSeconds) -> Histograms:
+def _calls(call_seconds: CallSeconds) -> _Values:
     """Yield what is known of unary calls, in three metrics with different limits."""
     handling: defaultdict[str, Histogram] = defaultdict(lambda: Histogram(HANDLING_SECONDS))
     requests: dict[str, Histogram] = {}
@@ -147,13 +127,9 @@ def _calls(call_seconds: CallSeconds) -> Histograms:
             requests[f'{success},type="{request}"'] = _with_limits(REQUEST_SECONDS, histogram)
         if path == _RANGE:
             ranges[success] = _with_limits(RANGE_SECONDS, histogram)
-    yield "grpc_server_handling_seconds", "How long the server worked on unary calls.", handling
-    yield (
-        "etcd_server_request_duration_seconds",
-        "How long the server worked on unary calls that read or change the replicated state.",
-        requests,
-    )
-    yield "etcd_server_range_duration_seconds", "How long the server worked on calls of Range.", ranges
+    yield "grpc_server_handling_seconds", handling
+    yield "etcd_server_request_duration_seconds", requests
+    yield "etcd_server_range_duration_seconds", ranges
 
 
 def _with_limits(limits: Sequence[float], histogram: Histogram) -> Histogram:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, Protocol
 
+from rusd.api.metrics.definitions import METRICS
 from rusd.api.metrics.histograms import CallSeconds, histograms, method_kind, method_labels
 from rusd.api.responses import method_not_allowed
 from rusd.base.values import frozen
@@ -93,137 +94,69 @@ class Metrics:
         return HttpResponse(200, [TEXT_FORMAT], text.encode())
 
     def _lines(self) -> Iterator[str]:
-        for name, kind, about, samples in self._metrics():
+        for name, samples in self._metrics():
             if not samples:
                 continue
-            yield f"# HELP {name} {about}\n# TYPE {name} {kind}\n"
+            metric = METRICS[name]
+            yield f"# HELP {name} {metric.about}\n# TYPE {name} {metric.kind}\n"
             for labels, value in samples.items():
                 yield f"{name}{{{labels}}} {value}\n" if labels else f"{name} {value}\n"
         for name, about, values in histograms(self.sources):
             if values:
                 yield from _histogram(name, about, values)
 
-    def _metrics(self) -> Iterator[tuple[str, str, str, Samples]]:
-        """Yield name, type, description and values of each metric that is no histogram."""
+    def _metrics(self) -> Iterator[tuple[str, Samples]]:
+        """Yield the name and the values of each metric that is no histogram."""
         yield from self._server()
         yield from self._state()
         yield from self._cluster()
         yield from _calls(self.sources.registry.methods.values())
         yield from _process()
-        yield (
-            "promhttp_metric_handler_requests_in_flight",
-            "gauge",
-            "Scrapes that are being answered.",
-            {"": 1},
-        )
+        yield "promhttp_metric_handler_requests_in_flight", {"": 1}
         yield (
             "promhttp_metric_handler_requests_total",
-            "counter",
-            "Scrapes that were answered.",
             {'code="200"': self._scrapes, 'code="500"': 0, 'code="503"': 0},
         )
 
-    def _server(self) -> Iterator[tuple[str, str, str, Samples]]:
+    def _server(self) -> Iterator[tuple[str, Samples]]:
         config, context, health = self.sources.config, self.sources.context, self.sources.health
         replica, machine, own_id = context.replica, context.machine, context.header.member_id
         version = machine.cluster_version.rpartition(".")[0]
-        gauge, counter = "gauge", "counter"
-        yield (
-            "etcd_cluster_version",
-            gauge,
-            "The version that the members agreed on, as a label.",
-            _label("cluster_version", version) if version else {},
-        )
-        yield (
-            "etcd_server_version",
-            gauge,
-            "The version of this member.",
-            _label("server_version", ETCD_VERSION),
-        )
-        yield (
-            "etcd_server_id",
-            gauge,
-            "The id of this member, as a label.",
-            _label("server_id", f"{own_id:x}"),
-        )
-        yield "etcd_server_has_leader", gauge, "Whether there is a leader.", {"": int(replica.leader_id != 0)}
-        yield "etcd_server_is_leader", gauge, "Whether this member leads.", {"": int(replica.is_leader)}
-        yield (
-            "etcd_server_is_learner",
-            gauge,
-            "Whether this member is a learner.",
-            {"": int(machine.members.is_learner(own_id))},
-        )
-        yield (
-            "etcd_server_leader_changes_seen_total",
-            counter,
-            "How often a member became the leader.",
-            {"": replica.leadership.leaders_seen},
-        )
-        yield (
-            "etcd_server_proposals_committed_total",
-            gauge,
-            "The index of the last committed entry.",
-            {"": replica.commit_index},
-        )
-        yield (
-            "etcd_server_proposals_applied_total",
-            gauge,
-            "The index of the last applied entry.",
-            {"": replica.applied_index},
-        )
-        yield (
-            "etcd_server_proposals_pending",
-            gauge,
-            "Proposals and reads that wait for the other members.",
-            {"": replica.core.pending_calls},
-        )
-        yield (
-            "etcd_server_quota_backend_bytes",
-            gauge,
-            "The limit on the size of the database.",
-            {"": context.quota.limit},
-        )
+        yield "etcd_cluster_version", _label("cluster_version", version) if version else {}
+        yield "etcd_server_version", _label("server_version", ETCD_VERSION)
+        yield "etcd_server_id", _label("server_id", f"{own_id:x}")
+        yield "etcd_server_has_leader", {"": int(replica.leader_id != 0)}
+        yield "etcd_server_is_leader", {"": int(replica.is_leader)}
+        yield "etcd_server_is_learner", {"": int(machine.members.is_learner(own_id))}
+        yield "etcd_server_leader_changes_seen_total", {"": replica.leadership.leaders_seen}
+        yield "etcd_server_proposals_committed_total", {"": replica.commit_index}
+        yield "etcd_server_proposals_applied_total", {"": replica.applied_index}
+        yield "etcd_server_proposals_pending", {"": replica.core.pending_calls}
+        yield "etcd_server_quota_backend_bytes", {"": context.quota.limit}
         late, installing = replica.delays.late_heartbeats, replica.core.installing is not None
         reads, cluster = replica.core.reads, self.sources.services.cluster
-        for name, kind, about, value in (
-            ("proposals_failed_total", counter, "Proposals that failed.", replica.core.failed_proposals),
-            ("slow_apply_total", counter, "Requests applied too slowly.", self.sources.slow_applies()),
-            ("heartbeat_send_failures_total", counter, "Heartbeats that were sent late.", late),
-            ("snapshot_apply_in_progress_total", gauge, "Whether a snapshot is installed.", int(installing)),
-            (
-                "read_indexes_failed_total",
-                counter,
-                "Reads that failed as the leader changed.",
-                reads.failures,
-            ),
-            (
-                "slow_read_indexes_total",
-                counter,
-                "Reads that the leader didn't confirm in time.",
-                replica.delays.slow_read_indexes,
-            ),
-            ("learner_promote_successes", counter, "Learners that this leader promoted.", cluster.promotions),
+        for name, value in (
+            ("proposals_failed_total", replica.core.failed_proposals),
+            ("slow_apply_total", self.sources.slow_applies()),
+            ("heartbeat_send_failures_total", late),
+            ("snapshot_apply_in_progress_total", int(installing)),
+            ("read_indexes_failed_total", reads.failures),
+            ("slow_read_indexes_total", replica.delays.slow_read_indexes),
+            ("learner_promote_successes", cluster.promotions),
         ):
-            yield f"etcd_server_{name}", kind, about, {"": value}
+            yield f"etcd_server_{name}", {"": value}
         yield (
             "etcd_server_learner_promote_failures",
-            counter,
-            "Learners that this leader could not promote.",
             {f'Reason="{error}"': number for error, number in cluster.failed_promotions.items()},
         )
-        yield "etcd_server_health_success", counter, "Good results of /health.", {"": health.successes}
-        yield "etcd_server_health_failures", counter, "Bad results of /health.", {"": health.failures}
+        yield "etcd_server_health_success", {"": health.successes}
+        yield "etcd_server_health_failures", {"": health.failures}
         yield (
             "etcd_server_healthcheck",
-            gauge,
-            "The last results of the checks of /livez and /readyz.",
             {f'name="{name}",type="{kind}"': int(good) for (kind, name), good in health.last_results.items()},
         )
         yield (
             "etcd_server_healthchecks_total",
-            counter,
-            "All results of the checks of /livez and /readyz.",
             {
                 f'name="{name}",status="{"success" if good else "error"}",type="{kind}"': number
                 for (kind, name, good), number in health.results.items()
@@ -231,99 +164,65 @@ class Metrics:
         )
         yield (
             "etcd_server_feature_enabled",
-            gauge,
-            "Whether a feature gate is on.",
-            {
-                f'name="{name}",stage="{gate.stage}"': int(name in config.enabled_features)
-                for name, gate in GATES.items()
-            }
-            | {
-                f'name="{name}",stage="{stage}"': int(config.feature_gates.get(name, False))
-                for name, stage in STAGES.items()
-            },
+            (
+                {
+                    f'name="{name}",stage="{gate.stage}"': int(name in config.enabled_features)
+                    for name, gate in GATES.items()
+                }
+                | {
+                    f'name="{name}",stage="{stage}"': int(config.feature_gates.get(name, False))
+                    for name, stage in STAGES.items()
+                }
+            ),
         )
         yield (
             "etcd_debugging_server_alarms",
-            gauge,
-            "The alarms that are active.",
             {
                 f'server_id="{member:x}",alarm_type="{alarm_name(alarm)}"': 1
                 for member, alarm in machine.alarms.active()
             },
         )
 
-    def _state(self) -> Iterator[tuple[str, str, str, Samples]]:
+    def _state(self) -> Iterator[tuple[str, Samples]]:
         context = self.sources.context
         store, hub, lessor, quota = context.machine.store, context.hub, context.lessor, context.quota
         compactor, maintenance = self.sources.compactor, self.sources.services.maintenance
         ranges = self.sources.registry.methods[_RANGE].counts.ended
-        for name, kind, about, value in (
-            ("mvcc_db_total_size_in_bytes", "gauge", "The size of the database.", quota.size),
-            (
-                "mvcc_db_total_size_in_use_in_bytes",
-                "gauge",
-                "The part of the database that is in use.",
-                quota.size_in_use,
-            ),
-            ("mvcc_db_open_read_transactions", "gauge", "Reads and snapshots under way.", store.pins),
-            ("debugging_mvcc_current_revision", "gauge", "The last revision.", store.current_revision),
-            ("debugging_mvcc_compact_revision", "gauge", "The last compaction.", store.compact_revision),
-            (
-                "debugging_auth_revision",
-                "gauge",
-                "Changes of users and roles.",
-                context.machine.auth.revision,
-            ),
-            ("mvcc_put_total", "counter", "Keys put.", store.puts),
-            ("mvcc_delete_total", "counter", "Deletes of keys and ranges.", store.deletes),
-            ("mvcc_txn_total", "counter", "Transactions with several operations.", store.txns),
-            (
-                "mvcc_range_total",
-                "counter",
-                "Ranges read.",
-                ranges[Code.OK] + ranges[Code.OUT_OF_RANGE] + store.ranges,
-            ),
-            ("debugging_mvcc_total_put_size_in_bytes", "gauge", "Keys and values put.", store.put_bytes),
-            ("debugging_mvcc_db_compaction_keys_total", "counter", "Changes removed.", compactor.removed),
-            (
-                "debugging_mvcc_db_compaction_last",
-                "gauge",
-                "When the last compaction ended.",
-                compactor.finished_at,
-            ),
-            ("disk_defrag_inflight", "gauge", "Defragmentations under way.", maintenance.defragmenting),
-            ("debugging_mvcc_keys_total", "gauge", "The number of keys.", store.key_count),
-            ("debugging_mvcc_events_total", "counter", "Events sent to watchers.", hub.events_sent),
-            ("debugging_mvcc_pending_events_total", "gauge", "Events yet to be sent.", hub.pending_count),
-            ("debugging_mvcc_watch_stream_total", "gauge", "Open watch streams.", hub.stream_count),
-            ("debugging_mvcc_watcher_total", "gauge", "Watchers.", hub.watcher_count),
-            (
-                "debugging_mvcc_slow_watcher_total",
-                "gauge",
-                "Watchers that lag behind.",
-                hub.slow_watcher_count,
-            ),
-            ("debugging_lease_granted_total", "counter", "Leases granted.", sum(lessor.granted.counts)),
-            ("debugging_lease_revoked_total", "counter", "Leases revoked.", lessor.revoked),
-            ("debugging_lease_renewed_total", "counter", "Renewals by the leader.", lessor.renewed),
-            ("debugging_server_lease_expired_total", "counter", "Leases that expired.", lessor.expirations),
-            ("disk_wal_write_bytes_total", "gauge", "Written to the log.", context.replica.log_bytes_written),
+        for name, value in (
+            ("mvcc_db_total_size_in_bytes", quota.size),
+            ("mvcc_db_total_size_in_use_in_bytes", quota.size_in_use),
+            ("mvcc_db_open_read_transactions", store.pins),
+            ("debugging_mvcc_current_revision", store.current_revision),
+            ("debugging_mvcc_compact_revision", store.compact_revision),
+            ("debugging_auth_revision", context.machine.auth.revision),
+            ("mvcc_put_total", store.puts),
+            ("mvcc_delete_total", store.deletes),
+            ("mvcc_txn_total", store.txns),
+            ("mvcc_range_total", ranges[Code.OK] + ranges[Code.OUT_OF_RANGE] + store.ranges),
+            ("debugging_mvcc_total_put_size_in_bytes", store.put_bytes),
+            ("debugging_mvcc_db_compaction_keys_total", compactor.removed),
+            ("debugging_mvcc_db_compaction_last", compactor.finished_at),
+            ("disk_defrag_inflight", maintenance.defragmenting),
+            ("debugging_mvcc_keys_total", store.key_count),
+            ("debugging_mvcc_events_total", hub.events_sent),
+            ("debugging_mvcc_pending_events_total", hub.pending_count),
+            ("debugging_mvcc_watch_stream_total", hub.stream_count),
+            ("debugging_mvcc_watcher_total", hub.watcher_count),
+            ("debugging_mvcc_slow_watcher_total", hub.slow_watcher_count),
+            ("debugging_lease_granted_total", sum(lessor.granted.counts)),
+            ("debugging_lease_revoked_total", lessor.revoked),
+            ("debugging_lease_renewed_total", lessor.renewed),
+            ("debugging_server_lease_expired_total", lessor.expirations),
+            ("disk_wal_write_bytes_total", context.replica.log_bytes_written),
         ):
-            yield f"etcd_{name}", kind, about, {"": value}
+            yield f"etcd_{name}", {"": value}
 
-    def _cluster(self) -> Iterator[tuple[str, str, str, Samples]]:
+    def _cluster(self) -> Iterator[tuple[str, Samples]]:
         network, own = self.sources.network, self.sources.context.header.member_id
         members = [member.id for member in self.sources.context.machine.members.all()]
-        yield (
-            "etcd_network_known_peers",
-            "gauge",
-            "The members of the cluster.",
-            {f'Local="{own:x}",Remote="{member:x}"': 1 for member in members},
-        )
+        yield "etcd_network_known_peers", {f'Local="{own:x}",Remote="{member:x}"': 1 for member in members}
         yield (
             "etcd_network_active_peers",
-            "gauge",
-            "The other members that are connected.",
             {
                 f'Local="{own:x}",Remote="{member:x}"': int(network.can_talk_to(member))
                 for member in members
@@ -332,20 +231,14 @@ class Metrics:
         )
         yield (
             "etcd_network_peer_sent_bytes_total",
-            "counter",
-            "Bytes of messages to each member.",
             {f'To="{peer:x}"': channel.sent_bytes for peer, channel in network.channels.items()},
         )
         yield (
             "etcd_network_peer_sent_failures_total",
-            "counter",
-            "Messages that could not be sent to each member.",
             {f'To="{peer:x}"': channel.dropped for peer, channel in network.channels.items()},
         )
         yield (
             "etcd_network_disconnected_peers_total",
-            "counter",
-            "How often the connection to each member was lost.",
             {
                 f'Local="{own:x}",Remote="{peer:x}"': channel.disconnections
                 for peer, channel in network.channels.items()
@@ -353,8 +246,6 @@ class Metrics:
         )
         yield (
             "etcd_network_peer_received_bytes_total",
-            "counter",
-            "Bytes of messages from each member.",
             {f'From="{member:x}"': size for member, size in network.received_bytes.items()},
         )
         yield from _transfers("send", "To", self.sources.transfers.sent)
@@ -363,22 +254,15 @@ class Metrics:
 
 def _transfers(
     action: str, label: str, transfers: Mapping[int, TransferCounts]
-) -> Iterator[tuple[str, str, str, Samples]]:
+) -> Iterator[tuple[str, Samples]]:
     """Yield what is known of snapshots that members send to each other."""
-    for name, kind, about, values in (
-        ("success", "counter", "stored", {peer: counts.succeeded for peer, counts in transfers.items()}),
-        ("failures", "counter", "not stored", {peer: counts.failed for peer, counts in transfers.items()}),
-        (
-            "inflights_total",
-            "gauge",
-            "under way",
-            {peer: counts.under_way for peer, counts in transfers.items()},
-        ),
+    for name, values in (
+        ("success", {peer: counts.succeeded for peer, counts in transfers.items()}),
+        ("failures", {peer: counts.failed for peer, counts in transfers.items()}),
+        ("inflights_total", {peer: counts.under_way for peer, counts in transfers.items()}),
     ):
         yield (
             f"etcd_network_snapshot_{action}_{name}",
-            kind,
-            f"Snapshots between members that are {about}.",
             {f'{label}="{peer:x}"': value for peer, value in values.items()},
         )
 
@@ -388,23 +272,21 @@ def _label(name: str, value: str) -> Samples:
     return {f'{name}="{value}"': 1}
 
 
-def _calls(methods: Iterable[Method]) -> Iterator[tuple[str, str, str, Samples]]:
+def _calls(methods: Iterable[Method]) -> Iterator[tuple[str, Samples]]:
     """Yield what is known of gRPC calls."""
     counted = [
         (method_labels(method.path, method_kind(method)), method.counts)
         for method in methods
         if method.counts.started or not method.path.startswith(_LATER_SERVICES)
     ]
-    for name, about, values in (
-        ("started", "Calls that have begun.", {labels: counts.started for labels, counts in counted}),
-        ("msg_received", "Messages from clients.", {labels: counts.received for labels, counts in counted}),
-        ("msg_sent", "Messages to clients.", {labels: counts.sent for labels, counts in counted}),
+    for name, values in (
+        ("started", {labels: counts.started for labels, counts in counted}),
+        ("msg_received", {labels: counts.received for labels, counts in counted}),
+        ("msg_sent", {labels: counts.sent for labels, counts in counted}),
     ):
-        yield f"grpc_server_{name}_total", "counter", about, values
+        yield f"grpc_server_{name}_total", values
     yield (
         "grpc_server_handled_total",
-        "counter",
-        "Calls that have ended, by status.",
         {
             f'grpc_code="{GO_NAMES[code]}",{labels}': number
             for labels, counts in counted
@@ -413,26 +295,18 @@ def _calls(methods: Iterable[Method]) -> Iterator[tuple[str, str, str, Samples]]
     )
     yield (
         "etcd_network_client_grpc_received_bytes_total",
-        "counter",
-        "Bytes of messages from clients.",
         {"": sum(counts.received_bytes for _, counts in counted)},
     )
-    yield (
-        "etcd_network_client_grpc_sent_bytes_total",
-        "counter",
-        "Bytes of messages to clients.",
-        {"": sum(counts.sent_bytes for _, counts in counted)},
-    )
+    yield "etcd_network_client_grpc_sent_bytes_total", {"": sum(counts.sent_bytes for _, counts in counted)}
 
 
-def _process() -> Iterator[tuple[str, str, str, Samples]]:
+def _process() -> Iterator[tuple[str, Samples]]:
     usage = process_usage()
     for name, value in usage.items():
-        kind = "counter" if name.endswith("_total") else "gauge"
-        yield f"process_{name}", kind, f"See {name} in Prometheus' client libraries.", {"": value}
-    yield "os_fd_limit", "gauge", "How many files the process may open.", {"": usage["max_fds"]}
+        yield f"process_{name}", {"": value}
+    yield "os_fd_limit", {"": usage["max_fds"]}
     if "open_fds" in usage:
-        yield "os_fd_used", "gauge", "How many files are open.", {"": usage["open_fds"]}
+        yield "os_fd_used", {"": usage["open_fds"]}
 
 
 @cache

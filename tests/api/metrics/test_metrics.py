@@ -11,6 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from etcdpb import rpc_pb2
+from rusd.api.metrics.definitions import METRICS
 from rusd.environment import Environment, system
 from tests.support import http
 from tests.support.cluster import Machine, running_cluster
@@ -45,6 +46,8 @@ class Scrape:
                 name = re.sub("_(bucket|sum|count)$", "", name)
             assert name in self.types, line
             self.labels.setdefault(name, set()).update(labels.keys() - {"le"})
+        for name, found in self.labels.items():
+            assert found == set(METRICS[name].labels.split()), f"the definition of {name} has other labels"
 
     def __getitem__(self, name: str) -> float:
         return self.values[name, frozenset()]
@@ -74,8 +77,8 @@ async def scrape_url(environment: Environment, url: str) -> Scrape:
 
 @needs_psutil
 async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
-    page = PAGE.read_text()
-    first_column = "".join(re.findall(r"^\| ([^|]+) \| [^|]+ \|$", page, re.MULTILINE))
+    page, _, missing = PAGE.read_text().partition("\n## Which metrics exist\n")
+    first_column = "".join(re.findall(r"^\| ([^|]+) \| [^|]+ \|$", missing, re.MULTILINE))
     left_out = set(re.findall(r"`([\w*]+)`", first_column))
     rows = [line.split(" | ") for line in NAMES.read_text().splitlines() if not line.startswith("#")]
     assert len(rows) == 131
@@ -90,6 +93,15 @@ async def test_each_metric_of_etcd_is_there_or_the_docs_say_why_not() -> None:
             assert f"`{name}`" in page
             assert found.types[name] == kind, name
             assert found.labels[name] == set(labels.split(",")) - {"-"}, name
+
+
+@needs_psutil
+async def test_each_defined_metric_exists_unless_it_has_a_condition() -> None:
+    async with running() as etcd:
+        await etcd.put(b"k", b"v")
+        found = await scrape(etcd)
+    always = {name for name, metric in METRICS.items() if not metric.only}
+    assert {name for name in found.types if METRICS[name].only != "on Linux"} == always
 
 
 async def test_the_numbers_follow_what_clients_do() -> None:
