@@ -104,6 +104,14 @@ _UNCHECKED = {*_UNREAD, "v2-deprecation"}
 """Keys with which etcd starts whatever their value is.  rusd uses them if their value makes sense."""
 
 
+def key_in_file(name: str) -> str:
+    """Return the key of a flag in the file, or "" if etcd has that flag but no key for it.
+
+    Dots separate the sections, as in ``socket-options.reuse-port``.
+    """
+    return _PLACES.get(name, "" if name in _ONLY_FLAGS | _UNREAD else name)
+
+
 def read_settings(
     path: str, read_file: Callable[[str], str | bytes], kinds: Mapping[str, Kind[Any]], notices: list[Notice]
 ) -> dict[str, Any]:
