@@ -30,17 +30,29 @@ Examples:
   rusd chaos --endpoints a:2379,b:2379,c:2379 --break './kill $MEMBER' --heal './start $MEMBER'
                                                   test your own cluster
 
+The commands of --break and --heal get these variables:
+  MEMBER                                     the place of the member in --endpoints, from 1
+  LEADER                                     the place of the leader
+  MEMBER_NAME, MEMBER_ENDPOINT, MEMBER_HOST  the member's name, address and host
+Behind a load balancer, only MEMBER is known.
+
+The command of --command gets ETCDCTL_ENDPOINTS, RUSD_ENDPOINT and the variables for TLS and logins, as with \
+`rusd run`.
+
 The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
 nothing was tested."""
 
 _ETCDCTL_FLAGS = {
     "--cacert": ("FILE", "trust the certificates that this authority has signed"),
     "--cert": ("FILE", "the certificate of the client"),
-    "--key": ("FILE", "the key of that certificate"),
+    "--key": ("FILE", "the private key of --cert"),
     "--user": ("NAME[:PASSWORD]", "log in as this user"),
-    "--password": ("PASSWORD", "the password of that user"),
-    "--insecure-skip-tls-verify": ("BOOL", "do not check the certificates of the members"),
-    "--insecure-transport": ("BOOL", "if false, use TLS also without these files"),
+    "--password": ("PASSWORD", "the password of --user"),
+    "--insecure-skip-tls-verify": ("BOOL", "do not check the certificates of the members (default: false)"),
+    "--insecure-transport": (
+        "BOOL",
+        "if false, use TLS also without --cacert, --cert and --key (default: true)",
+    ),
 }
 EXTERNAL_FLAGS = (
     *("--endpoints", "--break", "--heal", "--name", "--hold", "--script-timeout", "--recovery-timeout"),
@@ -136,7 +148,7 @@ def make_parser() -> Parser:
         const=MOST_RUNS,
         metavar="RUNS",
         help="after a failure, look for the smallest set of faults that still fails, in at most RUNS more"
-        f" runs (default: {MOST_RUNS})",
+        f" runs; without RUNS, in {MOST_RUNS}",
     )
     add(
         "--stale-reads",
@@ -157,7 +169,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--server",
         metavar="NAME",
         type=_program,
-        help="rusd (the default) or etcd, which comes from ETCD_BIN, a build in a checkout, or PATH",
+        help="the server to test: rusd, or etcd, which comes from the variable ETCD_BIN, a build in a "
+        "checkout, or PATH (default: rusd)",
     )
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
@@ -191,7 +204,8 @@ def _add_fault_flags(parser: Parser) -> None:
     faults = add(
         "--faults",
         metavar="NAMES",
-        help="names with commas between them, or all, or none; all,-kill is all except kill (default: all)",
+        help="the random faults to play: names with commas between them, or all, or none; all,-kill is all "
+        "except kill (default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
     add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
@@ -217,7 +231,8 @@ def _add_external_flags(parser: Parser) -> None:
         "--endpoints",
         metavar="ADDRESSES",
         action="append",
-        help="start no cluster, but test the one with these members, or behind this load balancer",
+        help="start no cluster, but test the one with these members, or behind this load balancer; put "
+        "commas between the addresses",
     )
     for flag, metavar, text in (
         (
@@ -225,13 +240,17 @@ def _add_external_flags(parser: Parser) -> None:
             "COMMAND",
             "begin a fault with this shell command; $MEMBER is a place in --endpoints, from 1",
         ),
-        ("heal", "COMMAND", "end that fault with this shell command"),
-        ("name", "NAME", "the name of that fault; repeat all three flags for more faults"),
+        ("heal", "COMMAND", "end the fault of --break with this shell command"),
+        (
+            "name",
+            "NAME",
+            "a name for the fault of --break; repeat --name, --break and --heal for more faults",
+        ),
     ):
         add(f"--{flag}", dest=f"{flag}s", metavar=metavar, action="append", default=[], help=text)
     for flag, default, text in (
         ("--hold", 5.0, "the time between --break and --heal"),
-        ("--script-timeout", 60.0, "how long each of these commands may take"),
+        ("--script-timeout", 60.0, "how long each command of --break and --heal may take"),
         ("--recovery-timeout", 60.0, "how long the members may take to answer after --heal"),
     ):
         add(flag, metavar="TIME", type=seconds, default=default, help=f"{text} (default: {default:g}s)")

@@ -99,7 +99,10 @@ class Config:
     )
     heartbeat_interval: int = flag(UINT, 100, "the time between the leader's heartbeats, in milliseconds")
     election_timeout: int = flag(
-        UINT, 1000, "start an election after this many milliseconds without a heartbeat from the leader"
+        UINT,
+        1000,
+        "start an election after this many milliseconds without a heartbeat from the leader; it must "
+        "be at least 5 times --heartbeat-interval, and at most 50000",
     )
     initial_election_tick_advance: bool = flag(
         BOOL, True, "after a start, hold the first election without waiting for a whole election timeout"
@@ -112,7 +115,11 @@ class Config:
     listen_client_urls: tuple[Url, ...] = attrs.field(
         default=_CLIENT_URLS,
         converter=as_urls,
-        metadata=describe(URLS, "the URLs on which this member listens for clients"),
+        metadata=describe(
+            URLS,
+            "the URLs on which this member listens for clients; the host must be an IP address or "
+            "localhost; in rusd, port 0 takes a free port, which the ready file and the log then show",
+        ),
     )
     listen_client_http_urls: tuple[Url, ...] = attrs.field(
         default=(),
@@ -137,8 +144,8 @@ class Config:
     quota_backend_bytes: int = flag(
         INT64,
         2 << 30,
-        "refuse writes and raise the alarm NOSPACE when the data reaches this size; a negative number means "
-        "no limit",
+        "refuse writes and raise the alarm NOSPACE when the data reaches this many bytes; a negative "
+        "number means no limit",
         zero_is_default=True,
     )
     backend_bbolt_freelist_type: str = flag(
@@ -173,7 +180,7 @@ class Config:
     grpc_keepalive_min_time: float = flag(
         DURATION,
         5.0,
-        "disconnect a client that keeps sending pings with less than this time between them",
+        "disconnect a client that keeps sending pings with less than this time between them; 0 means 5m",
     )
     grpc_keepalive_interval: float = flag(
         DURATION, 7200.0, "ping a client that has been silent for this long; 0 turns the pings off"
@@ -224,12 +231,17 @@ class Config:
     advertise_client_urls: tuple[Url, ...] = attrs.field(
         default=_CLIENT_URLS,
         converter=as_urls,
-        metadata=describe(URLS, "the URLs that clients are told to use for this member"),
+        metadata=describe(
+            URLS,
+            "the URLs that clients are told to use for this member; it is required with "
+            "--listen-client-urls, unless that has port 0",
+        ),
     )
     initial_cluster: str = flag(
         STRING,
         f"default={_PEER_URLS[0]}",
-        "all members of a new cluster, as name=url,other=url; repeat a name if its member has several URLs",
+        "all members of a new cluster, as name=url,other=url; repeat a name if its member has several "
+        "URLs; without this flag, the cluster has only this member, under its --name",
     )
     initial_cluster_state: str = flag(
         one_of("new", "existing"), "new", '"new" creates a cluster, and "existing" joins one that is running'
@@ -282,7 +294,11 @@ class Config:
     discovery_srv_name: str = flag(
         STRING, "", "a suffix for the names of the SRV records, so that one domain can have several clusters"
     )
-    discovery_token: str = flag(STRING, "", "the name of this cluster at the discovery service")
+    discovery_token: str = flag(
+        STRING,
+        "",
+        "the name of this cluster at the discovery service; it is required with --discovery-endpoints",
+    )
     discovery_endpoints: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
@@ -300,7 +316,9 @@ class Config:
         "the time between pings to the discovery service; gRPC pings at most every 10s, so the default acts "
         "as 10s; 0 turns the pings off",
     )
-    discovery_keepalive_timeout: float = flag(DURATION, 6.0, "how long to wait for the answer to such a ping")
+    discovery_keepalive_timeout: float = flag(
+        DURATION, 6.0, "how long to wait for the discovery service's answer to a ping"
+    )
     discovery_insecure_transport: bool = flag(
         BOOL,
         True,
@@ -313,7 +331,9 @@ class Config:
     discovery_cert: str = flag(STRING, "", "the client certificate to show to the discovery service")
     discovery_key: str = flag(STRING, "", "the private key of --discovery-cert")
     discovery_cacert: str = flag(
-        STRING, "", "the CA that has signed the certificate of the discovery service"
+        STRING,
+        "",
+        "the certificate of the authority (CA) that has signed the certificate of the discovery service",
     )
     discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
     discovery_password: str = flag(STRING, "", "the password of --discovery-user")
@@ -324,12 +344,22 @@ class Config:
         no_effect="rusd always exits, because it has no v2 proxy",
     )
 
-    cert_file: str = flag(STRING, "", "the certificate that this member shows to clients", heading="Security")
+    cert_file: str = flag(
+        STRING,
+        "",
+        "the certificate that this member shows to clients on https URLs, as a PEM file",
+        heading="Security",
+    )
     key_file: str = flag(STRING, "", "the private key of --cert-file")
     client_cert_auth: bool = flag(
         BOOL, False, "require every client to show a certificate that --trusted-ca-file has signed"
     )
-    trusted_ca_file: str = flag(STRING, "", "the CA that signs the certificates of clients")
+    trusted_ca_file: str = flag(
+        STRING,
+        "",
+        "the certificate of the authority (CA) that signs the certificates of clients; with this "
+        "flag, every client must show one, even without --client-cert-auth",
+    )
     client_cert_file: str = flag(
         STRING,
         "",
@@ -337,7 +367,9 @@ class Config:
         "rusd never uses it, because it makes no such calls",
     )
     client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
-    client_crl_file: str = flag(STRING, "", "a list of revoked client certificates (CRL), which are refused")
+    client_crl_file: str = flag(
+        STRING, "", "a file with a list of revoked client certificates (CRL), which are refused"
+    )
     client_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
@@ -349,7 +381,12 @@ class Config:
     peer_client_cert_auth: bool = flag(
         BOOL, False, "require every other member to show a certificate that --peer-trusted-ca-file has signed"
     )
-    peer_trusted_ca_file: str = flag(STRING, "", "the CA that signs the certificates of members")
+    peer_trusted_ca_file: str = flag(
+        STRING,
+        "",
+        "the certificate of the authority (CA) that signs the certificates of members; with this "
+        "flag, every member must show one, even without --peer-client-cert-auth",
+    )
     peer_client_cert_file: str = flag(
         STRING,
         "",
@@ -358,7 +395,7 @@ class Config:
     )
     peer_client_key_file: str = flag(STRING, "", "the private key of --peer-client-cert-file")
     peer_crl_file: str = flag(
-        STRING, "", "a list of revoked certificates of members (CRL), which are refused"
+        STRING, "", "a file with a list of revoked certificates of members (CRL), which are refused"
     )
     peer_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
@@ -377,11 +414,17 @@ class Config:
         "don't check that a member's certificate names the address that it connects from",
         was_experimental=True,
     )
-    self_signed_cert_validity: int = flag(UINT, 1, "how many years a generated certificate is valid")
+    self_signed_cert_validity: int = flag(
+        UINT, 1, "how many years a certificate of --auto-tls or --peer-auto-tls is valid; at least 1"
+    )
     cipher_suites: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "the allowed TLS cipher suites, by the names that they have in Go"),
+        metadata=describe(
+            STRINGS,
+            "the allowed cipher suites of TLS 1.2, by the names that they have in Go, such as "
+            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; it can't be used with --tls-min-version=TLS1.3",
+        ),
     )
     tls_min_version: str = flag(STRING, "TLS1.2", "the oldest allowed version of TLS: TLS1.2 or TLS1.3")
     tls_max_version: str = flag(
@@ -390,27 +433,39 @@ class Config:
     cors: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
-        metadata=describe(ORIGINS, "the origins of the web pages that may use the HTTP API"),
+        metadata=describe(
+            ORIGINS,
+            "the origins of the web pages that may use the HTTP API, such as https://example.com; * "
+            "allows all",
+        ),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
         metadata=describe(
-            HOSTS, "answer an HTTP request without TLS only if its URL has one of these host names"
+            HOSTS,
+            "answer an HTTP request without TLS only if its URL has one of these host names; * allows all",
         ),
     )
 
     auth_token: str = flag(
         STRING,
         "simple",
-        'the kind of token that a client gets when it logs in: "simple", or "jwt" followed by its options',
+        'the kind of token that a client gets when it logs in: "simple", or "jwt" with options, as in '
+        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; with pub-key=FILE in place of priv-key, the "
+        "member verifies tokens but issues none",
         heading="Access control",
     )
     bcrypt_cost: int = flag(
-        UINT, 10, "the cost of hashing a password, from 4 to 31; each step doubles the time"
+        UINT,
+        10,
+        "the cost of hashing a password, from 4 to 31; each step doubles the time; another number "
+        "counts as 10",
     )
     auth_token_ttl: int = flag(
-        UINT, 300, "a simple token expires when it has not been used for this many seconds"
+        UINT,
+        300,
+        "a simple token expires when it has not been used for this many seconds; 0 means the default",
     )
 
     enable_pprof: bool = flag(
@@ -446,13 +501,15 @@ class Config:
     enable_log_rotation: bool = flag(
         BOOL,
         False,
-        "start a new log file when the current one is full",
+        "start a new log file when the current one is full; --log-outputs must name exactly one file",
     )
     log_rotation_config_json: str = flag(
         STRING,
         ROTATION_DEFAULT,
-        '"maxsize" is the size of a full log file in MB; "maxage" is how many days to keep old files; '
-        '"maxbackups" is how many old files to keep; for these two, 0 means no limit',
+        'the settings of --enable-log-rotation; "maxsize" is the size of a full log file in MiB; '
+        '"maxage" is how many days to keep old files, and "maxbackups" how many of them, where 0 '
+        'means no limit; "localtime" puts the local time into their names, in place of UTC; '
+        '"compress" packs them with gzip',
     )
     warning_apply_duration: float = flag(
         DURATION, 0.1, "log a warning if applying a request takes longer than this", was_experimental=True
@@ -538,7 +595,8 @@ class Config:
     downgrade_check_time: float = flag(
         DURATION,
         5.0,
-        "while a cluster moves to an older version, how often to check whether all members have moved",
+        "while a cluster moves to an older version, how often to check whether all members have "
+        "moved; 0 means never",
         was_experimental=True,
     )
     unsafe_no_fsync: bool = flag(
@@ -564,7 +622,10 @@ class Config:
         STRING, "", "the token that requests to --control must have (default: a random one, which is logged)"
     )
     frozen_time: bool = flag(
-        BOOL, False, "stop the clock of leases; a test moves it with the command /advance of --control"
+        BOOL,
+        False,
+        "stop the clock of leases; a test moves it with the command /advance of --control, which this "
+        "flag needs",
     )
     end_with_parent: bool = flag(
         BOOL,
@@ -574,19 +635,31 @@ class Config:
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "the memory that all watchers together may use; 0 means no limit",
+        "how many bytes of memory all watchers together may use; 0 means no limit; a watcher counts "
+        "as 768 bytes, plus its key and range end; at the limit, the server ends the largest watch "
+        "stream of the client that uses the most, or refuses the new watcher if it is for that very "
+        "stream",
     )
-    # etcd has the following only in its configuration file.
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "accept only client certificates with one of these common names"),
+        metadata=describe(
+            STRINGS,
+            "accept only client certificates with one of these common names; etcd has this only in its "
+            "configuration file",
+        ),
     )
     discovery_server_name: str = flag(
-        STRING, "", "the host name that the certificate of the discovery service must have"
+        STRING,
+        "",
+        "the host name that the certificate of the discovery service must have; etcd has this only in "
+        "its configuration file",
     )
     discovery_auth_token: str = flag(
-        STRING, "", "a token for the discovery service, in place of --discovery-user"
+        STRING,
+        "",
+        "a token for the discovery service, in place of --discovery-user; etcd has this only in its "
+        "configuration file",
     )
 
     discovery: str = ""

@@ -15,20 +15,63 @@ class Gate:
     default: bool
     stage: str
     no_effect: str = ""
+    about: str = ""
 
 
 GATES: Mapping[str, Gate] = MappingProxyType(
     {
-        "CompactHashCheck": Gate(False, "ALPHA"),
-        "FastLeaseKeepAlive": Gate(True, "BETA", "renewals never wait for other requests"),
-        "InitialCorruptCheck": Gate(False, "ALPHA"),
-        "LeaseCheckpoint": Gate(False, "ALPHA"),
-        "LeaseCheckpointPersist": Gate(False, "ALPHA", "the checkpoints of leases are always stored"),
-        "PriorityRequest": Gate(False, "ALPHA", "requests are applied in the order of the log"),
-        "SetMemberLocalAddr": Gate(False, "ALPHA"),
-        "StopGRPCServiceOnDefrag": Gate(False, "ALPHA", "defragmentation never interrupts the service"),
+        "CompactHashCheck": Gate(
+            False,
+            "ALPHA",
+            about="the leader regularly compares the hashes from the members' compactions, to detect "
+            "corruption; see --compact-hash-check-time",
+        ),
+        "FastLeaseKeepAlive": Gate(
+            True,
+            "BETA",
+            "renewals never wait for other requests",
+            about="renew a lease without waiting until earlier requests are applied",
+        ),
+        "InitialCorruptCheck": Gate(
+            False,
+            "ALPHA",
+            about="a member that restarts compares its data with the others before it serves clients",
+        ),
+        "LeaseCheckpoint": Gate(
+            False,
+            "ALPHA",
+            about="record the remaining time of long leases every five minutes, so that a new leader doesn't "
+            "give them their whole TTL again",
+        ),
+        "LeaseCheckpointPersist": Gate(
+            False,
+            "ALPHA",
+            "the checkpoints of leases are always stored",
+            about="keep the records of LeaseCheckpoint on the disk; it needs that gate",
+        ),
+        "PriorityRequest": Gate(
+            False,
+            "ALPHA",
+            "requests are applied in the order of the log",
+            about="prefer some requests, such as revoking a lease, when the server is overloaded",
+        ),
+        "SetMemberLocalAddr": Gate(
+            False,
+            "ALPHA",
+            about="connect to the other members from the first IP address in --initial-advertise-peer-urls "
+            "that is not a loopback address",
+        ),
+        "StopGRPCServiceOnDefrag": Gate(
+            False,
+            "ALPHA",
+            "defragmentation never interrupts the service",
+            about="tell clients to use another member during a defragmentation",
+        ),
         "TxnModeWriteWithSharedBuffer": Gate(
-            True, "BETA", "it tunes etcd's database, which rusd doesn't use"
+            True,
+            "BETA",
+            "it tunes etcd's database, which rusd doesn't use",
+            about="check a transaction that writes without copying the buffer for reads",
         ),
     }
 )

@@ -87,12 +87,15 @@ def flag_help() -> str:
         if flag.heading:
             parts += ["", f"{flag.heading}:"]
         parts.append(f"  --{flag.name} '{flag.kind.show(flag.default)}'")
-        parts += [f"    {line}" for line in textwrap.wrap(_about(flag), HELP_WIDTH, break_on_hyphens=False)]
+        parts += [f"    {line}" for line in textwrap.wrap(explain(flag), HELP_WIDTH, break_on_hyphens=False)]
     return "\n".join([*parts[1:], ""])
 
 
-def _about(flag: Flag) -> str:
-    return f"{flag.about} [no effect: {flag.no_effect}]" if flag.no_effect else flag.about
+def explain(flag: Flag) -> str:
+    """Return what a flag does, or why it does nothing."""
+    if flag.no_effect:
+        return f"{flag.about} [no effect: {flag.no_effect}]"
+    return f"{flag.about}; 0 means the default" if flag.zero_is_default else flag.about
 
 
 def unknown_command(word: str) -> str:

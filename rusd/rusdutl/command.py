@@ -230,6 +230,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="rusdutl",
         description="Work on the files of rusd and of etcd while no server uses them.",
+        epilog="The exit status is 0, or 1 after an error.",
     )
     _add_common_flags(parser, timeout=10.0, write_out="simple")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
@@ -291,7 +292,12 @@ def _command(
 
 def _add_common_flags(parser: argparse.ArgumentParser, *, timeout: object, write_out: object) -> None:
     formats = parser.add_argument(
-        "-w", "--write-out", metavar="FORMAT", default=write_out, help="simple, table, json or fields"
+        "-w",
+        "--write-out",
+        metavar="FORMAT",
+        default=write_out,
+        help="how 'snapshot status' and 'hashkv' print their result: simple, table, json or fields "
+        "(default: simple)",
     )
     offer(formats, lambda: ["simple", "table", "json", "fields"])
     parser.add_argument(
@@ -338,11 +344,19 @@ def _add_restore(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="accept a file without a hash, such as one that was copied from a data directory",
     )
-    add("--bump-revision", type=_integer, default=0, metavar="N", help="add N to the revision")
+    add(
+        "--bump-revision",
+        type=_integer,
+        default=0,
+        metavar="N",
+        help="add N to the revision, so that clients never see it go back; it needs --mark-compacted "
+        "(default: 0)",
+    )
     add(
         "--mark-compacted",
         action="store_true",
-        help="treat all earlier revisions as compacted; --bump-revision needs this",
+        help="treat all earlier revisions as compacted, so that watchers read the data anew; it needs "
+        "--bump-revision",
     )
     add(
         "--initial-memory-map-size",

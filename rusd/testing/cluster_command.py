@@ -55,7 +55,10 @@ A test steers the cluster with POST requests to control_url. Members are numbere
   /leader, /move-leader {"to": 1}  return the number of the leader; make another member the leader
 
 The commands of `rusd --control`, such as /fail, /hold and /restore, act on the whole cluster. \
-For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md."""
+For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md.
+
+The command runs until a signal ends it. The exit status is 1 if the cluster can't start, and 2 for a wrong \
+flag."""
 
 _FOR_LOG = ("log_outputs", "log_level", "log_format")
 """With one of these settings, the members write their log as a plain server does."""
@@ -341,12 +344,18 @@ def make_parser() -> Parser:
         other_flags=[f"--{name}" for name in KINDS],
     )
     add = parser.add_argument
-    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
+    add(
+        "--members",
+        metavar="N",
+        type=int,
+        default=3,
+        help=f"the number of members, from 1 to {MOST_MEMBERS} (default: 3)",
+    )
     add(
         "--ready-file",
         metavar="FILE",
         default="-",
-        help="write the line of JSON to this file (default: -, the standard output)",
+        help="write the line of JSON to this file; - is the standard output (default: -)",
     )
     add(
         "--end-with-parent",

@@ -54,16 +54,22 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="restore the keys and leases of etcd_session after each test",
     )
     group.addoption(
-        "--etcd-show-values", action="store_true", help="show values in the timeline of a failed test"
+        "--etcd-show-values",
+        action="store_true",
+        help="also show the values of keys in the timeline of calls that a failed test prints",
     )
     parser.addini("etcd_restore", "the same as --etcd-restore", type="bool", default=False)
     parser.addini(
         "etcd_restore_exclude", "prefixes that etcd_restore leaves alone, one in each line", type="linelist"
     )
-    parser.addini("etcd_restore_preset", "kubernetes: leave alone what its API server needs", default="")
+    parser.addini(
+        "etcd_restore_preset",
+        "with the value kubernetes, etcd_restore leaves alone the keys that the API server needs",
+        default="",
+    )
     parser.addini(
         "etcd_restore_until_quiet",
-        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms",
+        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms; 0 restores once",
         default="0",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)

@@ -176,7 +176,8 @@ def make_parser() -> Parser:
         metavar="N",
         type=int,
         default=0,
-        help="serve etcd on this port for the first service, or for the first actor if there is no service",
+        help="serve etcd on this port for the first service, or for the first actor if there is no "
+        "service; only one run at a time can have it (default: a free port)",
     )
     add(
         "--endpoints",
@@ -197,16 +198,16 @@ def make_parser() -> Parser:
         dest="time",
         metavar="TIME",
         type=seconds,
-        help="try new faults for this long, such as 30, 30s or 5m; an open suspicion is settled after that "
-        "time, which can take about 2 min more; with --envtest, the first run of the tests doesn't count "
-        "(default: 3m if there are only services)",
+        help="try new faults for this long, such as 30, 30s or 5m; if a possible bug is still being "
+        "checked then, that can take about 2 min more; with --envtest, the first run of the tests "
+        "doesn't count (default: 3m if there are only services, otherwise no limit)",
     )
     faults = add(
         "--faults",
         metavar="NAMES",
-        help="names with commas between them, or all, default or none. The default is "
+        help="the faults to try: names with commas between them, or all, default or none. The default is "
         f"{', '.join(FAULTS)}, and also {names(_WITHOUT_CHECK)} if there is no --check. all adds "
-        f"{names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)}",
+        f"{names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)} (default: default)",
     )
     offer(faults, lambda: ["all", "default", "none", *KINDS, *envtest.FLAGS])
     add("--runs", metavar="N", type=int, default=RUNS, help="make at most N runs (default: %(default)s)")
@@ -224,7 +225,11 @@ def make_parser() -> Parser:
         help="make N runs at once; auto adds more runs while the programs mostly sleep (default: one, or a "
         "few for services that have no port and write no file)",
     )
-    add("--prefix", default="", help="explore only the calls for keys that begin with PREFIX")
+    add(
+        "--prefix",
+        default="",
+        help="explore only the calls for keys that begin with PREFIX (default: all keys)",
+    )
     add(
         "--patience",
         metavar="TIME",
@@ -264,7 +269,7 @@ def make_parser() -> Parser:
         metavar="FILE",
         nargs="?",
         const="",
-        help="accept all bugs, and add them to this file (default: that of --baseline)",
+        help="accept all bugs, and add them to this file; without FILE, to that of --baseline",
     )
     add(
         "--verbose",

@@ -25,7 +25,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of the explorer."""
     group = parser.getgroup("etcd", "etcd for tests (rusd)")
     group.addoption(
-        "--etcd-replay", metavar="TOKEN", help="let etcd.explore run only the schedule of a finding"
+        "--etcd-replay",
+        metavar="TOKEN",
+        help="let etcd.explore repeat one run; the token is in the last line of a finding",
     )
     group.addoption("--etcd-report", metavar="FILE", help="write a finding of etcd.explore as an HTML page")
 

@@ -21,6 +21,7 @@ DESCRIPTION = (
     "Run a cluster in this process, and show in a web page what Raft does in it. The page can slow time"
     " down, kill members and cut links, and etcdctl works with the cluster."
 )
+EPILOG = "The exit status is 0 after Ctrl-C, 1 if a port can't be used, and 2 for a wrong flag."
 MOST_MEMBERS = 9
 
 
@@ -56,9 +57,13 @@ def run_lab(make_lab: Callable[[Environment], Lab], port: int) -> int:
 
 def make_parser() -> Parser:
     """Return the parser of the command line."""
-    parser = Parser(prog="rusd lab", description=DESCRIPTION)
+    parser = Parser(prog="rusd lab", description=DESCRIPTION, epilog=EPILOG)
     parser.add_argument(
-        "--members", type=int, default=5, metavar="N", help="the number of members (default: 5)"
+        "--members",
+        type=int,
+        default=5,
+        metavar="N",
+        help=f"the number of members, from 1 to {MOST_MEMBERS} (default: 5)",
     )
     parser.add_argument(
         "--port", type=int, default=0, metavar="PORT", help="the port of the web page (default: a free one)"

@@ -69,7 +69,9 @@ def make_parser() -> Parser:
         prog="rusd learn",
         usage="%(prog)s [LESSON] [options]",
         description=INTRODUCTION,
-        epilog="Without arguments, the command lists the lessons and shows examples.",
+        epilog="Without arguments, the command lists the lessons and shows examples. The exit status is 0, "
+        "or 1 if a lesson doesn't go as its script expects, or 2 for a wrong command line or script. "
+        "The variable NO_COLOR turns colours off.",
         allow_abbrev=True,
     )
     add = parser.add_argument
@@ -81,7 +83,8 @@ def make_parser() -> Parser:
         metavar="RULE",
         nargs="?",
         const=OWN_RULE,
-        help="see what goes wrong without this rule of Raft (default: the rule that the lesson is about)",
+        help="see what goes wrong without this rule of Raft, which --rules lists; if you name none, it is "
+        "the rule that the lesson is about",
     )
     offer(without, rule_names)
     add("--new", action="store_true", help="type your own commands; with a lesson, begin in its middle")

@@ -35,6 +35,10 @@ DESCRIPTION = (
     "Run a proxy in front of a real etcd. Through an HTTP API, a test can make calls fail, wait or get no"
     " answer. See docs/testing/other-languages.md."
 )
+EPILOG = (
+    "The command runs until a signal ends it. The exit status is 1 if the proxy can't start, and 2 for a"
+    " wrong flag."
+)
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -120,6 +124,7 @@ def make_parser() -> Parser:
         prog="rusd fault-proxy",
         usage="%(prog)s --upstream URL --listen URL [options]",
         description=DESCRIPTION,
+        epilog=EPILOG,
     )
     parser.add_argument(
         "--upstream",
@@ -152,7 +157,7 @@ def make_parser() -> Parser:
         "--host-whitelist",
         metavar="NAMES",
         default="",
-        help="further host names that requests to --control may use",
+        help="further host names that requests to --control may use, with commas between them",
     )
     parser.add_argument(
         "--cacert",

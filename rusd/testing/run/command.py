@@ -45,8 +45,8 @@ The command gets these variables:
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for causing faults, as `rusd cluster --help` describes
   TEST_ASSET_ETCD, KWOK_ETCD_BINARY               the path of rusd's `etcd`, for envtest and kwok
 
-If rusd itself fails, the exit status is 125. It is 126 if the command can't be run, and 127 if it is not \
-found."""
+The exit status is that of the command. But it is 2 for a wrong flag, 125 if the server or --setup fails, \
+126 if the command can't be run, and 127 if it is not found."""
 
 SHOWN_LINES = 30
 """How many calls, or lines of ``--setup``, are shown after a failure."""
@@ -245,7 +245,7 @@ def make_parser() -> Parser:
         metavar="N",
         type=int,
         default=1,
-        help="the number of members; with 0, no server is started (default: 1)",
+        help=f"the number of members, at most {MOST_MEMBERS}; with 0, no server is started (default: 1)",
     )
     add_address_flags(parser, (*PARTS, "etcd"))
     add(

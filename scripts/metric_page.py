@@ -1,0 +1,99 @@
+"""The page with the metrics, from their definitions in ``rusd.api.metrics``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from rusd.api.metrics.definitions import METRICS, TOPICS, Metric
+from rusd.version import ETCD_VERSION
+from scripts.markup import Row, code, page, prose, table
+
+INTRODUCTION = f"""\
+# Metrics
+
+```sh
+curl http://localhost:2379/metrics
+```
+
+This lists the server's metrics for Prometheus. Their names, types and labels are those of etcd
+{ETCD_VERSION}, so etcd's [dashboard and alerts](https://github.com/etcd-io/etcd/tree/main/contrib/mixin)
+work.
+
+- `--listen-metrics-urls=http://localhost:2381` also serves the metrics and health checks on that address,
+  even while the member waits for a leader.
+- `--metrics=extensive` adds histograms of how long calls take, but not for streams such as watches. The
+  alert `etcdGRPCRequestsSlow` needs them.
+
+Each member reports its own numbers. A *counter* starts again when the process starts, and then only grows.
+A *gauge* is a current value, even if etcd has given it a name that ends in `_total`. A *histogram* is
+served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and its buckets have the further label `le`.
+
+One metric has another meaning than in etcd: [`etcd_disk_backend_commit_duration_seconds`](#the-disk)."""
+
+LABELS = {
+    "alarm_type": "`NOSPACE` or `CORRUPT`",
+    "cluster_version": "a version such as `3.7`",
+    "code": "the HTTP status of the answer",
+    "From": "the id of the member that has sent, in hexadecimal",
+    "grpc_code": "the status of the call, such as `OK` or `Unavailable`",
+    "grpc_method": "the method, such as `Put`",
+    "grpc_service": "the service, such as `etcdserverpb.KV`",
+    "grpc_type": "`unary`, `server_stream` or `bidi_stream`",
+    "Local": "the id of this member, in hexadecimal",
+    "name": "the name of the feature gate, or of the health check, such as `linearizable_read`",
+    "op": "the kind of request, such as `Put` or `LeaseGrant`",
+    "Reason": "the text of the error",
+    "Remote": "the id of the other member, in hexadecimal",
+    "server_id": "the id of a member, in hexadecimal",
+    "server_version": f"a version such as `{ETCD_VERSION}`",
+    "stage": "`ALPHA` or `BETA`",
+    "status": "`success` or `error`",
+    "success": "`true`, or `false` if the request has failed",
+    "To": "the id of the member that receives, in hexadecimal",
+    "type": "`livez` or `readyz` for a health check; otherwise the kind of request, such as `Put`",
+    "version": "always `v3`, the version of the API",
+}
+
+MISSING = (
+    (code("go_*", "etcd_server_go_version"), "rusd is not written in Go."),
+    (code("etcd_debugging_disk_backend_commit_*"), "rusd does not use bbolt, etcd's database."),
+    (
+        code("etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"),
+        "A compaction does not pause the index.",
+    ),
+    (code("etcd_debugging_server_watch_send_loop_*"), "rusd has no such loop."),
+    (code("etcd_debugging_store_*"), "They describe the storage of etcd 2."),
+    (code("etcd_grpc_proxy_*"), "Only `etcd grpc-proxy` uses them."),
+    (
+        code("etcd_server_client_requests_total"),
+        "rusd does not count by the client's version. Use `grpc_server_started_total`.",
+    ),
+    (
+        code("etcd_server_range_duration_seconds", "etcd_server_request_duration_seconds"),
+        "They need `--metrics=extensive`.",
+    ),
+)
+"""The metrics of a new etcd server that a new rusd server lacks.  A test checks the list."""
+
+
+def metric_page() -> str:
+    """Return the page.  Raises :class:`KeyError` if a label is not explained."""
+    return page("the definitions of the metrics", _parts())
+
+
+def _parts() -> Iterator[str]:
+    yield INTRODUCTION
+    for topic, metrics in TOPICS.items():
+        yield f"## {topic}"
+        yield table(("metric", "type", "labels", "meaning"), map(_row, metrics, metrics.values()), "metrics")
+    labels = sorted({label for metric in METRICS.values() for label in metric.labels.split()}, key=str.lower)
+    yield "## Labels"
+    yield table(("label", "value"), [(code(label), LABELS[label]) for label in labels], "terms")
+    yield "## Which metrics exist"
+    yield "A new etcd server has 131 metrics. A new rusd server has 82 of them, and lacks the others:"
+    yield table(("missing", "reason"), MISSING, "terms")
+
+
+def _row(name: str, metric: Metric) -> Row:
+    only = f" Only {metric.only}." if metric.only else ""
+    return code(name), metric.kind, code(*metric.labels.split()), prose(metric.about + only)
