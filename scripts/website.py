@@ -67,6 +67,8 @@ _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?P<target>[^)\s]+)\)")
 _PART = re.compile(r"^<!-- (?P<name>\w+) -->$(?P<text>.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)
 _LESSON = re.compile(r"rusd/teaching/learn/lessons/\d+-(?P<name>[\w-]+)\.txt")
 _COLOUR = re.compile("\x1b\\[([0-9;]+)m")
+_INLINE_CODE = re.compile(r"<code>[^<]+</code>")
+_FLAG = re.compile(r"(?<![\w-])--?[a-z][\w-]*")
 _NAME = re.compile(r"`([\w.]+)`")
 
 
@@ -90,8 +92,15 @@ def build(folder: Path) -> None:
         zensical = [sys.executable, "-m", "zensical", "build", "--strict"]
         if subprocess.run(zensical, cwd=work, stdout=sys.stderr, check=False).returncode:
             sys.exit("The documentation has errors: see the messages above.")
+        for page in (work / "site").rglob("*.html"):
+            page.write_text(with_marked_flags(page.read_text()))
         shutil.rmtree(folder, ignore_errors=True)
         shutil.copytree(work / "site", folder)
+
+
+def with_marked_flags(page: str) -> str:
+    """Return HTML whose flags have the class ``flag``, because a browser breaks lines after any hyphen."""
+    return _INLINE_CODE.sub(lambda code: _FLAG.sub(r'<span class="flag">\g<0></span>', code[0]), page)
 
 
 class Source:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.website import titles
+from scripts.website import titles, with_marked_flags
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -70,6 +70,11 @@ def test_the_menu_has_every_page() -> None:
     in_menu = {path for path, _ in titles(settings["project"]["nav"])}
     pages = {path.relative_to(ROOT / "docs").as_posix() for path in ROOT.glob("docs/**/*.md")}
     assert pages - {"README.md"} <= in_menu
+
+
+def test_flags_in_code_are_marked_so_that_no_line_breaks_inside_them() -> None:
+    page = with_marked_flags("<p>a --b <code>rusd fault-proxy --data-dir=x-y -v</code></p>")
+    assert re.findall('<span class="flag">(.*?)</span>', page) == ["--data-dir", "-v"]
 
 
 @pytest.mark.full
