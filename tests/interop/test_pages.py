@@ -26,6 +26,7 @@ PAGES = {
     "docs/service.md": "scripts/serve",
     "docs/troubleshooting.md": "scripts/serve",
     "docs/reference/command-line.md": "",
+    "docs/reference/server-flags.md": "",
     "docs/access-control.md": "scripts/serve",
     "docs/chaos.md": "",
     "docs/chaos/checks.md": "",
