@@ -508,9 +508,14 @@ class Replica:
     # -- when the write loop runs --------------------------------------------------------------
 
     def wake(self) -> None:
-        """Make sure that a pass of the write loop starts soon.
+        """Ask for a pass of the write loop.  This only sets a flag, and neither sends nor writes.
 
         Call this method after passing a proposal, a read or a message to the core.
+
+        Usually the caller is a handler that the poller (``rusd/rpc/net/poller.py``) has called.  Then the
+        poller starts the pass: it calls :meth:`end_turns` after the last connection of its batch, so that
+        their proposals share one sync.  For any other caller, the flag wakes the task :meth:`_main`, which
+        starts the pass.
         """
         if self._collecting:
             self._has_collected = True
