@@ -54,6 +54,27 @@ jobs:
           path: dist/*.whl
           if-no-files-found: error
 
+  # This job may fail, because rusd has not run on a Mac yet.  The release then has no wheels for macOS.
+  wheels-macos:
+    needs: notes
+    continue-on-error: true
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-15, macos-15-intel]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: scripts/wheels
+      - uses: actions/upload-artifact@v6
+        with:
+          name: wheels-macos-${{ runner.arch }}
+          path: dist/*.whl
+          if-no-files-found: error
+
   archive:
     needs: notes
     strategy:
@@ -108,8 +129,11 @@ jobs:
           if-no-files-found: error
 
   github:
-    if: github.event_name == 'push'
-    needs: [wheels, archive, image]
+    # Wait for the wheels for macOS, but publish however their job has ended.
+    if: >-
+      !cancelled() && github.event_name == 'push'
+      && needs.wheels.result == 'success' && needs.archive.result == 'success' && needs.image.result == 'success'
+    needs: [wheels, wheels-macos, archive, image]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:
@@ -124,7 +148,8 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   pypi:
-    if: vars.PUBLISH_TO_PYPI == 'true'
+    # Without !cancelled(), a failure of any earlier job, also that for macOS, would skip this one.
+    if: ${{ !cancelled() && needs.github.result == 'success' && vars.PUBLISH_TO_PYPI == 'true' }}
     needs: github
     runs-on: ubuntu-latest
     timeout-minutes: 15
