@@ -99,7 +99,7 @@ def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
             raise KeyboardInterrupt
 
     text = describe_result(Search(follower("sleep"), faults="break-watch", before=interrupt).result)
-    assert "a never watches k again\nSettle it:  replay a.idle.1=break-watch\n" in text
+    assert "a never watches k again\nCheck it:  replay a.idle.1=break-watch\n" in text
     assert "? its watch breaks" in text and "No verdict, with 1 open suspicion" in text
 
 

@@ -32,10 +32,10 @@ def describe_result(result: Result, *, has_table: bool = True, told: Collection[
 
 
 def suspicion_blocks(result: Result) -> Iterator[str]:
-    """Yield each suspicion that is still open, with the command that settles it."""
+    """Yield each suspicion that is still open, with the command that checks it."""
     for each in result.open_suspicions:
         simplest = min(each.commands, key=lambda plan: len(plan.departures))
-        yield f"Suspected, but not confirmed: {each.title}\nSettle it:  {each.commands[simplest]}"
+        yield f"Suspected, but not confirmed: {each.title}\nCheck it:  {each.commands[simplest]}"
 
 
 def routine_lines(result: Result) -> list[str]:

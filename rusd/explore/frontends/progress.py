@@ -23,7 +23,7 @@ _SAVE_CURSOR, _RESTORE_CURSOR, _ERASE_REST = "\x1b7", "\x1b8", "\x1b[K"
 _NO_WRAP, _WRAP = "\x1b[?7l", "\x1b[?7h"
 
 _SECONDS = re.compile(r"[\d.]+ s\b")
-_CTRL_C = "Ctrl-C prints the commands that settle them later"
+_CTRL_C = "Ctrl-C prints the commands that check them later"
 _LONG_SECONDS = 20
 _SLEEPY = 0.5
 """Runs that use less of a core than this mostly sleep."""
@@ -81,7 +81,7 @@ class Progress:
         if (now := time.monotonic()) > self._promised_end + GRACE_SECONDS:
             self._promised_end = max(self._settled_by, now + self._recovery_seconds)
             more = duration(self._promised_end - now)
-            self._say(f"The time is up. Settling the open suspicions can take about {more} more; {_CTRL_C}.")
+            self._say(f"The time is up. Checking the last suspicions can take about {more} more; {_CTRL_C}.")
         if self._is_terminal:
             self._replace_note(f" exploring: {printable(text)}")
         elif time.monotonic() - self._written_at >= self._interval:
@@ -103,8 +103,8 @@ class Progress:
         if budget is not None and (seconds > budget or first.has_services):
             more = self._recovery_seconds + OBSERVATION * options.patience * first.has_services
             text += (
-                f" The search tries faults for {duration(budget)} (--duration). A suspicion that is open by "
-                f"then is still settled, which can take about {duration(more)} more."
+                f" The search tries faults for {duration(budget)} (--duration). If it suspects a bug by "
+                f"then, checking that can take about {duration(more)} more."
             )
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
