@@ -78,9 +78,9 @@ def test_grpc_clients_work_as_the_page_says(project: Path) -> None:
 
 
 def test_the_example_of_a_race_fails_for_the_mistake_that_it_is_about(project: Path) -> None:
-    save_examples(PAGE.replace("client.create(", "client.put("), project)
-    result = run_pytest(project, "-k", "lost_its_lock", python=str(python_with(RUSD_AND_ETCD3GW)))
-    assert "assert b'slow' == b'fast'" in result.output
+    save_examples(PAGE.replace('client.replace("n", old, ', 'client.put("n", '), project)
+    result = run_pytest(project, "-k", "no_increment_is_lost", python=str(python_with(RUSD_AND_ETCD3GW)))
+    assert "assert b'1' == b'2'" in result.output
 
 
 def paste(begin: str, server: Running) -> str:

@@ -22,6 +22,13 @@ def test_one_key_fails(etcd):
     assert client.get("jobs/2") == []
 
 
+def test_a_lease_expires(etcd):
+    client = connect(etcd)
+    client.put("jobs/1", "taken", client.lease(ttl=10))
+    etcd.advance(60)
+    assert client.get("jobs/1") == []
+
+
 def test_a_held_write_replaces_a_later_one(etcd):
     with ThreadPoolExecutor() as pool, etcd.hold("write", key="jobs/1") as held:
         pool.submit(connect(etcd).put, "jobs/1", "old")
