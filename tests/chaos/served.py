@@ -11,6 +11,7 @@ import rusd
 from chaos.clients.client import Address
 from rusd.environment import Environment
 from rusd.testing import InlineThreads, MemoryTransport, TrioClock, local_config, make_environment
+from tests.support.clocks import require_mock_clock
 
 PATIENCE = 120.0
 
@@ -22,6 +23,7 @@ def simulated() -> Environment:
 
 @asynccontextmanager
 async def served() -> AsyncIterator[tuple[Environment, Address]]:
+    require_mock_clock()
     environment = simulated()
     with trio.fail_after(PATIENCE):
         async with rusd.serve(local_config(bcrypt_cost=4), environment) as server:

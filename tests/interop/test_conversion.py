@@ -56,7 +56,7 @@ def test_etcd_does_not_begin_anew_during_a_conversion(tmp_path: Path) -> None:
     assert start(RealDisk(fsync=False), tmp_path / "data").machine.store.current_revision == 5
 
 
-async def test_members_that_were_restored_one_by_one_form_a_cluster(tmp_path: Path) -> None:
+async def test_members_that_were_restored_one_by_one_form_a_cluster(tmp_path: Path, autojump_clock) -> None:
     file = tmp_path / "db"
     file.write_bytes(files_of("stopped")["member/snap/db"])
     async with running_cluster() as cluster:

@@ -25,7 +25,7 @@ NEVER = 120.0
 
 
 @pytest.fixture
-def environment(autojump_clock: Any) -> Environment:
+def environment() -> Environment:
     """A network, a disk and a clock of the test's own."""
     return make_environment(clock=TrioClock(), transport=MemoryTransport(), threads=InlineThreads())
 
@@ -106,7 +106,9 @@ async def test_members_reach_each_other_at_unix_sockets(autojump_clock: Any) -> 
 # -- ports for one purpose -----------------------------------------------------------------------
 
 
-async def test_http_urls_take_http_away_from_the_client_urls(environment: Environment) -> None:
+async def test_http_urls_take_http_away_from_the_client_urls(
+    environment: Environment, autojump_clock
+) -> None:
     config = local_config(listen_client_http_urls=ANY_PORT, host_whitelist=("good",))
     async with rusd.serve(config, environment) as server:
         (http,), (grpc,) = server.client_http_urls, server.client_urls
@@ -120,7 +122,9 @@ async def test_http_urls_take_http_away_from_the_client_urls(environment: Enviro
             await ask(environment, grpc, "/version", host="good")
 
 
-async def test_metrics_urls_serve_health_to_any_host_and_nothing_else(environment: Environment) -> None:
+async def test_metrics_urls_serve_health_to_any_host_and_nothing_else(
+    environment: Environment, autojump_clock
+) -> None:
     config = local_config(listen_metrics_urls=ANY_PORT, host_whitelist=("good",))
     async with rusd.serve(config, environment) as server:
         (url,) = server.metrics_urls
@@ -132,7 +136,9 @@ async def test_metrics_urls_serve_health_to_any_host_and_nothing_else(environmen
         assert (await ask(environment, url, "/health", "OPTIONS")).status == 405
 
 
-async def test_metrics_urls_tell_that_there_is_no_leader_yet(environment: Environment) -> None:
+async def test_metrics_urls_tell_that_there_is_no_leader_yet(
+    environment: Environment, autojump_clock
+) -> None:
     config = local_config(
         name="a",
         data_dir="/data",
@@ -159,7 +165,9 @@ async def test_metrics_urls_tell_that_there_is_no_leader_yet(environment: Enviro
 # -- binding ---------------------------------------------------------------------------------------
 
 
-async def test_an_address_cant_be_for_grpc_alone_and_for_http_alone(environment: Environment) -> None:
+async def test_an_address_cant_be_for_grpc_alone_and_for_http_alone(
+    environment: Environment, autojump_clock
+) -> None:
     urls = parse_urls("http://127.0.0.1:2379")
     config = local_config(listen_client_urls=urls, listen_client_http_urls=urls)
     with pytest.raises(StartError, match=r"cannot bind both .* on the same url http://127.0.0.1:2379"):
@@ -168,7 +176,9 @@ async def test_an_address_cant_be_for_grpc_alone_and_for_http_alone(environment:
 
 
 @pytest.mark.parametrize("taken", ["http://127.0.0.1:9", "unix:taken.sock"])
-async def test_an_address_in_use_frees_all_others(taken: str, environment: Environment) -> None:
+async def test_an_address_in_use_frees_all_others(
+    taken: str, environment: Environment, autojump_clock
+) -> None:
     url = parse_urls(taken)[0]
     transport = environment.transport
     other = await (transport.listen_unix(url.host) if url.is_unix else transport.listen(url.host, url.port))

@@ -38,6 +38,7 @@ from rusd.testing.kit import member_settings
 from rusd.testing.machine import Machine as BareMachine
 from rusd.testing.machine import Machines
 from tests.support.calls import Calls, connected
+from tests.support.clocks import require_mock_clock
 
 NEVER = 300.0
 """Mock seconds after which a test that hangs gives up."""
@@ -339,6 +340,7 @@ async def running_cluster(
     ``settings`` are fields of :class:`~rusd.Config` for all servers.  ``frozen_time`` is explained at
     :class:`Machine`.  ``points`` are the crash points of machines, by their names.
     """
+    require_mock_clock()
     with trio.fail_after(NEVER):
         async with trio.open_nursery() as nursery:
             cluster = Cluster(nursery, settings, network or MemoryTransport(), seed, frozen_time=frozen_time)

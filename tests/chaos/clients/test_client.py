@@ -44,8 +44,6 @@ from rusd.rpc.grpc import Code, StatusError
 from tests.chaos.served import PATIENCE, served, simulated
 from tests.support.cluster import running_cluster
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 
 @pytest.mark.parametrize(
     ("code", "text", "expected"),
@@ -91,7 +89,7 @@ async def connected() -> AsyncIterator[tuple[Environment, Client]]:
         yield environment, client
 
 
-async def test_every_request_is_answered_in_the_models_terms() -> None:
+async def test_every_request_is_answered_in_the_models_terms(autojump_clock) -> None:
     async with connected() as (_, client):
         assert await client.send(Put("k", "v")) == Answer(2, results=(None,))
         found = KeyValue("k", "v", 2, 2, 1)
@@ -121,21 +119,21 @@ async def test_every_request_is_answered_in_the_models_terms() -> None:
             await client.send(Compact(4))
 
 
-async def test_a_refusal_is_certain_and_the_connection_stays() -> None:
+async def test_a_refusal_is_certain_and_the_connection_stays(autojump_clock) -> None:
     async with connected() as (_, client):
         with pytest.raises(Failed, match="lease not found"):
             await client.send(Put("k", "v", lease=9))
         assert (await client.send(Put("k", "v"))).revision == 2
 
 
-async def test_what_was_never_sent_is_certain() -> None:
+async def test_what_was_never_sent_is_certain(autojump_clock) -> None:
     async with opened([Address("127.0.0.1", 1)], 0, simulated()) as client:
         with pytest.raises(NotSent, match="not sent"):
             await client.send(Put("k", "v"))
 
 
 @pytest.mark.parametrize("hangs_up", [False, True], ids=["deaf", "rude"])
-async def test_what_was_sent_and_not_answered_is_unclear(hangs_up: bool) -> None:
+async def test_what_was_sent_and_not_answered_is_unclear(hangs_up: bool, autojump_clock) -> None:
     environment = simulated()
     listener = await environment.transport.listen("127.0.0.1", 0)
 
@@ -156,7 +154,7 @@ async def test_what_was_sent_and_not_answered_is_unclear(hangs_up: bool) -> None
             nursery.cancel_scope.cancel()
 
 
-async def test_a_session_records_how_each_request_ended_and_moves_on() -> None:
+async def test_a_session_records_how_each_request_ended_and_moves_on(autojump_clock) -> None:
     async with connected() as (environment, client):
         recorder = Recorder(trio.current_time)
         session = Session(3, "test", client, recorder, lambda: 0.0)

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-import pytest
 import trio
 
 from chaos.clients.client import Address, Client, opened
@@ -16,8 +15,6 @@ from chaos.history import Delivery, Recorder, Watch, WatchEnd
 from chaos.model import Compact, Put, Range
 from rusd.environment import Environment
 from tests.chaos.served import served
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 @asynccontextmanager
@@ -40,7 +37,7 @@ async def until(watcher: Watcher, revision: int) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_watcher_resumes_where_it_stopped() -> None:
+async def test_a_watcher_resumes_where_it_stopped(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client)
@@ -55,7 +52,7 @@ async def test_a_watcher_resumes_where_it_stopped() -> None:
         assert [end.reason for end in recorder.history.of(WatchEnd)] == ["cancelled"] * 2
 
 
-async def test_a_watcher_goes_on_after_a_compaction() -> None:
+async def test_a_watcher_goes_on_after_a_compaction(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         for number in range(5):
             await writer.send(Put("k", str(number)))
@@ -68,7 +65,7 @@ async def test_a_watcher_goes_on_after_a_compaction() -> None:
         assert told == [5, 6]
 
 
-async def test_a_watcher_that_naps_is_told_everything_after_it() -> None:
+async def test_a_watcher_that_naps_is_told_everything_after_it(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         watcher = Watcher("w", recorder, client, nap=0.2)
@@ -79,7 +76,7 @@ async def test_a_watcher_that_naps_is_told_everything_after_it() -> None:
         assert delivery.at - watch.at >= 0.2
 
 
-async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted() -> None:
+async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         await writer.send(Put("other", "x"))
@@ -93,7 +90,7 @@ async def test_progress_is_written_down_and_taken_as_a_bookmark_where_wanted() -
         assert {(one.revision, one.events) for one in recorder.history.of(Delivery)} == {(2, ())}
 
 
-async def test_an_impatient_watcher_asks_before_it_is_told_anything() -> None:
+async def test_an_impatient_watcher_asks_before_it_is_told_anything(autojump_clock) -> None:
     async with connected() as (_, _, writer, client):
         recorder = Recorder(trio.current_time)
         for value in ("1", "2"):
@@ -108,7 +105,7 @@ async def test_an_impatient_watcher_asks_before_it_is_told_anything() -> None:
         assert told == [(3, 2), (3, 0)]  # the answer to an early question comes after what it speaks of
 
 
-async def test_the_liar_answers_from_memory_and_passes_everything_else_on() -> None:
+async def test_the_liar_answers_from_memory_and_passes_everything_else_on(autojump_clock) -> None:
     async with connected() as (environment, address, writer, _), trio.open_nursery() as nursery:
         port: int = await nursery.start(serve_stale_reads, environment, address, Random(1), 1.0)
         async with opened([Address("127.0.0.1", port)], 0, environment) as client:

@@ -19,8 +19,7 @@ from rusd.environment import real_environment
 from tests.chaos.served import PATIENCE, served
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_user_has_only_its_rights_and_logs_in_again_when_its_token_is_refused() -> None:
+async def test_a_user_has_only_its_rights_and_logs_in_again_when_its_token_is_refused(autojump_clock) -> None:
     security = Security(has_users=True)
     async with served() as (environment, address):
         addresses = [address]
