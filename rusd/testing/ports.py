@@ -4,15 +4,38 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import random
 import socket
+from collections.abc import Mapping
 
 from rusd.environment.system.ports import PORTS, reserve_fixed_port, reserve_port
 
 __all__ = ["PORTS", "free_port", "free_ports", "reserve_port"]
 
+_MOST_PARTS = 32
+"""Further workers share these parts, because a smaller part could run out of ports."""
+
+
+def share_of_ports(variables: Mapping[str, str]) -> range:
+    """Return the part of :data:`PORTS` for a process with these environment variables.
+
+    Each worker of pytest-xdist has a part of its own, because a port that one of them has chosen looks free
+    to the others until its server has started.
+    """
+    ports = range(*PORTS)
+    worker = variables.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
+    workers = variables.get("PYTEST_XDIST_WORKER_COUNT", "")
+    if not (worker.isdecimal() and workers.isdecimal()):
+        return ports
+    parts = min(max(int(workers), 1), _MOST_PARTS)
+    size = len(ports) // parts
+    return ports[int(worker) % parts * size :][:size]  # a worker that replaces another gets a higher number
+
+
 # Shuffled once, because a port that an earlier call has returned looks free until its server has started.
-_candidates = itertools.cycle(random.Random().sample(range(*PORTS), 5000))
+_share = share_of_ports(os.environ)
+_candidates = itertools.cycle(random.Random().sample(_share, min(len(_share), 5000)))
 
 
 def free_ports(count: int) -> list[int]:

@@ -1,0 +1,21 @@
+"""The ports from which servers get a free one."""
+
+import itertools
+
+import pytest
+
+from rusd.testing.ports import PORTS, share_of_ports
+
+
+def share(worker, workers):
+    return share_of_ports({"PYTEST_XDIST_WORKER": worker, "PYTEST_XDIST_WORKER_COUNT": workers})
+
+
+def test_the_workers_of_pytest_never_choose_the_same_port():
+    shares = [share(f"gw{number}", "4") for number in range(4)]
+    assert list(itertools.chain(*shares)) == list(range(*PORTS))
+
+
+@pytest.mark.parametrize(("worker", "workers"), [("gw4", "4"), ("gw999", "1000"), ("gw0", "0"), ("main", "")])
+def test_any_process_has_enough_ports(worker, workers):
+    assert len(share(worker, workers)) > 500
