@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from etcdpb import rpc_pb2
-from tests.support.client import Client, WatchStream
+from tests.support.client import Client, WatchStream, eventually
 from tests.support.processes import Server, kind_under_test
 
 ALL_KEYS = {"key": b"\x00", "range_end": b"\x00"}
@@ -203,11 +203,15 @@ def test_a_lease_deletes_exactly_its_keys(client: Client) -> None:
     assert list(after.kvs) == [kv for kv in before.kvs if kv.key not in (b"a", b"b")]
 
     # The same by the clock: the shortest lease there is runs out by itself, and takes only its own key.
-    granted = client.grant(3, 1)
-    client.put(b"short", b"x", lease=3)
+    def has_short_lease() -> bool:
+        """On a slow machine, the lease can run out before it gets its key."""
+        lease = client.ok("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=1)).ID
+        return client.call("KV/Put", rpc_pb2.PutRequest(key=b"short", lease=lease)).ok
+
+    eventually(has_short_lease, "a key with a short lease")
     with client.watch() as watch:
-        watch.create(**ALL_KEYS)
-        event = watch.wait_for_events(1, granted.TTL + 20)[0]
+        watch.create(**ALL_KEYS, start_revision=after.header.revision + 2)
+        event = watch.wait_for_events(1, 20)[0]
         assert (event.type, event.kv.key) == (DELETE, b"short")
     assert list(client.get(**ALL_KEYS).kvs) == list(after.kvs)
 

@@ -13,7 +13,7 @@ import pytest
 
 from rusd.explore.frontends.command import main
 from tests.support.processes import started
-from tests.support.tools import etcd_binary
+from tests.support.tools import PATIENT_LOGIN, etcd_binary
 
 SECONDS = 100  # only a test that hangs takes this long
 
@@ -32,7 +32,7 @@ def place(tmp_path):
     """The arguments of ``subprocess`` for a folder of its own, with etcdctl on the path."""
     folder = etcd_binary().parent
     variables = {"PATH": f"{folder}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), "TERM": "xterm"}
-    return {"cwd": tmp_path, "env": os.environ | variables, "text": True}
+    return {"cwd": tmp_path, "env": os.environ | PATIENT_LOGIN | variables, "text": True}
 
 
 def explore(place, *arguments):

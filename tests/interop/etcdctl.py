@@ -19,7 +19,7 @@ from pathlib import Path
 import attrs
 
 from tests.support.processes import Server, kind_under_test
-from tests.support.tools import etcd_binary
+from tests.support.tools import PATIENT_LOGIN, etcd_binary
 
 COMMAND_SECONDS = 120.0
 _REPLACEMENTS: Sequence[tuple[re.Pattern[str], str]] = (
@@ -135,6 +135,7 @@ class Background:
     ) -> None:
         self._normalise = normalise
         self._lines: list[str] = []
+        self._has_ended = False
         self._changed = threading.Condition()
         self._process = subprocess.Popen(
             command,
@@ -160,6 +161,12 @@ class Background:
             )
             return [self._normalise(line) for line in self._lines]
 
+    def first_lines(self, count: int) -> list[str]:
+        """Wait for the first ``count`` lines, and return them.  They are fewer if the command ends before."""
+        with self._changed:
+            self._changed.wait_for(lambda: len(self._lines) >= count or self._has_ended, COMMAND_SECONDS)
+            return [self._normalise(line) for line in self._lines[:count]]
+
     def stop(self, number: int = signal.SIGINT) -> list[str]:
         """Interrupt the command as a user would, and return everything it printed."""
         if self._process.poll() is None:
@@ -182,6 +189,9 @@ class Background:
             with self._changed:
                 self._lines.append(line.rstrip("\n"))
                 self._changed.notify_all()
+        with self._changed:
+            self._has_ended = True
+            self._changed.notify_all()
 
 
 def _sort_members(found: re.Match[str]) -> str:
@@ -192,7 +202,8 @@ def _sort_members(found: re.Match[str]) -> str:
 
 def _environment() -> dict[str, str]:
     """Return this process's environment without ``ETCDCTL_*``, which would be flags."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("ETCD")}
+    return inherited | PATIENT_LOGIN
 
 
 def _number(text: str) -> int | str:

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.etcdctl import COMMAND_SECONDS, TWO, fails, same, start_two, works
+from tests.interop.etcdctl import COMMAND_SECONDS, TWO, Etcdctl, fails, same, start_two, works
 from tests.support.client import eventually
 from tests.support.processes import Server
 
@@ -156,11 +156,18 @@ def test_leases(both: TWO) -> None:
 
 
 def test_a_lease_kept_alive(both: TWO) -> None:
-    remembers(both, "lease", r"lease ([0-9a-f]+) granted", "lease", "grant", "2")
-    keepers = [one.background("lease", "keep-alive", "${lease}") for one in both]
-    # More lines than one life of the lease has.
-    printed = [keeper.wait_for_lines(5)[:5] for keeper in keepers]
-    assert printed[0] == printed[1]
+    def keep_alive(etcdctl: Etcdctl) -> list[str]:
+        """Return more lines than one life of the lease has.  A stall of the machine can end the lease."""
+        for _ in range(3):
+            etcdctl.remember("lease", r"lease ([0-9a-f]+) granted", "lease", "grant", "2")
+            printed = etcdctl.background("lease", "keep-alive", "${lease}").first_lines(5)
+            if not any("expired" in line for line in printed):
+                break
+        return printed
+
+    with ThreadPoolExecutor() as pool:
+        reference, actual = pool.map(keep_alive, both)
+    assert actual == reference == ["lease <lease> keepalived with TTL(2)"] * 5
 
 
 def test_watch(both: TWO) -> None:

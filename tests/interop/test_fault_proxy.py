@@ -18,6 +18,7 @@ from chaos.certificates import Authority
 from tests.control.test_api import Api
 from tests.interop.conftest import ROOT
 from tests.interop.etcdctl import Etcdctl
+from tests.support.client import eventually
 from tests.support.processes import Server
 from tests.support.tools import etcd_binary, program
 from tests.test_cli import Running
@@ -77,14 +78,17 @@ def test_calls_fail_and_lose_their_answers(api: Api, etcdctl: Etcdctl) -> None:
     unclear = etcdctl.run("put", "k", "2")
     assert (unclear.status, "etcdserver: request timed out" in unclear.stderr) == (1, True)
     assert etcdctl.run("get", "k").stdout == "k\n2"
-    api("/drop-answer", {"method": "KV/Put"})
-    silent = etcdctl.run("--command-timeout=1s", "put", "k", "3")
-    assert (silent.status, "context deadline exceeded" in silent.stderr) == (1, True)
-    assert etcdctl.run("get", "k").stdout == "k\n3"
-    api("/delay", {"method": "KV/Range", "seconds": 3600, "times": 1})
-    late = etcdctl.run("--command-timeout=1s", "get", "k")
-    assert (late.status, "context deadline exceeded" in late.stderr) == (1, True)
-    assert api("/unmet") == (200, [])
+
+    def times_out(*arguments: str) -> bool:
+        """Return whether the call has met its fault.  On a slow machine, it can time out before that."""
+        silent = etcdctl.run("--command-timeout=0.3s", *arguments)
+        assert (silent.status, "context deadline exceeded" in silent.stderr) == (1, True)
+        return api("/unmet") == (200, [])
+
+    api("/drop-answer", {"method": "KV/Put", "times": None})
+    eventually(lambda: times_out("put", "k", "3") and etcdctl.run("get", "k").stdout == "k\n3", "the write")
+    api("/delay", {"method": "KV/Range", "seconds": 3600, "times": None})
+    eventually(lambda: times_out("get", "k"), "the read")
 
 
 def test_the_quota_is_full_until_the_alarm_is_disarmed(api: Api, etcdctl: Etcdctl) -> None:

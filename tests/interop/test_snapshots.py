@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,15 +16,15 @@ from etcdpb import rpc_pb2
 from tests.interop import whole_state
 from tests.support.client import Client
 from tests.support.processes import Server
-from tests.support.tools import etcd_binary
+from tests.support.tools import PATIENT_LOGIN, etcd_binary
 
 pytestmark = pytest.mark.interop
 
 
 def run(program: str, *arguments: object) -> str:
     """Run ``etcdctl`` or ``etcdutl``, and return its output.  It must succeed."""
-    command = [str(etcd_binary(program)), *map(str, arguments)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    command, env = [str(etcd_binary(program)), *map(str, arguments)], os.environ | PATIENT_LOGIN
+    done = subprocess.run(command, env=env, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
 
@@ -149,6 +150,7 @@ def check_users(server: Server) -> None:
     assert ctl(server, USER, "get", "apple", "--print-value-only") == "green\n"
     done = subprocess.run(
         [str(etcd_binary("etcdctl")), f"--endpoints={server.target}", USER, "get", "b"],
+        env=os.environ | PATIENT_LOGIN,
         capture_output=True,
         text=True,
         check=False,

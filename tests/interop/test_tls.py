@@ -19,8 +19,9 @@ from tests.support.tools import etcd_binary, program
 
 pytestmark = pytest.mark.interop
 
-SECONDS = 20.0
-FEW_SECONDS = 3.0  # for clients that try again until then
+SECONDS = 60.0
+REFUSAL_SECONDS = 1.0
+"""The time for an etcdctl that is to be refused, because it tries again until then."""
 
 
 @attrs.frozen
@@ -39,13 +40,13 @@ def succeeds(*command: str) -> bool:
     return done.returncode == 0
 
 
-def etcdctl(server: Server, papers: Papers) -> bool:
+def etcdctl(server: Server, papers: Papers, seconds: float = SECONDS / 2) -> bool:
     shown = [] if papers.own is None else [f"--cert={papers.own.cert}", f"--key={papers.own.key}"]
     return succeeds(
         str(etcd_binary("etcdctl")),
         f"--endpoints={server.url}",
         f"--cacert={papers.ca}",
-        f"--command-timeout={FEW_SECONDS}s",
+        f"--command-timeout={seconds}s",
         *shown,
         *("get", "key"),
     )
@@ -126,16 +127,22 @@ def start(
         server.kill()
 
 
-def served(server: Server, papers: Mapping[str, Papers]) -> dict[str, set[str]]:
-    """Return which clients get an answer, by the certificate that they show."""
+def assert_served(server: Server, papers: Mapping[str, Papers], expected: Mapping[str, set[str]]) -> None:
+    """Check which clients get an answer, by the certificate that they show."""
+
+    def is_served(name: str, client: Client) -> bool:
+        if client is etcdctl and "etcdctl" not in expected[name]:
+            return etcdctl(server, papers[name], REFUSAL_SECONDS)
+        return client(server, papers[name])
+
     cases = [(name, client) for name in papers for client in CLIENTS]
     with ThreadPoolExecutor(4) as pool:
-        answers = pool.map(lambda case: case[1](server, papers[case[0]]), cases)
+        answers = pool.map(lambda case: is_served(*case), cases)
         found: dict[str, set[str]] = {name: set() for name in papers}
         for (name, client), answered in zip(cases, answers, strict=True):
             if answered:
                 found[name].add(client.__name__)
-    return found
+    assert found == expected
 
 
 ALL = {client.__name__ for client in CLIENTS}
@@ -147,7 +154,7 @@ def test_a_server_that_asks_for_no_certificates_serves_everyone_who_trusts_it(
 ) -> None:
     expected = {name: NONE if name == "distrusts the server" else ALL for name in papers}
 
-    assert served(start(), papers) == expected
+    assert_served(start(), papers, expected)
 
 
 def test_a_server_that_checks_certificates_serves_only_the_right_ones(
@@ -162,7 +169,7 @@ def test_a_server_that_checks_certificates_serves_only_the_right_ones(
         "--client-cert-allowed-hostname=localhost",
     )
 
-    assert served(server, papers) == {name: ALL if name == "right" else NONE for name in papers}
+    assert_served(server, papers, {name: ALL if name == "right" else NONE for name in papers})
 
 
 def test_no_client_accepts_a_certificate_for_another_host(
@@ -170,7 +177,7 @@ def test_no_client_accepts_a_certificate_for_another_host(
 ) -> None:
     server = start(hosts=["elsewhere.example", "10.1.1.1"])
 
-    assert served(server, {"right": papers["right"]}) == {"right": NONE}
+    assert_served(server, {"right": papers["right"]}, {"right": NONE})
 
 
 def test_a_generated_certificate_is_valid_for_the_address(
@@ -181,7 +188,7 @@ def test_a_generated_certificate_is_valid_for_the_address(
 
     # The key that etcd generates is on a curve that grpcio does not support.
     expected = ALL if server.kind == "rusd" else ALL - {"grpcio"}
-    assert served(server, {"": generated}) == {"": expected}
+    assert_served(server, {"": generated}, {"": expected})
 
 
 @pytest.mark.parametrize("kind", ["etcd", "rusd"])

@@ -20,6 +20,9 @@ import pytest
 from chaos.etcd import NoEtcdError, find_etcd
 from tests.support import hangs
 
+PATIENT_LOGIN = {"ETCDCTL_DIAL_TIMEOUT": "60s"}
+"""Variables for an etcdctl with a user, which otherwise has only 2 s to connect and to log in."""
+
 _running: list[pytest.Item] = []
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from rusd.testing import Cluster, Etcd
 from tests.control.test_api import Api
-from tests.support.tools import etcd_binary
+from tests.support.tools import PATIENT_LOGIN, etcd_binary
 from tests.test_cli import Running
 
 
@@ -32,7 +32,8 @@ def test_etcdctl_needs_nothing_but_the_variables(kind: Any) -> None:
         etcd.restart()
         for env in etcd.env, worker.env:
             assert env["ETCDCTL_ENDPOINTS"].startswith("https://")
-            subprocess.run([etcdctl, "put", "a", "1"], env=os.environ | env, check=True, timeout=60)
+            variables = os.environ | PATIENT_LOGIN | env
+            subprocess.run([etcdctl, "put", "a", "1"], env=variables, check=True, timeout=60)
         assert etcd.calls_matching("write", client="worker") == ["KV/Put"]
     assert not os.path.exists(etcd.ca_file)
 

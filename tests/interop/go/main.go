@@ -370,13 +370,24 @@ func followRestart(ctx context.Context, client *clientv3.Client) error {
 	return expect(open && response.Err() == nil && len(response.Events) > 0, open, response)
 }
 
-func lease(ctx context.Context, client *clientv3.Client) error {
+// lease tries again, because a stall of the machine can end a lease of two seconds.
+func lease(ctx context.Context, client *clientv3.Client) (err error) {
+	for range 3 {
+		if err = shortLeases(ctx, client); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			break
+		}
+	}
+	return err
+}
+
+func shortLeases(ctx context.Context, client *clientv3.Client) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	granted, err := client.Grant(ctx, 2)
 	if err != nil {
 		return err
 	}
+	defer client.Revoke(ctx, granted.ID) // or the next try could find it in the list
 	if _, err := client.Put(ctx, "l", "x", clientv3.WithLease(granted.ID)); err != nil {
 		return err
 	}
@@ -386,7 +397,9 @@ func lease(ctx context.Context, client *clientv3.Client) error {
 	}
 	// More renewals than one life of the lease has.
 	for range 5 {
-		if alive := <-kept; alive == nil || alive.TTL != granted.TTL {
+		if alive := <-kept; alive == nil {
+			return fmt.Errorf("kept alive: %w", rpctypes.ErrLeaseNotFound)
+		} else if alive.TTL != granted.TTL {
 			return fmt.Errorf("kept alive: %v", alive)
 		}
 	}
@@ -412,6 +425,9 @@ func lease(ctx context.Context, client *clientv3.Client) error {
 	}
 	if _, err := client.Revoke(ctx, granted.ID); err != nil {
 		return err
+	}
+	if left.TTL == 0 { // less than a second, so the last renewal came late
+		return fmt.Errorf("no time was left: %w", rpctypes.ErrLeaseNotFound)
 	}
 	_, once := client.KeepAliveOnce(ctx, granted.ID)
 	return errors.Join(

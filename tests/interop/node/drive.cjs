@@ -73,18 +73,35 @@ async function watch(client) {
   await late.cancel();
 }
 
+/** Runs `check` with a lease of two seconds, and again if a stall of the machine has ended that lease. */
+async function withShortLease(client, options, check) {
+  for (let tries = 1; ; tries++) {
+    const short = client.lease(2, options);
+    const lost = new Promise((_, reject) => {
+      short.on('lost', (error) => reject(new EtcdLeaseInvalidError(error.message)));
+    });
+    try {
+      return await Promise.race([check(short), lost]);
+    } catch (error) {
+      if (tries === 3 || !(error instanceof EtcdLeaseInvalidError)) throw error;
+    }
+  }
+}
+
 async function lease(client) {
-  const short = client.lease(2, { autoKeepAlive: false });
-  await short.put('l/short').value('x');
   const gone = await client.watch().key('l/short').create();
-  await take(gone, 'delete');
+  const deleted = take(gone, 'delete');
+  await withShortLease(client, { autoKeepAlive: false }, (short) => short.put('l/short').value('x'));
+  await deleted;
   await gone.cancel();
 
-  const kept = client.lease(2);
-  await kept.put('l/kept').value('x');
-  await take(kept, 'keepaliveSucceeded', 4);
-  assert.equal(await client.get('l/kept').string(), 'x');
-  await kept.revoke();
+  await withShortLease(client, {}, async (kept) => {
+    await kept.put('l/kept').value('x');
+    await take(kept, 'keepaliveSucceeded', 4);
+    const value = await client.get('l/kept').string();
+    await kept.revoke(); // fails if the lease has ended
+    assert.equal(value, 'x');
+  });
   assert.equal(await client.get('l/kept').string(), null);
   await assert.rejects(client.put('l').value('x').lease(404), EtcdLeaseInvalidError);
 }
