@@ -75,9 +75,10 @@ def test_this_release_and_an_older_one_replicate_to_each_other(tmp_path: Path, o
             make_leader(members, leader)
             for name, server in members.servers.items():
                 write(server, 2)
-                lease = grant(server).message.ID
-                assert call(server, "KV/Put", rpc_pb2.PutRequest(key=b"leased", lease=lease)).ok
-                assert call(server, "Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=leader + name)).ok
+                lease = int(leader + name, 16)
+                succeed(server, "Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=3600))
+                succeed(server, "KV/Put", rpc_pb2.PutRequest(key=b"leased", lease=lease))
+                succeed(server, "Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=leader + name))
             members[absent].terminate()
             write(members[leader], 40)
             members.start(**{leader: kinds[leader]})  # it forgets the entries before its snapshot
@@ -214,7 +215,13 @@ HASH_CHECKS = (
 
 
 def succeed(server: Server, method: str, request: Message) -> None:
-    eventually(lambda: call(server, method, request).ok, method)
+    """Repeat a call until it has had its effect, which a try that an election has failed may have had."""
+
+    def is_done() -> bool:
+        answer = call(server, method, request)
+        return answer.ok or "already exists" in answer.details
+
+    eventually(is_done, method)
 
 
 def wait_for_hash_checks(members: Members) -> None:

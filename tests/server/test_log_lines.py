@@ -50,7 +50,7 @@ def test_the_lines_of_a_start_a_stop_and_a_restart(members: Members) -> None:
     )
     with Client(members["c"].target) as client:
         for _ in range(10):
-            client.put(b"k", b"v")
+            eventually(lambda: client.call("KV/Put", rpc_pb2.PutRequest(key=b"k")).ok, "a write")
     wait_for(members["c"], "saved snapshot")
     wait_for(members["a"], CONNECTED)
 
