@@ -1,4 +1,4 @@
-"""What ``--summary`` measures and shows: the tables of ``docs/benchmarks.md``."""
+"""The parts that ``--summary`` measures, and the tables of ``docs/benchmarks.md`` that it prints."""
 
 from __future__ import annotations
 

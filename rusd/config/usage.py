@@ -1,4 +1,4 @@
-"""What the command says about itself: ``--help``, and the answer to a word that is no command."""
+"""The text of ``--help``, and the error for a word that is no command."""
 
 from __future__ import annotations
 

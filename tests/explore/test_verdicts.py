@@ -104,7 +104,7 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     result = result_of(services=[service], faults=faults)
     assert re.sub(r"[\d.]+ s\b", "X s", describe_result(result)).splitlines()[:6] == [
         "a watches k.",
-        "That is from X s without faults. What comes later was not tested.",
+        "That is from X s without faults. A longer run was not tested.",
         "",
         "  ✓ a call times out (lost)          1 place, recovers within X s, is started again",
         "  - its lease expires (expire)       not tried, because it has no lease",

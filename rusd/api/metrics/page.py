@@ -46,7 +46,7 @@ Samples = Mapping[str, float]
 
 
 class CompactionFigures(Protocol):
-    """What the server's compactor has counted."""
+    """The counts and times of the server's compactions."""
 
     removed: int
     finished_at: int

@@ -40,7 +40,7 @@ def suspicion_blocks(result: Result) -> Iterator[str]:
 
 def routine_lines(result: Result) -> list[str]:
     """Return a sentence about the routine of each service."""
-    observed = f"That is from {result.observed:.0f} s without faults. What comes later was not tested."
+    observed = f"That is from {result.observed:.0f} s without faults. A longer run was not tested."
     return [
         *(printable(f"{name} {routine}.") for name, routine in result.routines.items()),
         *(
