@@ -64,7 +64,8 @@ class WithData(Faulty):
             The value, or None if the key doesn't exist.
 
         Raises:
-            ValueError: The key is empty, or the server has no leader.
+            ValueError: The key is empty, or this is a member of a cluster that can't reach a leader.  A
+                single server needs no leader for this.
 
         Example:
             def test_the_program_has_written(etcd, client):
@@ -85,7 +86,7 @@ class WithData(Faulty):
             The value of each key, sorted by key.
 
         Raises:
-            ValueError: The server has no leader.
+            ValueError: This is a member of a cluster that can't reach a leader.
 
         Example:
             def test_there_is_one_job(etcd, client):
@@ -107,7 +108,7 @@ class WithData(Faulty):
             A :class:`~rusd.testing.Checkpoint`.  It is a copy, so it survives a compaction.
 
         Raises:
-            ValueError: The preset is unknown, or the server has no leader.
+            ValueError: The preset is unknown, or this is a member of a cluster that can't reach a leader.
 
         Example:
             def test_excluded_keys_stay(etcd, client):
