@@ -1,4 +1,4 @@
-"""Markdown for the pages that ``scripts.flag_tables`` writes."""
+"""Markdown for the generated references."""
 
 from __future__ import annotations
 

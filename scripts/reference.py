@@ -11,14 +11,14 @@ from __future__ import annotations
 import re
 import textwrap
 from collections.abc import Iterator, Mapping
-from importlib import import_module
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import griffe
 
 from rusd.config import FLAGS
+from rusd.config.usage import explain
+from scripts.markup import prose
 
 CHECKOUT = Path(__file__).resolve().parent.parent
 INDEX = CHECKOUT / "docs" / "reference" / "python.md"
@@ -36,7 +36,7 @@ PUBLIC: dict[str, tuple[str, ...] | None] = {
 }
 """The public modules and their public names.  None stands for the module's ``__all__``."""
 
-PLUGINS = ("rusd.testing.pytest_plugin", "rusd.explore.frontends.plugin")
+PLUGIN = "rusd.testing.pytest_plugin"
 FIXTURES = ("etcd", "etcd_session", "etcd_cluster")
 
 FIRST = "serve Server Etcd Member Cluster Held Outage Address Timeline Checkpoint run_test Node Ready parse"
@@ -82,7 +82,7 @@ The content of a server's attribute `components` can change in any release.
 ## pytest
 
 [The plugin for pytest](python/pytest.md) has the fixtures `etcd`, `etcd_session` and `etcd_cluster`, the
-marker `etcd`, and options such as `--etcd-binary`."""
+marker `etcd`, and [options](commands.md#pytest) such as `--etcd-binary`."""
 
 ETCDPB = """\
 ## `etcdpb`
@@ -120,7 +120,6 @@ for. An *append* is an AppendEntries message, with which a leader sends log entr
 "§5.1" and "figure 2" refer to the [Raft paper](https://raft.github.io/raft.pdf). "Thesis 6.4" refers to a
 section of [Ongaro's dissertation](https://github.com/ongardie/dissertation). [The guide](../../raft.md)
 explains how the parts work together.""",
-    "rusd.rpc.net": "Only its gRPC client is public.",
 }
 """Text that follows the summary of a module."""
 
@@ -128,6 +127,7 @@ PYTEST = """\
 # The plugin for pytest
 
 pytest loads the plugin by itself when rusd is installed. [The guide](../../testing.md) introduces it.
+[Its options and settings](../commands.md#pytest), such as `--etcd-binary`, are listed with the commands.
 
 ## The marker `etcd`
 
@@ -225,17 +225,7 @@ class Reference:
         yield PYTEST
         for name in FIXTURES:
             yield f"## The fixture `{name}`"
-            yield from self._docstring(self._modules[PLUGINS[0]][name], "")
-        parser = Mock()
-        for plugin in PLUGINS:
-            import_module(plugin).pytest_addoption(parser)
-        yield "## Options"
-        yield "\n".join(
-            f"- `{name}{'=' + more['metavar'] if 'metavar' in more else ''}`: {as_text(more['help'])}"
-            for (name,), more in parser.getgroup().addoption.call_args_list
-        )
-        yield "## Settings in `pytest.ini`"
-        yield "\n".join(f"- `{name}`: {as_text(text)}" for (name, text), _ in parser.addini.call_args_list)
+            yield from self._docstring(self._modules[PLUGIN][name], "")
 
     def _bases(self, member: Any) -> Iterator[str]:
         """Yield a sentence for each base class that is not internal."""
@@ -294,7 +284,7 @@ class Reference:
             default = dict(flag.default) if isinstance(flag.default, Mapping) else flag.default
             default = tuple(map(str, default)) if isinstance(default, tuple) else default
             unit = " seconds" if flag.kind.go_type == "time.Duration" else ""
-            about = as_text(flag.about) + (flag.no_effect and f" It has no effect: {flag.no_effect}.")
+            about = f"{prose(explain(flag))}."
             return f"- **`{name}`** (`{written(member.annotation)}`, default `{default!r}`{unit}): {about}"
         if name in listed:
             text = self._text(listed[name].description, owner.name)
@@ -353,11 +343,11 @@ class Reference:
         for number, piece in enumerate(_CODE_BLOCK.split(text + "\n")):
             if number % 2:
                 blocks.append(f"```python\n{textwrap.dedent(piece).strip()}\n```")
-            elif prose := piece.strip():
-                prose = _DEFINITION.sub(r"* \1: ", prose)
-                prose = re.sub(r"(?<!\n)\n(?![\n*]) *| {2,}", " ", prose)
-                prose = _ROLE.sub(role, re.sub("::$", ":", prose)).replace("``", "`")
-                blocks.append(re.sub(r"`?docs/([\w/-]+\.md)(#[\w-]+)?`?", r"[\1](../../\1\2)", prose))
+            elif lines := piece.strip():
+                lines = _DEFINITION.sub(r"* \1: ", lines)
+                lines = re.sub(r"(?<!\n)\n(?![\n*]) *| {2,}", " ", lines)
+                lines = _ROLE.sub(role, re.sub("::$", ":", lines)).replace("``", "`")
+                blocks.append(re.sub(r"`?docs/([\w/-]+\.md)(#[\w-]+)?`?", r"[\1](../../\1\2)", lines))
         return "\n\n".join(blocks)
 
     def _links(self, owner: str, names: list[str]) -> str:
@@ -428,11 +418,6 @@ def item(name: str, annotation: Any, default: Any, text: str) -> str:
         facts.append(f"default `{written(default)}`")
     brackets = f" ({', '.join(facts)})" if facts else ""
     return f"- **`{name}`**{brackets}: {textwrap.indent(text, '    ').lstrip()}" + "\n" * ("\n" in text)
-
-
-def as_text(help_text: str) -> str:
-    """Return the help text of an option as Markdown."""
-    return re.sub(r"--[\w-]+|<\w+>[\w.]*", r"`\g<0>`", help_text) + "."
 
 
 def written(expression: Any) -> str:
