@@ -1,4 +1,4 @@
-"""What the explorer said about the two versions of each pair, and the totals."""
+"""The explorer's verdicts on the two versions of each pair, and the totals."""
 
 from __future__ import annotations
 
