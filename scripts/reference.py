@@ -284,7 +284,8 @@ class Reference:
             default = dict(flag.default) if isinstance(flag.default, Mapping) else flag.default
             default = tuple(map(str, default)) if isinstance(default, tuple) else default
             unit = " seconds" if flag.kind.go_type == "time.Duration" else ""
-            about = f"{prose(explain(flag))}."
+            about = f"{flag.about}. It has no effect: {flag.no_effect}" if flag.no_effect else explain(flag)
+            about = f"{prose(about)}."
             return f"- **`{name}`** (`{written(member.annotation)}`, default `{default!r}`{unit}): {about}"
         if name in listed:
             text = self._text(listed[name].description, owner.name)
