@@ -76,8 +76,8 @@ with rusd.testing.Etcd() as etcd:
 ```
 
 The names on these pages are rusd's public interface, and keep working in later releases. **Everything else is
-internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too.
-The content of a server's attribute `components` can change in any release.
+internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too, except
+`rusd.mvcc.table`. The content of a server's attribute `components` can change in any release.
 
 ## pytest
 
