@@ -24,7 +24,16 @@ LONG_VALUE = 8000
 
 @attrs.frozen
 class KeyValue:
-    """A key at one revision.  The fields have the same meaning as in etcd's API."""
+    """A key at one revision, as a :class:`Range` finds it.
+
+    Attributes:
+        key: The key.
+        value: Its value.  One of more than 8,000 characters is shortened.
+        create: The revision that created the key.
+        mod: The revision of its last change.
+        version: The number of puts since its creation, including the first.
+        lease: The id of its lease, or 0.
+    """
 
     key: str
     value: str = ""
@@ -48,7 +57,13 @@ class Event:
 
 @attrs.frozen
 class Put:
-    """Set ``key`` to ``value``."""
+    """A request that sets a key.  In a scenario, make it with :meth:`Scene.put`.
+
+    Attributes:
+        key: The key.
+        value: The value.  No other put may have it, because the checks recognise a write by its value.
+        lease: The id of the key's lease, or 0 for none.
+    """
 
     key: str
     value: str
@@ -57,7 +72,12 @@ class Put:
 
 @attrs.frozen
 class Delete:
-    """Delete ``key``, or all keys from ``key`` to ``end`` (exclusive)."""
+    """A request that deletes a key, or a range of keys.
+
+    Attributes:
+        key: The key, or the start of the range.
+        end: The end of the range (exclusive), or "" for one key.
+    """
 
     key: str
     end: str = ""
@@ -65,9 +85,13 @@ class Delete:
 
 @attrs.frozen
 class Range:
-    """Read ``key``, or all keys from ``key`` to ``end`` (exclusive).
+    """A request that reads a key, or a range of keys.
 
-    The result of a ``serializable`` read may be outdated.
+    Attributes:
+        key: The key, or the start of the range.
+        end: The end of the range (exclusive), or "" for one key.  ``Range("a/", "a0")`` reads the prefix
+            ``a/``.
+        serializable: Whether the member answers without asking the leader, so the result may be outdated.
     """
 
     key: str
@@ -86,10 +110,14 @@ class OldRange:
 
 @attrs.frozen
 class Compare:
-    """A condition: compares a property of ``key`` with ``operand``.
+    """A condition of a :class:`Txn`.  ``Compare("a", "version", "=", 0)`` is true if ``a`` does not exist.
 
-    ``target`` is ``value``, ``version``, ``create``, ``mod`` or ``lease``.  ``relation`` is
-    ``=``, ``!=``, ``>`` or ``<``.
+    Attributes:
+        key: The key.
+        target: The field of its :class:`KeyValue`: "value", "version", "create", "mod" or "lease".
+        relation: One of ``=``, ``!=``, ``>`` and ``<``.
+        operand: The right side: a string for "value", and else a number.  If the key does not exist, its
+            numbers are 0, and each comparison of its value is false.
     """
 
     key: str
@@ -103,7 +131,13 @@ Action = Put | Delete | Range
 
 @attrs.frozen
 class Txn:
-    """A transaction: executes ``success`` if all ``compares`` are true, else ``failure``."""
+    """A request for a transaction.
+
+    Attributes:
+        compares: The conditions.
+        success: The actions if all conditions are true.
+        failure: The actions otherwise.
+    """
 
     compares: tuple[Compare, ...] = ()
     success: tuple[Action, ...] = ()
@@ -120,21 +154,34 @@ class Grant:
 
 @attrs.frozen
 class Revoke:
-    """End a lease and delete its keys."""
+    """A request that ends a lease and deletes its keys.
+
+    Attributes:
+        lease: The id of the lease.
+    """
 
     lease: int
 
 
 @attrs.frozen
 class KeepAlive:
-    """Renew a lease.  If the lease does not exist any more, the answer has ``ttl`` 0."""
+    """A request that renews a lease once.  If the lease does not exist any more, the answer has ``ttl`` 0.
+
+    Attributes:
+        lease: The id of the lease.
+    """
 
     lease: int
 
 
 @attrs.frozen
 class Lock:
-    """Wait for the lock ``name``.  The client holds the lock as long as the ``key`` in the answer exists."""
+    """A request that waits for a lock.  The client holds it as long as the ``key`` in the answer exists.
+
+    Attributes:
+        name: The name of the lock.
+        lease: The id of the lease that the key gets.
+    """
 
     name: str
     lease: int
@@ -149,7 +196,11 @@ class Lock:
 
 @attrs.frozen
 class Unlock:
-    """Release a lock.  ``key`` is from the answer to :class:`Lock`."""
+    """A request that releases a lock.
+
+    Attributes:
+        key: The ``key`` of the answer to :class:`Lock`.
+    """
 
     key: str
 
@@ -186,7 +237,17 @@ Result = None | int | tuple[KeyValue, ...]
 
 @attrs.frozen
 class Answer:
-    """The answer to a request.  ``revision`` is the revision in the header of the response."""
+    """The answer to a request that has succeeded.
+
+    Attributes:
+        revision: The revision in the header of the response.
+        succeeded: For a :class:`Txn`, whether all conditions were true.  Otherwise it is True.
+        results: One item for a :class:`Put`, :class:`Delete` or :class:`Range`, or one for each action that a
+            :class:`Txn` has executed.  The item is None for a put, the number of deleted keys for a delete,
+            and a tuple of :class:`KeyValue` for a range.
+        ttl: For a :class:`KeepAlive`, the seconds that the lease has now.
+        key: For a :class:`Lock`, the key that holds the lock.
+    """
 
     revision: int
     succeeded: bool = True

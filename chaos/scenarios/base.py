@@ -22,9 +22,18 @@ class ScenarioError(Exception):
 
 @attrs.frozen
 class Scenario:
-    """A scenario.  Create it with :func:`scenario`, which explains the fields.
+    """A scenario, as :func:`scenario` returns it.
 
-    ``file`` is the path of the user's file that has it, or empty.
+    Attributes:
+        name: Its name for ``--scenarios``.
+        title: The situation, as a short sentence.
+        play: The async function.
+        members: The size of its cluster.
+        patient: The places of the members that start with an election timeout of 20 s.
+        needs: The faults that it needs.
+        flags: Flags for every member.
+        readers: Whether clients keep reading from every member.
+        file: The path of the user's file that has it, or "" for a built-in scenario.
     """
 
     name: str
@@ -52,23 +61,36 @@ def scenario(
     flags: Sequence[str] = (),
     readers: bool = True,
 ) -> Callable[[Play], Scenario]:
-    """Make a scenario of an async function that takes a :class:`Scene`.  It gets the function's name.
+    """Return a decorator that makes a :class:`Scenario` of an async function that takes a :class:`Scene`.
 
-    ``title``
-        The situation, as a short sentence.
-    ``members``
-        The size of its cluster.
-    ``patient``
-        The places in ``scene.members`` of the members that start with an election timeout of 20 s.  With
-        ``patient=[0]``, the first leader goes on leading when it is cut off.
-    ``needs``
-        The faults that it needs, such as ``power-loss``.  It is left out where one of them is impossible.
-    ``flags``
-        Flags for every member.  It is left out if the user gives one of them another value.
-    ``readers``
-        Whether clients keep reading from every member.
+    The scenario gets the function's name, with dashes for underscores.
 
-    Raises :class:`TypeError` and :class:`ValueError`.
+    Args:
+        title: The situation, as a short sentence.
+        members: The size of its cluster.  The scenario is left out if this is more than ``--members``.
+        patient: The places in ``scene.members`` of the *patient* members, which start with an election
+            timeout of 20 s.  With ``patient=[0]``, the first leader goes on leading when it is cut off.
+        needs: The faults that it needs: "power-loss" for :meth:`Scene.lose_power`, "slow-disk" for
+            :meth:`Scene.hang_disk`, and "bad-disk" for :meth:`Scene.break_disk`.  The scenario is left out
+            where one of them is impossible.
+        flags: Flags for every member, such as "--snapshot-count=10".  The scenario is left out if ``--flag``
+            gives one of them another value.
+        readers: Whether clients keep reading from every member in the background.
+
+    Raises:
+        TypeError: The title is missing, ``needs`` or ``flags`` is one string, or the function is not an async
+            function of one argument.
+        ValueError: A fault is unknown, or ``patient`` has all places or one that does not exist.
+
+    Example:
+        @scenario("a leader that was replaced is asked to read", patient=[0])
+        async def old_leader(scene):
+            old, *others = scene.members
+            scene.network.isolate(old)
+            new = await scene.leader(*others)
+            await scene.once(new, scene.put(key="news"))
+            scene.require(await scene.leads(old), "the old leader has stepped down")
+            scene.reached(await scene.ask(old, [Range("news")]), "read")
     """
     if not isinstance(title, str):
         raise TypeError('a scenario needs a title, as in @scenario("the leader is killed")')

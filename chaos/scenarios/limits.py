@@ -9,7 +9,11 @@ PATIENT_FLAGS = ("--election-timeout=20000", "--initial-election-tick-advance=fa
 
 
 class NotReached(Exception):  # noqa: N818 - an outcome's name
-    """The scenario could not bring about its situation.  The text completes "not reached, because"."""
+    """The scenario could not bring about its situation.
+
+    Its result is then ``?``, which does not fail the run.  A scenario can raise this itself, with a text that
+    completes the sentence "not reached, because".
+    """
 
 
 class LeftOut(Exception):  # noqa: N818 - an outcome's name

@@ -47,18 +47,23 @@ POLL_SECONDS = 0.02
 ASK_SECONDS = 0.08
 """The pause between repeated requests, which cost more than a look at a condition."""
 
-_M = TypeVar("_M", bound=Message)
+Response = TypeVar("Response", bound=Message)
 
 
 class Scene:
-    """The cluster of one scenario.  A member is given by its index.
+    """The cluster of one scenario, which gets it as its argument.
 
-    ``members`` are all members in an order that the seed chooses.  The first one leads at the beginning.
-    ``rng`` is for the random choices of the scenario.  ``network`` cuts and heals links.
+    All requests go into the history, which the checks judge afterwards.  A method that waits raises
+    :class:`NotReached` if that takes too long, which is after 15 seconds unless it says otherwise.  When the
+    scenario returns, all of its faults are ended for it.
 
-    All requests go into the history.  A method that waits raises :class:`NotReached` if that takes too
-    long.  When the scenario returns, all of its faults are ended for it.  Then ``nursery`` is cancelled,
-    but watchers and connections stay in ``lasting`` until the run ends.
+    Attributes:
+        members: The numbers of all members, in an order that the seed chooses.  The first one leads at the
+            beginning.
+        rng: The source of the scenario's random choices.  ``--seed`` repeats them.
+        network: The :class:`Wires`, which cut, slow down and heal the links between members.
+        is_rusd: Whether the members are rusd, and not etcd.
+        has_tls: Whether the run has ``--tls``.
     """
 
     def __init__(
@@ -71,6 +76,8 @@ class Scene:
         rng: random.Random,
         user_flags: Sequence[str] = (),
     ) -> None:
+        # ``nursery`` is cancelled after the scenario.  Watchers and connections stay in ``lasting`` until the
+        # run ends.
         self.members = tuple(members)
         self.rng = rng
         self.is_rusd = is_rusd(stage.cluster.server)
@@ -96,21 +103,43 @@ class Scene:
         """The faults that have begun and not ended, by what ends them, and by member."""
 
     def reached(self, count: int = 1, noun: str = "time") -> None:
-        """Say that the situation has been brought about.  A scenario that never says so does not pass."""
+        """Say that the situation has been brought about.  A scenario that never says so does not pass.
+
+        Args:
+            count: How often it came about.  0 counts as not reached.  The counts of several calls are added.
+            noun: The thing that is counted, in the singular.  ``reached(3, "read")`` is shown as "3 reads".
+        """
         if count > 0:
             self.hits[noun] = self.hits.get(noun, 0) + count
 
     def require(self, condition: object, otherwise: str) -> None:
-        """End the scenario unless ``condition`` holds.  ``otherwise`` completes "not reached, because"."""
+        """End the scenario as not reached, unless ``condition`` is true.
+
+        Args:
+            condition: Any value, such as the result of :meth:`do`.
+            otherwise: The reason for the user.  It completes the sentence "not reached, because".
+
+        Raises:
+            NotReached: The condition is false.
+        """
         if not condition:
             raise NotReached(otherwise)
 
     def expect(
         self, subject: str, found: object, right: object, *, rule: str = "state", etcd_bug: str = ""
     ) -> None:
-        """Fail and end the scenario unless ``found`` is ``right``.  This is for what no check looks at.
+        """Fail and end the scenario if two values differ.  This is for state that no check looks at.
 
-        ``etcd_bug`` names the known bug that explains a difference on etcd.  The scenario then goes on.
+        Args:
+            subject: The name of the value, for the report.
+            found: The value that the cluster has given.
+            right: The value that it should have given.
+            rule: The name of the broken rule, for the report.
+            etcd_bug: The name of the known bug that explains a difference on etcd.  On etcd, the scenario
+                then goes on.
+
+        Raises:
+            NotReached: The values differ.  This only ends the scenario, whose result is a failure.
         """
         if found != right:
             recorder, text = self._stage.recorder, f"{subject}: found {found!r}, expected {right!r}"
@@ -118,7 +147,7 @@ class Scene:
             self.require(etcd_bug and not self.is_rusd, "a rule was broken")
 
     def others(self, *members: int) -> list[int]:
-        """Return all other members."""
+        """Return the members other than the given ones, in the order of :attr:`members`."""
         return [member for member in self.members if member not in members]
 
     # -- waiting ----------------------------------------------------------------------------
@@ -126,20 +155,56 @@ class Scene:
     async def until(
         self, condition: Callable[[], object], otherwise: str, seconds: float = PATIENCE_SECONDS
     ) -> None:
-        """Wait until ``condition()`` is true.  ``otherwise`` completes "not reached, because"."""
+        """Wait until a condition is true.
+
+        Args:
+            condition: A function that is not async.  It is called every 20 ms.
+            otherwise: The reason if the time runs out, such as "n1 took no snapshot".
+            seconds: How long to wait at most.
+
+        Raises:
+            NotReached: The time has run out.
+        """
         with self.within(otherwise, seconds):
             while not condition():
                 await trio.sleep(POLL_SECONDS)
 
     @contextlib.contextmanager
     def within(self, otherwise: str, seconds: float = PATIENCE_SECONDS) -> Iterator[None]:
-        """End the scenario if the block takes longer than ``seconds``."""
+        """Limit the time of a ``with`` block.
+
+        Args:
+            otherwise: The reason if the time runs out, such as "the lease did not expire".
+            seconds: After this time, the block is cancelled.
+
+        Raises:
+            NotReached: The time has run out.
+        """
         with trio.move_on_after(seconds) as scope:
             yield
         self.require(not scope.cancelled_caught, f"{otherwise} within {seconds:g} s")
 
     def soon(self, work: Callable[..., Awaitable[object]], *arguments: object) -> trio.CancelScope:
-        """Run ``work`` in the background, until the scenario ends or the result is cancelled."""
+        """Run an async function in the background, until it returns or the scenario ends.
+
+        Args:
+            work: The function.  If it raises :class:`NotReached`, it ends and the scenario goes on.
+            *arguments: Its arguments.
+
+        Returns:
+            A scope whose method ``cancel()`` ends the function earlier.
+
+        Example:
+            @scenario("the leader is killed while a client writes")
+            async def busy_leader(scene):
+                leader, follower, third = scene.members
+                writing = scene.soon(scene.keep_writing, follower)
+                await scene.write(leader, 5)
+                await scene.kill(leader)
+                await scene.write(await scene.leader(follower, third))
+                writing.cancel()
+                scene.reached()
+        """
         scope = trio.CancelScope()
 
         async def run() -> None:
@@ -150,7 +215,12 @@ class Scene:
         return scope
 
     def log(self, member: int) -> Callable[[str], list[Any]]:
-        """Return a function that finds a regular expression in what ``member`` logs from now on."""
+        """Begin to follow the log of ``member``.
+
+        Returns:
+            A function that takes a regular expression.  It returns what ``re.findall`` finds in the lines
+            that the member has logged since the call of ``log``.
+        """
         path = self._cluster.members[member].log_path
         start = path.stat().st_size
 
@@ -164,22 +234,66 @@ class Scene:
     # -- requests -----------------------------------------------------------------------------
 
     def put(self, size: int = 0, *, key: str = "", lease: int = 0) -> Put:
-        """Return a put of a value that no other one has, with at least ``size`` bytes."""
+        """Return a put with a value that no other put has.  This sends nothing.
+
+        Make all puts with this method, because the checks recognise a write by its value.
+
+        Args:
+            size: The value is padded to this many bytes.
+            key: The key.  By default, it is one of ``key/0`` to ``key/7``, in turn.
+            lease: The id of a lease from :meth:`grant`, or 0 for none.
+        """
         number = next(self._numbers)
         return Put(key or KEYS[number % len(KEYS)], f"v{number}".ljust(size, "."), lease)
 
     async def do(self, member: int, request: Request, timeout: float = CALL_SECONDS) -> Answer | None:
-        """Send a request once.  Return its answer, or None if it has failed or its result is unknown."""
+        """Send a request once.
+
+        Args:
+            member: The member that gets it.
+            request: The request.
+            timeout: How many seconds to wait for the answer.
+
+        Returns:
+            The :class:`Answer`, or None if the request has failed or its result is unknown.
+
+        Raises:
+            ValueError: There is no such member.
+
+        Example:
+            @scenario("two members are asked to create the same key")
+            async def create_twice(scene):
+                is_new = Compare("owner", "version", "=", 0)
+                for member in scene.members[:2]:
+                    create = Txn((is_new,), (scene.put(key="owner"),), (Range("owner"),))
+                    answer = await scene.do(member, create)
+                    scene.require(answer, "a transaction got no answer")
+                scene.expect("the second transaction succeeded", answer.succeeded, False)
+                scene.reached()
+        """
         with self._session(member) as (session, _):
             return await session.do(request, timeout=timeout)
 
     async def once(self, member: int, request: Request) -> None:
-        """Send a request once, and end the scenario unless it succeeds."""
+        """Send a request once to ``member``, and end the scenario unless it succeeds.
+
+        Raises:
+            NotReached: The request has failed, or got no answer within 10 seconds.
+        """
         answer = await self.do(member, request, ONCE_SECONDS)
         self.require(answer, f"n{member} did not answer a {type(request).__name__}")
 
     async def ask(self, member: int, requests: Iterable[Request], timeout: float = 0.5) -> int:
-        """Send requests at the same time, which need not succeed.  Return how many could be sent."""
+        """Send several requests at the same time.  They need not succeed, and the checks judge the answers.
+
+        Args:
+            member: The member that gets them.
+            requests: The requests.
+            timeout: How many seconds to wait for each answer.
+
+        Returns:
+            The number of requests that could be sent, with or without an answer.
+        """
         sent = 0
 
         async def send(request: Request) -> None:
@@ -194,7 +308,18 @@ class Scene:
         return sent
 
     async def insist(self, member: int, make: Callable[[], Request]) -> Answer:
-        """Send requests from ``make()`` until one succeeds."""
+        """Send requests until one succeeds.
+
+        Args:
+            member: The member that gets them.
+            make: A function that returns the request for each try, such as ``scene.put``.
+
+        Returns:
+            The :class:`Answer` to the last request.
+
+        Raises:
+            NotReached: No request has succeeded within 15 seconds.
+        """
         request, timeout = make(), 1.0
         with self.within(f"n{member} did not answer a {type(request).__name__}"):
             while (answer := await self.do(member, request, timeout)) is None:
@@ -202,31 +327,77 @@ class Scene:
         return answer
 
     async def write(self, member: int, count: int = 1, size: int = 0) -> int:
-        """Write until ``count`` puts have succeeded, each of ``size`` bytes.  Return the last revision."""
+        """Send puts from :meth:`put`, one after the other, until enough have succeeded.
+
+        Args:
+            member: The member that gets them.
+            count: How many must succeed.
+            size: Each value is padded to this many bytes.
+
+        Returns:
+            The revision of the last put.
+
+        Raises:
+            NotReached: No put has succeeded for 15 seconds.
+        """
         revision = 0
         for _ in range(count):
             revision = (await self.insist(member, lambda: self.put(size))).revision
         return revision
 
     async def keep_writing(self, member: int) -> None:
-        """Write until cancelled.  This is for :meth:`soon`."""
+        """Send puts to ``member`` until cancelled, also if they fail.  This is for :meth:`soon`."""
         while True:
             await self.do(member, self.put())
             await trio.sleep(ASK_SECONDS)
 
     async def read(self, *members: int) -> None:
-        """Read from each member until it answers.  Then it has applied all acknowledged writes."""
+        """Read the prefix ``key/`` from each of ``members``, until it answers.
+
+        The member has then applied all acknowledged writes, so this also waits for one that is catching up.
+
+        Raises:
+            NotReached: A member has not answered within 15 seconds.
+        """
         for member in members:
             await self.insist(member, lambda: EVERY_KEY)
 
     async def look_back(self, member: int, *revisions: int) -> None:
-        """Read the keys as they were at each of ``revisions``.  A compaction may refuse that."""
+        """Ask ``member`` once for the prefix ``key/`` as it was at each of ``revisions``.
+
+        The reads need not succeed, because a revision may be compacted.  The checks judge the answers.
+        """
         await self.ask(
             member, [OldRange(EVERY_KEY.key, EVERY_KEY.end, one) for one in revisions], CALL_SECONDS
         )
 
     async def grant(self, member: int, ttl: int, *keys: str) -> int:
-        """Create a lease with ``keys``, and return its id."""
+        """Create a lease.  It is not renewed unless the scenario sends a :class:`KeepAlive`.
+
+        Args:
+            member: The member that gets the requests.
+            ttl: Its time to live, in seconds.  It is raised to 60 if a member is patient, because a long
+                election timeout lengthens leases.
+            *keys: Keys to write with this lease.
+
+        Returns:
+            The id of the lease.
+
+        Raises:
+            NotReached: The member has not answered within 15 seconds.
+
+        Example:
+            @scenario("a lock is released after a change of leader")
+            async def lock_and_election(scene):
+                leader, follower, _ = scene.members
+                lease = await scene.grant(leader, 60)
+                held = await scene.do(leader, Lock("lock", lease))
+                scene.require(held, "the client did not get the lock")
+                await scene.elect(follower)
+                await scene.once(follower, Unlock(held.key))
+                await scene.once(follower, Revoke(lease))
+                scene.reached()
+        """
         # Each member of etcd raises a TTL to 1.5 of its own election timeouts, so they would disagree.
         if any(PATIENT_FLAGS[0] in one.own_flags for one in self._cluster.members):
             ttl = max(ttl, 60)
@@ -243,19 +414,45 @@ class Scene:
         return lease
 
     async def compact(self, member: int, revision: int) -> None:
-        """Compact the history, as soon as the checks have got all changes up to ``revision``."""
+        """Ask ``member`` to compact the history before ``revision``.
+
+        This first waits until the checks have got all changes up to that revision.
+
+        Raises:
+            NotReached: The checks did not get the changes, or the request has failed.
+        """
         await self.until(
             lambda: self._stage.seen_revision() >= revision, f"no watcher got revision {revision}"
         )
         self.require(await self.do(member, Compact(revision)), f"n{member} did not compact")
 
     async def defragment(self, member: int) -> None:
-        """Defragment a member.  rusd takes a snapshot for that, and drops the log before it."""
+        """Defragment a member.  rusd takes a snapshot for that, and drops the log before it.
+
+        Raises:
+            NotReached: The request has failed.
+        """
         with self._session(member) as (_, client):
             self.require(await defragment(client), f"n{member} did not defragment")
 
     def watch(self, member: int, start: int, key: str = PREFIX, **options: Any) -> Watcher:
-        """Watch the prefix ``key`` from the revision ``start`` on.  ``options`` are a :class:`Watcher`'s."""
+        """Start a watcher, whose events the checks judge.  It reconnects by itself, until the run ends.
+
+        Args:
+            member: The member that it connects to.
+            start: The first revision that it asks for.
+            key: The prefix to watch.
+            **options: ``previous=False`` asks for no previous values.  ``drop=("PUT",)`` or
+                ``drop=("DELETE",)`` filters those events out.  ``nap=2.0`` reads nothing in the first two
+                seconds of each stream.  ``impatient=True`` asks for a progress notification at the start of
+                each stream.  ``bookmarks=True`` resumes after the last progress notification.
+
+        Returns:
+            The watcher.  Its attribute ``next`` is the first revision that it has not seen yet.
+
+        Raises:
+            TypeError: The start is not a number, or an option is unknown.
+        """
         if not isinstance(start, int):
             raise TypeError(f"start must be a revision, not {start!r}")
         name, client = f"#{len(self.watchers) + 1}", self._client(member)
@@ -265,11 +462,27 @@ class Scene:
         return watcher
 
     async def call(
-        self, member: int, method: str, request: Message, answer: type[_M], timeout: float = CALL_SECONDS
-    ) -> _M | None:
-        """Call a method that changes no key, such as ``Maintenance/Defragment``.  Return None if it fails."""
+        self,
+        member: int,
+        method: str,
+        request: Message,
+        answer: type[Response],
+        timeout: float = CALL_SECONDS,
+    ) -> Response | None:
+        """Call a gRPC method once.  The call is not recorded, so it must change no key.
+
+        Args:
+            member: The member that gets the call.
+            method: The service and the method, such as ``Maintenance/Alarm``.
+            request: A message from ``etcdpb.rpc_pb2``.
+            answer: The class of the response, such as ``rpc_pb2.AlarmResponse``.
+            timeout: How many seconds to wait for the response.
+
+        Returns:
+            The response, or None if the call has failed.
+        """
         with self._session(member) as (_, client), contextlib.suppress(CallError):
-            result: _M = await client.call(f"/etcdserverpb.{method}", request, answer, timeout)
+            result: Response = await client.call(f"/etcdserverpb.{method}", request, answer, timeout)
             return result
         return None
 
@@ -307,20 +520,40 @@ class Scene:
     # -- leaders --------------------------------------------------------------------------------
 
     async def status(self, member: int) -> Status | None:
-        """Return what ``member`` says about itself, or None if it does not answer."""
+        """Ask ``member`` once for its status.
+
+        Returns:
+            An object with the attributes ``leader``, ``term`` and ``revision``.  ``leader`` is the number of
+            a member, or -1 if none is known.  The result is None if no answer came within a second.
+        """
         with self._session(member) as (_, client), contextlib.suppress(CallError):
             return await self._stage.status(client, member, timeout=1.0)
         return None
 
     async def leads(self, member: int) -> bool:
-        """Return whether ``member`` takes itself for the leader.  Wait until it answers."""
+        """Return whether ``member`` takes itself for the leader.  Wait until it answers.
+
+        Raises:
+            NotReached: It has not answered within 15 seconds.
+        """
         with self.within(f"n{member} did not tell its status"):
             while (status := await self.status(member)) is None:
                 await trio.sleep(ASK_SECONDS)
         return status.leader == member
 
     async def leader(self, *among: int) -> int:
-        """Wait until one of these members, or else of all, takes itself for the leader.  Return it."""
+        """Wait until a member takes itself for the leader.
+
+        Args:
+            *among: The members to ask, by default all.  Leave out a former leader that is cut off, because
+                it may not know yet that it was replaced.
+
+        Returns:
+            The number of that member.
+
+        Raises:
+            NotReached: None of them has become the leader within 15 seconds.
+        """
         among = among or self.members
         with self.within(f"none of {named(among)} became the leader"):
             for member in itertools.cycle(among):
@@ -335,7 +568,11 @@ class Scene:
         await self.call(leader, "Maintenance/MoveLeader", request, rpc_pb2.MoveLeaderResponse)
 
     async def elect(self, member: int) -> None:
-        """Make ``member`` the leader.  It must be able to reach the current one."""
+        """Make ``member`` the leader.  It must be able to reach the current one.
+
+        Raises:
+            NotReached: It has not taken over within 15 seconds.
+        """
         with self.within(f"n{member} did not take over as the leader"):
             while (status := await self.status(member)) is None or status.leader != member:
                 if status is not None and status.leader >= 0:
@@ -343,7 +580,7 @@ class Scene:
                 await trio.sleep(ASK_SECONDS)
 
     def id_of(self, member: int) -> int:
-        """Return the id that the cluster uses for ``member``."""
+        """Return the id that etcd's API uses for ``member``, for a request of :meth:`call`."""
         return self._cluster.id_of(member)
 
     # -- processes --------------------------------------------------------------------------------
@@ -353,13 +590,20 @@ class Scene:
         return self._cluster.members[member]
 
     async def kill(self, *members: int) -> None:
-        """Kill members with SIGKILL."""
+        """Kill members with SIGKILL.  They keep their data, and stay down until :meth:`start`."""
         for member in members:
             self._begin("start", member, "kill", f"kill -9 n{member}")
             await self._cluster.kill(member)
 
     def start(self, *members: int, patient: bool = False, flags: Sequence[str] = ()) -> None:
-        """Start members again, with further ``flags``.  They serve clients once they have a leader."""
+        """Start members again.  This does not wait until they serve clients, but :meth:`read` does.
+
+        Args:
+            *members: The members.  One that is running stays as it is.
+            patient: Whether they get an election timeout of 20 s, as with ``patient`` of :func:`scenario`.
+            flags: Further flags for them.  The scenario is left out if ``--flag`` gives one of these another
+                value.
+        """
         own = (*(PATIENT_FLAGS if patient else ()), *flags)
         require_flags(own, self._user_flags)
         for member in members:
@@ -380,7 +624,7 @@ class Scene:
                 await trio.sleep(POLL_SECONDS)
 
     def pause(self, member: int) -> None:
-        """Freeze a member with SIGSTOP."""
+        """Freeze a member with SIGSTOP, until :meth:`resume`."""
         self._begin("resume", member, "pause", f"paused n{member}")
         self._cluster.pause(member)
 
@@ -450,9 +694,14 @@ class Scene:
     # -- disks --------------------------------------------------------------------------------------
 
     def lose_power(self, *members: int, survival: float = 0.0) -> None:
-        """Kill members at the same moment.  Each unsynced change survives with the probability ``survival``.
+        """Cut the power of members: kill them at the same moment, and drop what they have not synced.
 
-        The scenario needs ``power-loss``.
+        Args:
+            *members: The members.  They stay down until :meth:`start`.
+            survival: The probability, from 0 to 1, that an unsynced change is on the disk nevertheless.
+
+        Raises:
+            ValueError: The scenario lacks ``needs=["power-loss"]``.
         """
         for member in members:
             cache = self._cluster.members[member].cache
@@ -467,18 +716,26 @@ class Scene:
             self._begin("start", member, "power-loss", text)
 
     def hang_disk(self, member: int) -> None:
-        """Let no sync of ``member`` end, until :meth:`free_disk`.  The scenario needs ``slow-disk``."""
+        """Let each sync of ``member`` hang, until :meth:`free_disk`.
+
+        Raises:
+            ValueError: The scenario lacks ``needs=["slow-disk"]``.
+        """
         self._gate(member).is_stuck = True
         self._begin("free", member, "slow-disk", f"the disk of n{member} hung")
 
     def break_disk(self, member: int) -> None:
-        """Let each sync of ``member`` fail, so that it may exit.  The scenario needs ``bad-disk``."""
+        """Let each sync of ``member`` fail with EIO, until :meth:`free_disk`.  The member may then exit.
+
+        Raises:
+            ValueError: The scenario lacks ``needs=["bad-disk"]``.
+        """
         self._gate(member).error = errno.EIO
         self._cluster.let_end(member)
         self._begin("free", member, "bad-disk", f"the syncs of n{member} failed with EIO")
 
     def free_disk(self, member: int) -> None:
-        """Let the disk of ``member`` work again."""
+        """Let the disk of ``member`` work again, after :meth:`hang_disk` or :meth:`break_disk`."""
         self._gate(member).error = 0
         self._gate(member).release()
         self._end("free", member)

@@ -26,12 +26,31 @@ class _Change:
 
 
 def between(members: Iterable[int], others: Iterable[int]) -> list[Way]:
-    """Return the links between each of ``members`` and each of ``others``, in both directions."""
+    """Return the links between each of ``members`` and each of ``others``, in both directions.
+
+    ``scene.network.cut(*between([a], [b, c]))`` separates ``a`` from ``b`` and ``c``.
+    """
     return [way for one, other in itertools.product(members, others) for way in ((one, other), (other, one))]
 
 
 class Wires:
-    """Cuts, holds and slows down links, until :meth:`heal`.  Each change is recorded as a fault."""
+    """The links between the members, as ``scene.network``.
+
+    A link has one direction, and is written as a pair: ``(a, b)`` carries the data from member ``a`` to
+    member ``b``.  The arguments ``ways`` are such pairs.  Each change lasts until :meth:`heal`, and appears
+    in the report as a fault.  Clients can still reach every member.
+
+    Example:
+        @scenario("a follower gets the leader's messages late")
+        async def late_messages(scene):
+            leader, follower, _ = scene.members
+            scene.network.hold((leader, follower))
+            await scene.write(leader, 3)
+            asked = await scene.ask(follower, [Range("key/", "key0")])
+            scene.network.heal()
+            await scene.read(follower)
+            scene.reached(asked, "read")
+    """
 
     def __init__(self, proxy: Proxy, recorder: Recorder, members: Iterable[int]) -> None:
         self._proxy = proxy
@@ -45,19 +64,22 @@ class Wires:
         self._add("partition", f"n{member} was cut off", ways, Rule(hold=True), loses=True)
 
     def cut(self, *ways: Way) -> None:
-        """Let no data pass.  It is lost, because healing resets the connections between these members."""
+        """Let no data pass these links.
+
+        The data is lost, because healing resets the connections between these members.
+        """
         self._add("partition", f"cut {_shown(ways)}", ways, Rule(hold=True), loses=True)
 
     def hold(self, *ways: Way) -> None:
-        """Let no data pass.  It arrives when the link is healed."""
+        """Let no data pass these links for now.  The data arrives when they are healed."""
         self._add("partition", f"held {_shown(ways)}", ways, Rule(hold=True))
 
     def delay(self, seconds: float, *ways: Way) -> None:
-        """Let data take ``seconds`` longer."""
+        """Let the data on these links take ``seconds`` longer."""
         self._add("delay", f"{seconds:g} s of delay, {_shown(ways)}", ways, Rule(delay=seconds))
 
     def throttle(self, bytes_per_second: float, *ways: Way) -> None:
-        """Limit the speed of links."""
+        """Limit the speed of each of these links to ``bytes_per_second``."""
         self._add(
             "rate", f"{bytes_per_second:.0f} bytes/s, {_shown(ways)}", ways, Rule(rate=bytes_per_second)
         )
@@ -74,7 +96,7 @@ class Wires:
         return self._proxy.network.link(*way).passed
 
     def heal(self, *ways: Way) -> None:
-        """End all that was done to these links, or else to all links."""
+        """End all changes of these links.  Without arguments, heal all links."""
         for change in list(self._changes):
             healed = change.ways & set(ways or change.ways)
             if change.loses:

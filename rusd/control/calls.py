@@ -80,7 +80,7 @@ class Access:
 
 
 class SeenCall(str):
-    """A call that a server got: the name of its method, for example ``KV/Put``."""
+    """A call that a server got.  It is a ``str``, the name of its method, so ``call == "KV/Put"`` works."""
 
     __slots__ = ("_access", "_request", "client")
 
@@ -98,7 +98,7 @@ class SeenCall(str):
 
     @property
     def request(self) -> Any:
-        """etcd's protobuf message.  One that is malformed is empty."""
+        """The request as etcd's protobuf message, such as a ``PutRequest``.  A malformed one is empty."""
         request = self._request
         if isinstance(request, bytes):
             kind = request_type(self)

@@ -30,6 +30,7 @@ from rusd.testing.patched_python import real_files
 from rusd.version import platform_problem
 
 if TYPE_CHECKING:
+    from rusd.control.calls import SeenCall
     from rusd.control.data import Checkpoint
     from rusd.control.timeline import Timeline
     from rusd.environment.memory_network import MemoryTransport
@@ -57,6 +58,7 @@ __all__ = [
     "MemoryDisk",
     "MemoryTransport",
     "Outage",
+    "SeenCall",
     "Timeline",
     "TrioClock",
     "local_config",
@@ -80,6 +82,7 @@ _MODULES = {
     "MemoryDisk": "rusd.testing.disk",
     "MemoryTransport": "rusd.environment.memory_network",
     "Outage": "rusd.testing.aiming",
+    "SeenCall": "rusd.control.calls",
     "Timeline": "rusd.control.timeline",
     "TrioClock": "rusd.testing.clock",
     "local_config": "rusd.testing.kit",

@@ -16,13 +16,22 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from rusd.rpc.net.issuing import Identity, host_names, key_usage, write_certificate, write_key
 
-SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
+SERVER = ExtendedKeyUsageOID.SERVER_AUTH
+"""The usage that lets a certificate identify a server, for :meth:`Authority.issue`."""
+CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
+"""The usage that lets a certificate identify a client, for :meth:`Authority.issue`."""
 _VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
 
 
 @attrs.frozen
 class Issued:
-    """A certificate and its private key, in PEM files."""
+    """A certificate and its private key, in PEM files.
+
+    Attributes:
+        cert: The file of the certificate.
+        key: The file of the private key.  It has no password, and only its owner can read it.
+        certificate: The certificate, as an object of the library ``cryptography``.
+    """
 
     cert: Path
     key: Path
@@ -30,9 +39,15 @@ class Issued:
 
 
 class Authority:
-    """A CA, whose certificate is in the file :attr:`cert`.
+    """A new CA.  It writes its own certificate and key at once.
 
-    Its files in ``folder`` are named after ``file``, or else after its common name ``name``.
+    Args:
+        folder: An existing folder for all its files.
+        name: Its common name.
+        file: The name of its own files, without ``.crt`` and ``.key``.  By default, that is ``name``.
+
+    Attributes:
+        cert: The file of its certificate, which servers and clients must trust.
     """
 
     def __init__(self, folder: Path, name: str = "ca", *, file: str = "") -> None:
@@ -50,10 +65,18 @@ class Authority:
         days: tuple[float, float] = _VALID_DAYS,
         file: str = "",
     ) -> Issued:
-        """Issue a certificate with the common name ``name``, valid from and to ``days`` from now.
+        """Write a new certificate and its private key.
 
-        An empty name is left out.  The files are ``NAME.crt`` and ``NAME.key``, or named after ``file``.
-        A member of a cluster needs both usages, because it is also a client of the other members.
+        Args:
+            name: The common name.  An empty name is left out.
+            hosts: The host names and IP addresses for which it is valid.
+            usages: :data:`SERVER`, :data:`CLIENT` or both.  A member of a cluster needs both, because it is
+                also a client of the other members.
+            days: The start and the end of its validity, in days from now.  The default is ``(-1, 365)``.
+            file: The name of the files, without ``.crt`` and ``.key``.  By default, that is ``name``.
+
+        Returns:
+            An :class:`Issued` with the paths of the files.
         """
         extensions = [x509.ExtendedKeyUsage(usages), *([host_names(hosts)] if hosts else [])]
         return self._certify(Identity.generate(NameOID.COMMON_NAME, name), days, extensions, file or name)

@@ -127,8 +127,8 @@ class Faulty:
             skip: Leave out this many of the first selected calls.
 
         Returns:
-            The calls, oldest first.  Each is the name of its method, with the attributes ``request`` and
-            ``client``.
+            The calls, oldest first.  Each is a :class:`~rusd.testing.SeenCall`: the name of its method, with
+            the attributes ``request`` and ``client``.
 
         Raises:
             ValueError: The method or the client is unknown, or ``key`` or ``prefix`` is given for a method
