@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 import textwrap
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -27,37 +27,53 @@ FOLDER = INDEX.with_suffix("")
 PUBLIC: dict[str, tuple[str, ...] | None] = {
     "rusd": None,
     "rusd.testing": None,
+    "rusd.testing.certificates": ("Authority", "Issued", "SERVER", "CLIENT"),
     "rusd.explore": None,
     "rusd.config": None,
     "rusd.environment": None,
     "rusd.raft": None,
     "rusd.rpc.net": ("connect", "Client", "ClientStream", "Answer"),
     "rusd.base.logs": ("make_logger", "Logger"),
+    "rusd.chaos.scenarios": None,
 }
 """The public modules and their public names.  None stands for the module's ``__all__``."""
+
+SCENARIOS = "rusd.chaos.scenarios"
+"""The links of its page stay on that page, because names such as ``Answer`` mean something else there."""
 
 PLUGIN = "rusd.testing.pytest_plugin"
 FIXTURES = ("etcd", "etcd_session", "etcd_cluster")
 
-FIRST = "serve Server Etcd Member Cluster Held Outage Address Timeline Checkpoint run_test Node Ready parse"
+FIRST = (
+    "serve Server Etcd Member Cluster Held Outage Address Timeline Checkpoint run_test Node Ready parse "
+    "scenario Scene Wires between"
+)
 """The names that most readers look for.  They come first on their page, in this order."""
 
 MADE_BY_RUSD = (
-    "Address Answer Checkpoint Client ClientStream Coverage Finding Held Logger Member Outage Ready Run "
-    "Server Timeline"
+    "Address Answer Checkpoint Client ClientStream Coverage Finding Held Issued KeyValue Logger Member "
+    "Outage Ready Run Scenario Scene SeenCall Server Timeline Wires"
 )
 """The classes whose constructor is not shown, because a user gets their objects from rusd."""
 
 USED_BY_RUSD = {
+    "Authority": "revoke",
     "Checkpoint": "exclusion without",
     "Client": "end dispose engine link monotonic watchdog wrote",
     "Cluster": "data",
     "Member": "control copy_disk crashes data ended faults follows hand_over known_voters launch lease_clock "
     "plan_crash restart_with standstill start start_soon stop wait_serving",
     "MemoryTransport": "forget",
+    "Scene": "add_learner clean_up cleanups client describe_hits discard end_faults half_replaced hits "
+    "listening maybe_removed move offer_lead play process remove spare_url use_token watchers",
+    "SeenCall": "access is_range",
     "Timeline": "action add answer changed clear event finish lease_ended notify set_waiting wait_until",
+    "Wires": "drip passed",
 }
 """By class, the methods and attributes that are only named, because a user does not need them."""
+
+KEPT_ALIASES = ("chaos.model.Request",)
+"""The types that are not replaced by their values, because those name internal classes."""
 
 NO_DESCRIPTION = "*No description.*"
 NEEDS_CLIENT = ", with [the fixture `client`](testing.md#module-rusdtesting)"
@@ -78,6 +94,9 @@ with rusd.testing.Etcd() as etcd:
 The names on these pages are rusd's public interface, and keep working in later releases. **Everything else is
 internal.** The import paths of release 0.1.0, such as `rusd.net` and `rusd.logs`, keep working too, except
 `rusd.mvcc.table`. The content of a server's attribute `components` can change in any release.
+
+Of `rusd chaos`, only [the scenarios](python/scenarios.md) have a Python interface. To check a recorded
+history, run the command [`rusd chaos check`](commands.md#rusd-chaos-check).
 
 ## pytest
 
@@ -111,6 +130,13 @@ def client(etcd):
 ```""",
     "rusd.explore": "[The guide](../../explore.md) introduces it. A search begins with "
     "[`Etcd.explore`](testing.md#etcdexplore), which has the options.",
+    SCENARIOS: """\
+[The guide](../../chaos/scenarios.md#writing-your-own) introduces them. To play an example of this page, save
+it as `mine.py` below the line `from rusd.chaos.scenarios import *`, and run `rusd chaos --scenarios mine.py`.
+
+An argument `member` is one of the numbers in `scene.members`. A `Request` is a [`Put`](#class-put),
+[`Range`](#class-range), [`Delete`](#class-delete), [`Txn`](#class-txn), [`KeepAlive`](#class-keepalive),
+[`Revoke`](#class-revoke), [`Lock`](#class-lock) or [`Unlock`](#class-unlock). Keys and values are `str`.""",
     "rusd.raft": """\
 The package does no I/O, and has no clock. *The caller* is the code that uses a [`Node`](#class-node): it
 passes in messages and clock ticks, and does the writing and sending that each [`Ready`](#class-ready) asks
@@ -155,9 +181,14 @@ _ROLE = re.compile(r":\w+:`(?P<short>~?)(?P<name>[^`<]+?)(?: <(?P<target>[^>]+)>
 def load(checkout: Path) -> griffe.ModulesCollection:
     """Read the packages of a checkout without importing them."""
     loader = griffe.GriffeLoader(search_paths=[checkout], allow_inspection=False)
-    for package in ("rusd", "etcdpb"):
+    for package in ("rusd", "chaos", "etcdpb"):
         loader.load(package, try_relative_path=False)
     return loader.modules_collection
+
+
+def in_checkout(path: str) -> str:
+    """Return the path of a module in a checkout, where ``rusd.chaos`` is the folder ``chaos``."""
+    return path.replace("rusd.chaos", "chaos")
 
 
 def public_names(module: Any, names: tuple[str, ...] | None) -> list[str]:
@@ -167,43 +198,51 @@ def public_names(module: Any, names: tuple[str, ...] | None) -> list[str]:
 
 def pages() -> dict[Path, str]:
     """Return the text of each page."""
-    reference = Reference(load(CHECKOUT))
-    blocks = {INDEX: reference.index(), FOLDER / "pytest.md": reference.plugin()}
-    blocks |= {FOLDER / page_of(path): reference.module(path) for path in PUBLIC}
+    modules = load(CHECKOUT)
+    paths = [path for path in PUBLIC if path != SCENARIOS]
+    reference, scenarios = Reference(modules, paths), Reference(modules, [SCENARIOS])
+    index = [INTRODUCTION, *reference.index(), *scenarios.index(), messages(modules)]
+    blocks: dict[Path, Iterable[str]] = {INDEX: index, FOLDER / "pytest.md": reference.plugin()}
+    blocks |= {FOLDER / page_of(path): reference.module(path) for path in paths}
+    blocks[FOLDER / page_of(SCENARIOS)] = scenarios.module(SCENARIOS)
     return {path: "\n\n".join(filter(None, (GENERATED, *each))) + "\n" for path, each in blocks.items()}
 
 
-class Reference:
-    """The public names of ``modules``.  The methods yield blocks of Markdown."""
+def messages(modules: griffe.ModulesCollection) -> str:
+    """Return the section about ``etcdpb``."""
+    rows = re.findall(r"^``(\w+)`` +(\S+) +(.+)$", modules["etcdpb"].docstring.value, re.MULTILINE)
+    table = [f"| `{name}` | `{package}` | {text} |" for name, package, text in rows if name != "rusd_pb2"]
+    return "\n".join([ETCDPB, *table])
 
-    def __init__(self, modules: griffe.ModulesCollection) -> None:
+
+class Reference:
+    """The public names of the modules at ``paths``.  The methods yield blocks of Markdown."""
+
+    def __init__(self, modules: griffe.ModulesCollection, paths: Iterable[str]) -> None:
         self._modules = modules
         self._names: dict[str, list[str]] = {}  # by module
         self._objects: dict[str, Any] = {}  # by name
         self._homes: dict[str, str] = {}  # the module on whose page a name is explained
         first = FIRST.split()
-        for path, names in PUBLIC.items():
-            listed = public_names(modules[path], names)
+        for path in paths:
+            module = modules[in_checkout(path)]
+            listed = public_names(module, PUBLIC[path])
             self._names[path] = sorted(listed, key=lambda it: first.index(it) if it in first else len(first))
             for name in listed:
-                self._objects.setdefault(name, target(modules[path][name]))
+                self._objects.setdefault(name, target(module[name]))
                 self._homes.setdefault(name, path)
 
     def index(self) -> Iterator[str]:
-        """Yield the first page, which has a link for each name."""
-        yield INTRODUCTION
+        """Yield the sections of the first page, which have a link for each name."""
         for path, names in self._names.items():
             yield f"## `{path}`"
             yield f"{self._summary(path)} [Its page](python/{page_of(path)}) explains these names:"
             yield ", ".join(self._link(name, name, folder="python/") for name in names)
-        rows = re.findall(r"^``(\w+)`` +(\S+) +(.+)$", self._modules["etcdpb"].docstring.value, re.MULTILINE)
-        table = [f"| `{name}` | `{package}` | {text} |" for name, package, text in rows if name != "rusd_pb2"]
-        yield "\n".join([ETCDPB, *table])
 
     def module(self, path: str) -> Iterator[str]:
         """Yield the page of a module."""
         yield f"# Module `{path}`"
-        yield self._text(self._modules[path].docstring.value.partition("\n\n")[0])
+        yield self._text(self._modules[in_checkout(path)].docstring.value.partition("\n\n")[0])
         yield PREFACES.get(path, "")
         yield f"**Names:** {', '.join(self._link(name, name) for name in self._names[path])}"
         for name in self._names[path]:
@@ -265,7 +304,8 @@ class Reference:
     def _home_of(self, owner: Any, name: str) -> str:
         """Return the class that explains a member of ``owner``, so that no text is repeated."""
         member = documented(owner, name)
-        if member.parent in self._objects["Member"].mro():  # Cluster shares these internal base classes
+        # Cluster shares these internal base classes.
+        if "Member" in self._objects and member.parent in self._objects["Member"].mro():
             return "Member"
         if member.parent.name in self._objects and member.parent in owner.mro():
             return str(member.parent.name)
@@ -329,7 +369,7 @@ class Reference:
 
     def _summary(self, path: str) -> str:
         """Return the first sentence of a module."""
-        return re.split(r"(?<=\.)\s", self._text(self._modules[path].docstring.value))[0]
+        return re.split(r"(?<=\.)\s", self._text(self._modules[in_checkout(path)].docstring.value))[0]
 
     def _text(self, text: str, owner: str = "") -> str:
         """Return reStructuredText as Markdown."""
@@ -430,7 +470,8 @@ def written(expression: Any) -> str:
     if expression.name.startswith("_"):
         return "..."
     path = expression.canonical_path
-    if isinstance(expression.parent, griffe.Object) and re.fullmatch(r"rusd[\w.]+", path):
+    is_ours = re.fullmatch(r"(rusd|chaos)[\w.]+", path)
+    if isinstance(expression.parent, griffe.Object) and is_ours and path not in KEPT_ALIASES:
         found = target(expression.parent.modules_collection[path])
         if found.is_attribute and found.parent.is_module and not isinstance(found.value, griffe.ExprCall):
             return written(found.value)

@@ -87,7 +87,7 @@ def test_a_later_release_freezes_only_the_modules_that_it_offers(tmp_path: Path)
 @pytest.mark.full
 def test_each_module_and_its_exported_names_are_at_their_old_paths(release, source, released) -> None:
     gone = []
-    chaos = griffe.load("chaos", search_paths=[source], try_relative_path=False, allow_inspection=False)
+    chaos = released["chaos"]
     for old in (*frozen_modules(release, source, released["rusd"]), *frozen_modules(release, source, chaos)):
         if old.path in REPLACED:
             continue
@@ -126,12 +126,12 @@ def breakages(old, new, names) -> list[str]:
 @pytest.mark.full
 @pytest.mark.parametrize("path", reference.PUBLIC)
 def test_the_public_interface_has_no_breaking_change(path: str, released, current) -> None:
-    old = next(
-        (old for old in modules(released["rusd"]) if (current_path(old.path) or old.path) == path), None
-    )
+    source_path = reference.in_checkout(path)
+    candidates = modules(released[source_path.partition(".")[0]])
+    old = next((old for old in candidates if (current_path(old.path) or old.path) == source_path), None)
     if old is None:
         pytest.skip(f"the release has no {path}")
-    assert breakages(old, current[path], reference.public_names(old, reference.PUBLIC[path])) == []
+    assert breakages(old, current[source_path], reference.public_names(old, reference.PUBLIC[path])) == []
 
 
 @pytest.mark.full

@@ -34,6 +34,16 @@ def test_the_example_of_the_page_passes(tmp_path: Path, capsys: pytest.CaptureFi
     assert (status, printed in said) == (PASSED, True), said
 
 
+@pytest.mark.long
+def test_the_examples_of_the_reference_pass(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    page = PAGE.parents[1] / "reference" / "python" / "scenarios.md"
+    examples = re.findall(r"```python\n(@scenario.*?)```", page.read_text(), re.DOTALL)
+    (tmp_path / "mine.py").write_text("\n".join(["from rusd.chaos.scenarios import *", *examples]))
+    status = main([f"--scenarios={tmp_path / 'mine.py'}", f"--report={tmp_path / 'report'}"])
+    said = capsys.readouterr().out
+    assert (status, said.count("✓")) == (PASSED, len(examples)), said
+
+
 def test_a_situation_that_is_not_reached_does_not_pass(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
