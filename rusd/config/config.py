@@ -63,6 +63,7 @@ class Retention(NamedTuple):
 class Config:
     """All settings of a server.  ``Config()`` has etcd's defaults.  It takes its fields as keyword arguments,
     and can't be changed afterwards.  ``attrs.evolve(config, name="a")`` makes a changed copy.
+    :func:`~rusd.config.parse` makes a configuration from flags, variables or a file.
 
     Each field is a flag with underscores for dashes: ``data_dir`` is ``--data-dir``.  Durations are in
     seconds, except ``heartbeat_interval`` and ``election_timeout``, which are in milliseconds, and
@@ -93,8 +94,9 @@ class Config:
     snapshot_count: int = flag(
         UINT64,
         10000,
-        "take a snapshot after this many writes, so that the log can be shortened; without this flag, rusd "
-        "also waits until the log has 16 MiB and half the size of the data",
+        "take a snapshot after this many writes, so that the log can be shortened; if the flag is not given, "
+        "rusd also waits until the log has grown by 16 MiB and by half the size of the data; if it is given, "
+        "even as 10000 or 0, only the count decides",
         zero_is_default=True,
     )
     heartbeat_interval: int = flag(UINT, 100, "the time between the leader's heartbeats, in milliseconds")
@@ -636,9 +638,10 @@ class Config:
         UINT,
         536870912,
         "how many bytes of memory all watchers together may use; 0 means no limit; a watcher counts "
-        "as 768 bytes, plus its key and range end; at the limit, the server ends the largest watch "
-        "stream of the client that uses the most, or refuses the new watcher if it is for that very "
-        "stream",
+        "as 768 bytes, plus its key and range end; if a new watcher doesn't fit, the server finds the "
+        "connection whose watchers use the most, and ends its largest watch stream with RESOURCE_EXHAUSTED; "
+        "but if the new watcher belongs to that stream, only the new watcher is cancelled; both errors name "
+        "this flag",
     )
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),

@@ -116,7 +116,7 @@ async def serve(
     :meth:`Server.drain` before, if clients should be able to finish.  No acknowledged write is lost.
 
     Args:
-        config: The settings.
+        config: The settings.  :func:`rusd.config.parse` makes them from flags, variables or a file.
         environment: The clock, disk and network.  None means those of :func:`real_environment`, with the
             log going to ``config.log_outputs``.
         log: The logger.  None makes one that writes to the ``log_sink`` of the environment.
@@ -124,7 +124,7 @@ async def serve(
             :class:`~rusd.testing.MemoryDisk`.
 
     Raises:
-        StartError: The server can't start.
+        StartError: The settings are invalid, or the server can't start, for example because a port is in use.
         ExceptionGroup: The server has ended during the block.  The group has a ``WalFailedError`` if the
             write-ahead log can't be written any more, or a ``RemovedError`` if this member was removed from
             its cluster.

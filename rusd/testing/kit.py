@@ -98,7 +98,8 @@ def local_config(**settings: Any) -> Config:
     It logs only warnings and errors.
 
     Args:
-        **settings: Fields of :class:`~rusd.Config`, which replace these defaults.
+        **settings: Fields of :class:`~rusd.Config`, which replace these defaults.  For example,
+            ``data_dir="one.etcd"`` keeps the data in that directory.
 
     Raises:
         TypeError: There is no such field.

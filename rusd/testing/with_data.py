@@ -138,7 +138,8 @@ class WithData(Faulty):
 
         Args:
             checkpoint: The result of :meth:`checkpoint`, from this server or another one.
-            exclude: Prefixes of keys to leave alone, besides those of the checkpoint.
+            exclude: Prefixes of keys to leave alone.  Prefixes that were excluded when the checkpoint was
+                made are left alone too.
             preset: "kubernetes" also leaves alone what a running API server of Kubernetes needs.
             until_quiet: For a program that is still writing: repeat the reset until nothing has changed for
                 this many seconds. 0 resets once.
