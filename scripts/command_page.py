@@ -32,7 +32,11 @@ This page has the help of each command. [The server's flags](server-flags.md) ha
 have [the rules that all commands share](command-line.md).
 
 A `TIME` is a duration such as `30s` or `1h30m`, or a plain number of seconds. A part in square brackets can
-be left out."""
+be left out.
+
+The exit status is 0 after a success, and 2 for a wrong command line. A command's section names its other
+statuses, and these hold for its subcommands too, unless they name their own.
+[Ctrl-C and other signals](command-line.md#stopping-a-command) have their own rules."""
 
 GUIDES = {
     "rusd run": "../run.md",
@@ -74,8 +78,8 @@ UNLISTED = {"scenarios", "faults", "workloads", "without"}
 WITHOUT_PARSER = {"version": "rusd version", "help": "rusd help [COMMAND [SUBCOMMAND]]"}
 """The usage of the commands that ``rusd.cli`` answers itself."""
 
-_TERM = re.compile(r" +(?P<name>[A-Z]{2}.*?|/.*?)  +(?P<meaning>.+)")
-"""A line of a help that explains variables or the paths of an HTTP API."""
+_TERM = re.compile(r" +(?P<name>[A-Z]{2}.*?|[/{].*?)  +(?P<meaning>.+)")
+"""A line of a help that explains variables, names in braces, or the paths of an HTTP API."""
 
 
 def command_page() -> str:
@@ -92,7 +96,9 @@ def _parts() -> Iterator[str]:
     yield _command_table(summaries)
     for name, summary in COMMANDS.items():
         if name in MODULES:
-            yield from command_parts(f"rusd {name}", import_module(MODULES[name]).make_parser())
+            # In a second worktree, `rusd.chaos` is the folder of the checkout that is installed.
+            module = import_module(MODULES[name].replace("rusd.chaos", "chaos"))
+            yield from command_parts(f"rusd {name}", module.make_parser())
         else:
             yield from (f"## rusd {name}", _block(WITHOUT_PARSER[name]), f"{summary}.")
     yield from command_parts("rusdutl", rusdutl_parser())
@@ -165,7 +171,8 @@ def _usage(name: str, parser: argparse.ArgumentParser) -> str:
     words = [name, *(_written(action) for action in actions if action.required or not action.option_strings)]
     if any(_subcommands(name, parser)):
         words.append("COMMAND")
-    if any(action.option_strings and not action.required for action in actions):
+    has_options = any(action.option_strings and not action.required for action in actions)
+    if has_options or any(map(_is_inherited, parser._actions)):
         words.append("[options]")
     return " ".join(words)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from rusd.base.arguments import OTHER_NAMES, Parser, offer, seconds
 from rusd.base.guessing import did_you_mean
 from rusd.base.quoting import shell_line
-from rusd.testing.variables import add_address_flags
+from rusd.testing.variables import PARTS_HELP, add_address_flags
 
 from ..checkers.known import BUGS
 from ..faults import FAULTS
@@ -19,7 +19,7 @@ from ..scenarios import SCENARIOS, Scenario
 from ..scenarios.files import load
 from ..workloads import WORKLOADS
 
-EPILOG = """\
+EPILOG = f"""\
 Examples:
   rusd chaos                                      test rusd: scenarios, then random faults
   rusd chaos --duration 30s                       play only random faults
@@ -38,6 +38,8 @@ Behind a load balancer, only MEMBER is known.
 
 The command of --command gets ETCDCTL_ENDPOINTS, RUSD_ENDPOINT and the variables for TLS and logins, as with \
 `rusd run`.
+
+{PARTS_HELP}
 
 The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
 nothing was tested."""
@@ -99,6 +101,8 @@ def make_parser() -> Parser:
         "check",
         help="check the history of an earlier run again",
         description="Check the history of an earlier run again, and write a new report next to it.",
+        epilog="The exit status is 0 if no error was found, and 1 if the history breaks a rule. It is 2 if "
+        "the file can't be read, the report can't be written, or the run has tested nothing.",
         allow_abbrev=True,
     )
     check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
@@ -112,7 +116,13 @@ def make_parser() -> Parser:
         "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
     )
     offer(workloads, lambda: ["all", "none", *WORKLOADS])
-    add("--rate", metavar="N", type=float, default=60.0, help="send about N requests a second (default: 60)")
+    add(
+        "--rate",
+        metavar="N",
+        type=float,
+        default=60.0,
+        help="all clients together send about N requests a second (default: 60)",
+    )
     add(
         "--command",
         metavar="COMMAND",

@@ -19,11 +19,22 @@ PARTS = (
 )
 """The names that can stand between braces in the value of ``--env``."""
 
+PARTS_HELP = """\
+The TEXT of --env can have these names:
+  {endpoints}              host:port of all members, with commas between them
+  {endpoint}               host:port of the first member
+  {urls}                   the URLs of all members, with commas between them
+  {url}                    the URL of the first member
+  {host}, {port}           the host and the port of the first member
+  {ca_file}                the file of the certificate to trust; empty without --tls
+  {cert_file}, {key_file}  the files of the client's certificate and key; empty without --tls
+  {user}, {password}       the login; empty without --auth"""
+
 _PART = re.compile(r"\{(\w+)\}")
 
 
 def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = PARTS) -> None:
-    """Add ``--port`` and ``--env``, which knows these ``parts``."""
+    """Add ``--port`` and ``--env``, which knows these ``parts``.  The epilog needs :data:`PARTS_HELP`."""
     group.add_argument(
         "--port",
         metavar="N",
@@ -37,8 +48,8 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         type=partial(_own_variable, parts),
         action="append",
         default=[],
-        help="put the address into this variable, as host:port; for another form, write NAME={url}, or use"
-        f" {', '.join(f'{{{part}}}' for part in parts if part != 'url')}; can be repeated",
+        help="put the addresses into this variable, as host:port; for another form, give a TEXT with the "
+        "names in braces that are listed below, as in NAME={url}; can be repeated",
     )
 
 

@@ -222,8 +222,9 @@ def make_parser() -> Parser:
     add(
         "--jobs",
         metavar="N",
-        help="make N runs at once; auto adds more runs while the programs mostly sleep (default: one, or a "
-        "few for services that have no port and write no file)",
+        help="make N runs at once; write `--jobs auto` to let the explorer add runs while the programs "
+        "mostly sleep; without this flag, it makes up to 6 at once if there are only services that have no "
+        "port and write no file, and up to 12 with --envtest (default: usually 1)",
     )
     add(
         "--prefix",

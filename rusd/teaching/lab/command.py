@@ -73,7 +73,7 @@ def make_parser() -> Parser:
         type=int,
         default=0,
         metavar="PORT",
-        help="the port of member1 for clients; the other members take the next ports (default: free ones)",
+        help="the port of member1 for clients; member2 gets PORT+1, and so on (default: free ones)",
     )
     return parser
 

@@ -23,13 +23,13 @@ from rusd.testing import etcdctl
 from rusd.testing.run.job import FAILED, Job, RunError
 from rusd.testing.run.programs import ETCD_VARIABLES, has_started_etcd, last_writes, write_programs
 from rusd.testing.run.signals import Signals, describe_status, exit_as
-from rusd.testing.variables import MOST_MEMBERS, PARTS, add_address_flags, fill, with_addresses
+from rusd.testing.variables import MOST_MEMBERS, PARTS, PARTS_HELP, add_address_flags, fill, with_addresses
 
 DESCRIPTION = """\
 Start a server in memory, run a command, clean up, and end with the status of the command. For the command, \
 `etcd` and `etcdutl` on the path are rusd's."""
 
-EPILOG = """\
+EPILOG = f"""\
 Examples:
   rusd run -- go test ./...
   rusd run --port 2379 -- make test               for tests with a fixed address
@@ -44,6 +44,9 @@ The command gets these variables:
   ETCDCTL_USER                                    with --auth, as user:password
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for causing faults, as `rusd cluster --help` describes
   TEST_ASSET_ETCD, KWOK_ETCD_BINARY               the path of rusd's `etcd`, for envtest and kwok
+
+{PARTS_HELP}
+  {{etcd}}                   the path of rusd's `etcd`, for tests that start a server themselves
 
 The exit status is that of the command. But it is 2 for a wrong flag, 125 if the server or --setup fails, \
 126 if the command can't be run, and 127 if it is not found."""
