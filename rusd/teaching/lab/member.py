@@ -92,7 +92,7 @@ class Member(Machine):
             "snapshot_count": 1000,
             "snapshot_catchup_entries": 500,
             # Clients ping in real time, which looks too often while the lab's time is slow.
-            "grpc_keepalive_min_time": 0.0,
+            "grpc_keepalive_min_time": 1e-9,  # 0 would mean five minutes
         }
 
     def started(self, replica: Replica) -> None:

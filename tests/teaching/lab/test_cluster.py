@@ -13,6 +13,7 @@ from etcdpb import rpc_pb2
 from rusd.base.logs import make_logger
 from rusd.environment import Environment
 from rusd.raft import Message, MessageType
+from rusd.rpc.grpc.keepalive import PingPolicy
 from rusd.rpc.net import connect
 from rusd.teaching.events.recorder import Recorder
 from rusd.teaching.events.requests import describe_entry
@@ -338,3 +339,10 @@ async def test_a_second_page_gets_no_event_that_its_first_state_contains(autojum
         await first.until(lambda: first.of_kind("fault", ended=True))
         await second.until(lambda: second.of_kind("fault", ended=True))
         assert second.of_kind("fault") == first.of_kind("fault")
+
+
+async def test_a_client_may_ping_often_because_the_labs_time_is_slow(autojump_clock) -> None:
+    async with running_lab(1) as (lab, _):
+        config = lab.members[0].server.components.inputs.config
+        policy = PingPolicy(config.grpc_keepalive_min_time)
+        assert not any(policy.is_one_too_many(ping / 1000, open_streams=1, sent=0) for ping in range(10))
