@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
-from rusd.api.metrics.definitions import METRICS, TOPICS, Metric
+from rusd.api.metrics.definitions import HISTOGRAM, METRICS, TOPICS, Metric
+from rusd.api.metrics.histograms import HANDLING_SECONDS, RANGE_SECONDS, REQUEST_SECONDS
+from rusd.base.histogram import doubling
 from rusd.version import ETCD_VERSION
 from scripts.markup import Row, code, page, prose, table
 
@@ -26,7 +28,7 @@ work.
 
 Each member reports its own numbers. A *counter* starts again when the process starts, and then only grows.
 A *gauge* is a current value, even if etcd has given it a name that ends in `_total`. A *histogram* is
-served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and its buckets have the further label `le`.
+served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and [its buckets](#buckets) have the further label `le`.
 
 One metric has another meaning than in etcd: [`etcd_disk_backend_commit_duration_seconds`](#the-disk)."""
 
@@ -54,6 +56,32 @@ LABELS = {
     "version": "always `v3`, the version of the API",
 }
 
+BUCKETS: dict[str, Sequence[float]] = {
+    "etcd_debugging_lease_ttl_total": doubling(1, 24),
+    "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": doubling(1, 13),
+    "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": doubling(100, 14),
+    "etcd_debugging_snap_save_marshalling_duration_seconds": doubling(0.001, 14),
+    "etcd_debugging_snap_save_total_duration_seconds": doubling(0.001, 14),
+    "etcd_disk_backend_commit_duration_seconds": doubling(0.001, 14),
+    "etcd_disk_backend_defrag_duration_seconds": doubling(0.1, 13),
+    "etcd_disk_backend_snapshot_duration_seconds": doubling(0.01, 17),
+    "etcd_disk_wal_fsync_duration_seconds": doubling(0.001, 14),
+    "etcd_disk_wal_write_duration_seconds": doubling(0.001, 14),
+    "etcd_mvcc_hash_duration_seconds": doubling(0.01, 15),
+    "etcd_mvcc_hash_rev_duration_seconds": doubling(0.01, 15),
+    "etcd_network_peer_round_trip_time_seconds": doubling(0.0001, 16),
+    "etcd_network_snapshot_receive_total_duration_seconds": doubling(0.1, 10),
+    "etcd_network_snapshot_send_total_duration_seconds": doubling(0.1, 10),
+    "etcd_server_apply_duration_seconds": doubling(0.0001, 20),
+    "etcd_server_range_duration_seconds": RANGE_SECONDS,
+    "etcd_server_request_duration_seconds": REQUEST_SECONDS,
+    "etcd_snap_db_fsync_duration_seconds": doubling(0.001, 14),
+    "etcd_snap_db_save_total_duration_seconds": doubling(0.1, 10),
+    "etcd_snap_fsync_duration_seconds": doubling(0.001, 14),
+    "grpc_server_handling_seconds": HANDLING_SECONDS,
+}
+"""The upper limits of each histogram's buckets.  The tests compare them with those of ``/metrics``."""
+
 MISSING = (
     (code("go_*", "etcd_server_go_version"), "rusd is not written in Go."),
     (code("etcd_debugging_disk_backend_commit_*"), "rusd does not use bbolt, etcd's database."),
@@ -77,7 +105,7 @@ MISSING = (
 
 
 def metric_page() -> str:
-    """Return the page.  Raises :class:`KeyError` if a label is not explained."""
+    """Return the page.  Raises :class:`KeyError` if a label or a histogram is not explained."""
     return page("the definitions of the metrics", _parts())
 
 
@@ -89,6 +117,10 @@ def _parts() -> Iterator[str]:
     labels = sorted({label for metric in METRICS.values() for label in metric.labels.split()}, key=str.lower)
     yield "## Labels"
     yield table(("label", "value"), [(code(label), LABELS[label]) for label in labels], "terms")
+    yield "## Buckets"
+    yield "A bucket counts the values up to its limit. Each histogram has one more, with the limit `+Inf`."
+    histograms = sorted(name for name, metric in METRICS.items() if metric.kind == HISTOGRAM)
+    yield table(("histogram", "limits"), [(code(it), _limits(BUCKETS[it])) for it in histograms], "terms")
     yield "## Which metrics exist"
     yield "A new etcd server has 131 metrics. A new rusd server has 82 of them, and lacks the others:"
     yield table(("missing", "reason"), MISSING, "terms")
@@ -97,3 +129,10 @@ def _parts() -> Iterator[str]:
 def _row(name: str, metric: Metric) -> Row:
     only = f" Only {metric.only}." if metric.only else ""
     return code(name), metric.kind, code(*metric.labels.split()), prose(metric.about + only)
+
+
+def _limits(limits: Sequence[float]) -> str:
+    texts = [f"{limit:.10g}" for limit in limits]
+    if list(limits) != doubling(limits[0], len(limits)):
+        return ", ".join(texts)
+    return f"{texts[0]}, {texts[1]}, and so on, doubling up to {texts[-1]}"

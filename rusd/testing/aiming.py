@@ -72,7 +72,7 @@ class Held:
 
         Args:
             timeout: How many seconds to wait at most.
-            count: How many calls or events to wait for.
+            count: How many calls or events to wait for.  For more than one call, the hold needs ``times``.
 
         Returns:
             Call number ``count``, with the attributes ``request`` and ``client``.  For events, the result is

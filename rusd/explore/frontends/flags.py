@@ -236,7 +236,8 @@ def make_parser() -> Parser:
         metavar="TIME",
         type=seconds,
         default=PATIENCE_SECONDS,
-        help="report a hang when all actors have waited this long; "
+        help="report a hang when all actors have waited this long; a run ends without a verdict after "
+        "2000 calls, or at least 5 times this long without progress; "
         "a larger value also makes the explorer's other waits longer (default: %(default)gs)",
     )
     add(

@@ -13,6 +13,7 @@ from trio.testing import MockClock
 from etcdpb import rpc_pb2
 from rusd.api.metrics.definitions import METRICS
 from rusd.environment import Environment, system
+from scripts.metric_page import BUCKETS
 from tests.support import http
 from tests.support.cluster import Machine, running_cluster
 from tests.support.inprocess import Etcd, running
@@ -34,6 +35,7 @@ class Scrape:
         self.types = dict(_TYPE.findall(text))
         self.values: dict[tuple[str, frozenset[str]], float] = {}
         self.labels: dict[str, set[str]] = {}
+        limits: dict[str, set[float]] = {}
         for line in text.splitlines():
             if line.startswith("#"):
                 continue
@@ -45,9 +47,13 @@ class Scrape:
             if name not in self.types:
                 name = re.sub("_(bucket|sum|count)$", "", name)
             assert name in self.types, line
+            if "le" in labels:
+                limits.setdefault(name, set()).add(float(labels["le"]))
             self.labels.setdefault(name, set()).update(labels.keys() - {"le"})
         for name, found in self.labels.items():
             assert found == set(METRICS[name].labels.split()), f"the definition of {name} has other labels"
+        for name, found in limits.items():
+            assert sorted(found)[:-1] == pytest.approx(BUCKETS[name]), f"the manual is wrong about {name}"
 
     def __getitem__(self, name: str) -> float:
         return self.values[name, frozenset()]
