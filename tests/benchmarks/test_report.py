@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+from pathlib import Path
 
 import pytest
 
@@ -43,6 +45,13 @@ def test_a_table_with_one_measure_does_not_name_it() -> None:
         ["---", "--:", "--:", "--:"],
         ["idle", "20.0 MB", "40.0 MB", "**0.50**"],
     ]
+
+
+def test_the_manual_has_each_row_of_the_summary() -> None:
+    """A row that was not measured, for example because its name has changed, is left out of the output."""
+    manual = (Path(__file__).parents[2] / "docs" / "benchmarks.md").read_text()
+    shown = re.findall(r"^\| (\S[^|]*) \|", manual, re.MULTILINE)
+    assert shown == [row for table in summary.TABLES.values() for row in table]
 
 
 def test_a_summary_compares_both_builds_with_etcd_in_its_own_rows() -> None:
