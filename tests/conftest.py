@@ -9,7 +9,7 @@ from pathlib import Path
 
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.support.hangs", "tests.support.systems", "tests.support.tools"]
+pytest_plugins = ["tests.support.hangs", "tests.support.slow", "tests.support.systems", "tests.support.tools"]
 
 FULL_FOLDERS = tuple(
     f"{Path(__file__).parent / name}/" for name in ("crash", "differential", "floods", "interop")

@@ -1,4 +1,4 @@
-"""A test that needs more than Python must say so with a mark."""
+"""Marks and the list of slow tests, which decide where a test runs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import shutil
 
 import pytest
 
+from tests.support import slow
 from tests.support.prepare import python_with
 from tests.support.tools import etcd_binary, program
 
@@ -19,3 +20,23 @@ def test_a_quick_test_that_asks_for_a_program_is_told_the_mark(ask) -> None:
 @pytest.mark.full
 def test_a_full_test_gets_the_program() -> None:
     assert program("sh") == shutil.which("sh")
+
+
+def test_each_slow_test_exists() -> None:
+    for line in slow.entries():
+        file, _, name = line.partition("::")
+        function = name.partition("[")[0].partition("*")[0]
+        assert f"def {function}" in (slow.LIST.parent / file).read_text(), line
+
+
+@pytest.mark.parametrize(
+    ("test", "is_listed"),
+    [
+        ("a.py::test_one[x]", True),
+        ("a.py::test_two", False),
+        ("b.py::test_any[1]", True),
+        ("b.py::t1", False),
+    ],
+)
+def test_a_line_of_the_list_is_the_beginning_of_an_id(test: str, is_listed: bool) -> None:
+    assert bool(slow.pattern_of(["a.py::test_one", "b.py::*[1]"]).match(f"tests/{test}")) == is_listed

@@ -1,4 +1,4 @@
-# Style, types and the quick tests, with the oldest and the newest Python.  One job runs all of .ci/run.
+# Style, types and the quick tests, with the oldest and the newest Python.  One job runs .ci/run --all.
 name: test
 
 on:
@@ -30,7 +30,7 @@ jobs:
 
   all:
     runs-on: ubuntu-latest
-    timeout-minutes: 40
+    timeout-minutes: 50
     steps:
       - uses: actions/checkout@v6
         with:
@@ -38,4 +38,4 @@ jobs:
           persist-credentials: false
       - name: Let tests have networks of their own
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - run: .ci/run
+      - run: .ci/run --all
