@@ -26,6 +26,7 @@ from rusd.explore.waits import (
     ETCD_LAG_SECONDS,
     LEAST_CONNECT_SECONDS,
     LINGER_SECONDS,
+    MOST_CALLS,
     PATIENCE_SECONDS,
     TIMER_SECONDS,
 )
@@ -165,7 +166,7 @@ class Limits:
     """A run gives no verdict after so long without progress."""
     is_patient: bool
     """Whether ``patience`` is the full one, and not the shorter one of the search."""
-    steps: int = 2000
+    steps: int = MOST_CALLS
     routine_steps: int = 8
     """After the last actor has ended, services that only repeat their calls are idle after so many."""
     may_hurry: bool = False
