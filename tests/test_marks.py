@@ -39,4 +39,8 @@ def test_each_slow_test_exists() -> None:
     ],
 )
 def test_a_line_of_the_list_is_the_beginning_of_an_id(test: str, is_listed: bool) -> None:
-    assert bool(slow.pattern_of(["a.py::test_one", "b.py::*[1]"]).match(f"tests/{test}")) == is_listed
+    assert slow.is_listed(f"tests/{test}", ["a.py::test_one", "b.py::*[1]"]) == is_listed
+
+
+def test_an_empty_list_leaves_out_no_test() -> None:
+    assert not slow.is_listed("tests/a.py::test_one", [])

@@ -16,9 +16,9 @@ def entries() -> list[str]:
     return [line for line in LIST.read_text().splitlines() if line and not line.startswith("#")]
 
 
-def pattern_of(lines: Iterable[str]) -> re.Pattern[str]:
-    """Return a pattern that matches the beginning of the id of each listed test."""
-    return re.compile("|".join("tests/" + re.escape(line).replace(r"\*", ".*") for line in lines))
+def is_listed(test_id: str, lines: Iterable[str]) -> bool:
+    """Return whether one of the lines is the beginning of the id.  A ``*`` stands for any text."""
+    return any(re.match("tests/" + re.escape(line).replace(r"\*", ".*"), test_id) for line in lines)
 
 
 def pytest_addoption(parser):
@@ -27,7 +27,7 @@ def pytest_addoption(parser):
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.getoption("--without-slow"):
-        listed = pattern_of(entries())
-        slow = {item for item in items if item.get_closest_marker("full") and listed.match(item.nodeid)}
+        lines = entries()
+        slow = {item for item in items if item.get_closest_marker("full") and is_listed(item.nodeid, lines)}
         config.hook.pytest_deselected(items=list(slow))
         items[:] = [item for item in items if item not in slow]
