@@ -80,10 +80,11 @@ def test_calls_fail_and_lose_their_answers(api: Api, etcdctl: Etcdctl) -> None:
     assert etcdctl.run("get", "k").stdout == "k\n2"
 
     def times_out(*arguments: str) -> bool:
-        """Return whether the call has met its fault.  On a slow machine, it can time out before that."""
+        """Return whether the call has reached the proxy.  On a slow machine, it can time out before that."""
+        api("/clear-calls", {})
         silent = etcdctl.run("--command-timeout=0.3s", *arguments)
         assert (silent.status, "context deadline exceeded" in silent.stderr) == (1, True)
-        return api("/unmet") == (200, [])
+        return any(call["method"].startswith("KV/") for call in api("/calls")[1])
 
     api("/drop-answer", {"method": "KV/Put", "times": None})
     eventually(lambda: times_out("put", "k", "3") and etcdctl.run("get", "k").stdout == "k\n3", "the write")

@@ -58,6 +58,8 @@ def main(arguments: Sequence[str]) -> NoReturn:
         control = ControlPort(options.control, options.control_token, hosts, environment, log)
     except ValueError as error:
         parser.error(str(error))
+    if (options.cacert or options.cert) and not any(upstream.is_tls for upstream in upstreams):
+        log.warn("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
     end_at(signal.SIGINT)
     remove_stale_ready_file(options.ready_file)
     dialer = TlsDialer(tls, environment, log)

@@ -234,6 +234,13 @@ def test_wrong_flags_are_told_what_would_be_right(
     assert text in capsys.readouterr().err
 
 
+def test_certificates_for_an_etcd_without_tls_get_a_warning(etcd: Etcd, tmp_path: Path) -> None:
+    flags = (f"--upstream={etcd.url}", "--listen=http://127.0.0.1:0", "--cacert=missing.pem")
+    proxy = Running(tmp_path, "fault-proxy", *flags)
+    proxy.kill()
+    assert proxy.log("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
+
+
 def test_a_port_that_is_taken_ends_the_start() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
