@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from difflib import get_close_matches
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -535,6 +535,15 @@ class Faulty:
             self._faults.close_addresses()
 
 
+def check_names(settings: Iterable[str], *, also_suggest: Iterable[str] = ()) -> None:
+    """Raise :class:`TypeError`, with similar names, if a setting is no field of :class:`rusd.Config`."""
+    known = [field.name for field in attrs.fields(Config)]
+    for name in settings:
+        if name not in known:
+            similar = get_close_matches(name, [*known, *also_suggest], n=3, cutoff=0.3)
+            raise TypeError(f"etcd has no setting {name!r}; similar ones are: {', '.join(similar)}")
+
+
 class FaultyServer(Faulty):
     """A single server, with its address in all forms that clients ask for.
 
@@ -546,11 +555,7 @@ class FaultyServer(Faulty):
     ) -> None:
         has_peers = shared_faults is not None and "," in settings.get("initial_cluster", "")
         super().__init__(loop, shared_faults, settings["name"] if has_peers else "")
-        known = [field.name for field in attrs.fields(Config)]
-        for name in settings:
-            if name not in known:
-                similar = get_close_matches(name, [*known, "frozen_time", "tls", "auth"], n=3, cutoff=0.3)
-                raise TypeError(f"etcd has no setting {name!r}; similar ones are: {', '.join(similar)}")
+        check_names(settings, also_suggest=("frozen_time", "tls", "auth"))
         self._settings = dict(settings)
 
     @property

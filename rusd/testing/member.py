@@ -19,7 +19,7 @@ from rusd.store.state import members
 from rusd.testing.crashes import Crashes
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
-from rusd.testing.faulty import FaultyServer, UnmetFaultError
+from rusd.testing.faulty import FaultyServer, UnmetFaultError, check_names
 from rusd.testing.kit import local_config
 from rusd.testing.machine import Machine
 from rusd.testing.member_environment import PausableClock, Pause, PeerResolver
@@ -297,7 +297,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Change settings of the server.  They take effect at its next start.
 
         Args:
-            **settings: Fields of :class:`rusd.Config`.  They are checked only at that start.
+            **settings: Fields of :class:`rusd.Config`.  Their values are checked at that start.
+
+        Raises:
+            TypeError: There is no such field.
 
         Example:
             import pytest
@@ -309,6 +312,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 with pytest.raises(Etcd3Exception):
                     client.put("large", "x" * 2000)
         """
+        check_names(settings)
         self._settings = self._settings | settings
 
     async def start(self, *, wiped: bool = False) -> None:

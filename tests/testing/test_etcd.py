@@ -62,6 +62,16 @@ def test_settings_are_those_of_the_server() -> None:
         assert "exceeded backend quota; raising alarm" in etcd.log
 
 
+def test_an_unknown_setting_is_refused_at_once_and_changes_nothing() -> None:
+    with Etcd() as etcd:
+        with pytest.raises(TypeError, match="no setting 'max_txn'; similar ones are: max_txn_ops"):
+            etcd.configure(max_txn=1, max_request_bytes=1)
+        etcd.restart()
+        with Client(etcd.endpoint) as client:
+            client.put(b"k", b"v")
+        assert etcd.get("k") == b"v"
+
+
 def test_a_server_that_cannot_start_says_why_and_leaves_nothing() -> None:
     before = threading.active_count()
     with socket.create_server(("127.0.0.1", 0)) as other:
