@@ -22,6 +22,7 @@ from rusd.explore.rules.failure import RULES
 from rusd.rusdutl.command import _parser as rusdutl_parser
 from rusd.testing import pytest_plugin
 from scripts.markup import Row, code, flag_table, page, prose, split_default, table
+from scripts.reference import in_checkout
 
 INTRODUCTION = """\
 # Commands
@@ -97,7 +98,7 @@ def _parts() -> Iterator[str]:
     for name, summary in COMMANDS.items():
         if name in MODULES:
             # In a second worktree, `rusd.chaos` is the folder of the checkout that is installed.
-            module = import_module(MODULES[name].replace("rusd.chaos", "chaos"))
+            module = import_module(in_checkout(MODULES[name]))
             yield from command_parts(f"rusd {name}", module.make_parser())
         else:
             yield from (f"## rusd {name}", _block(WITHOUT_PARSER[name]), f"{summary}.")

@@ -11,8 +11,9 @@ PATIENT_FLAGS = ("--election-timeout=20000", "--initial-election-tick-advance=fa
 class NotReached(Exception):  # noqa: N818 - an outcome's name
     """The scenario could not bring about its situation.
 
-    Its result is then ``?``, which does not fail the run.  A scenario can raise this itself, with a text that
-    completes the sentence "not reached, because".
+    Its result is then ``?``, which does not fail the run.  But if a run has only scenarios and reaches none,
+    it ends with ``NOT TESTED`` and status 2.  A scenario can raise this itself, with a text that completes
+    the sentence "not reached, because".
     """
 
 

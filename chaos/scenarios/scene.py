@@ -51,11 +51,11 @@ Response = TypeVar("Response", bound=Message)
 
 
 class Scene:
-    """The cluster of one scenario, which gets it as its argument.
+    """The argument of a scenario, with which it controls its cluster.
 
-    All requests go into the history, which the checks judge afterwards.  A method that waits raises
-    :class:`NotReached` if that takes too long, which is after 15 seconds unless it says otherwise.  When the
-    scenario returns, all of its faults are ended for it.
+    All requests except those of :meth:`call` go into the history, which the checks judge afterwards.  A
+    method that waits raises :class:`NotReached` if that takes too long, which is after 15 seconds unless it
+    says otherwise.  When the scenario returns, all of its faults are ended for it.
 
     Attributes:
         members: The numbers of all members, in an order that the seed chooses.  The first one leads at the
@@ -746,7 +746,7 @@ class Scene:
 
     def _gate(self, member: int) -> DiskGate:
         if member not in self._stage.gates:
-            raise ValueError('this scenario must say needs=["slow-disk"]')
+            raise ValueError('this scenario must say needs=["slow-disk"] or needs=["bad-disk"]')
         return self._stage.gates[member]
 
     # -- the record of faults -----------------------------------------------------------------------

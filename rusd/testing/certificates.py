@@ -20,7 +20,7 @@ SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 """The usage that lets a certificate identify a server, for :meth:`Authority.issue`."""
 CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 """The usage that lets a certificate identify a client, for :meth:`Authority.issue`."""
-_VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
+VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
 
 
 @attrs.frozen
@@ -54,7 +54,7 @@ class Authority:
         self._folder = folder
         self._identity = Identity.generate(NameOID.COMMON_NAME, name)
         usage = key_usage("key_cert_sign", "crl_sign")  # Python 3.13 and later refuse a CA without one
-        self.cert = self._certify(self._identity, _VALID_DAYS, [usage], file or name).cert
+        self.cert = self._certify(self._identity, VALID_DAYS, [usage], file or name).cert
 
     def issue(
         self,
@@ -62,21 +62,28 @@ class Authority:
         *,
         hosts: Sequence[str] = ("localhost", "127.0.0.1"),
         usages: Sequence[x509.ObjectIdentifier] = (SERVER, CLIENT),
-        days: tuple[float, float] = _VALID_DAYS,
+        days: tuple[float, float] = VALID_DAYS,
         file: str = "",
     ) -> Issued:
         """Write a new certificate and its private key.
 
         Args:
-            name: The common name.  An empty name is left out.
+            name: The common name.  With an empty name, the certificate has none, and ``file`` is needed.
             hosts: The host names and IP addresses for which it is valid.
             usages: :data:`SERVER`, :data:`CLIENT` or both.  A member of a cluster needs both, because it is
                 also a client of the other members.
-            days: The start and the end of its validity, in days from now.  The default is ``(-1, 365)``.
+            days: The start and the end of its validity, in days from now.
             file: The name of the files, without ``.crt`` and ``.key``.  By default, that is ``name``.
 
         Returns:
             An :class:`Issued` with the paths of the files.
+
+        Example:
+            from rusd.testing.certificates import Authority
+
+            def test_an_expired_certificate(tmp_path):
+                expired = Authority(tmp_path).issue("server", days=(-2, -1))
+                assert expired.cert == tmp_path / "server.crt"
         """
         extensions = [x509.ExtendedKeyUsage(usages), *([host_names(hosts)] if hosts else [])]
         return self._certify(Identity.generate(NameOID.COMMON_NAME, name), days, extensions, file or name)

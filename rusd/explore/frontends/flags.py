@@ -237,7 +237,7 @@ def make_parser() -> Parser:
         type=seconds,
         default=PATIENCE_SECONDS,
         help="report a hang when all actors have waited this long; a run ends without a verdict after "
-        f"{MOST_CALLS} calls, or at least {GIVING_UP:g} times this long without progress; "
+        f"{MOST_CALLS} calls, or if it makes no progress for at least {GIVING_UP:g} times this long; "
         "a larger value also makes the explorer's other waits longer (default: %(default)gs)",
     )
     add(
