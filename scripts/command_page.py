@@ -50,17 +50,22 @@ GUIDES = {
     "rusdutl": "../migration.md",
 }
 
-_TIMEOUTS = {
+_DETAILS = {
     "lost": ", and is not carried out",
     "applied": ", but is carried out",
     "late": ", and is carried out later",
+    "stale": "; only for serializable reads",
+    "token": "; needs --auth, or a --setup that enables access control",
+    "bad-member": "; needs --endpoints with 2 or more",
+    "bystander": " an unrelated key, or rewrites a watched one",
+    "delete": " that the program watches",
 }
-"""These faults have the same title, because they share a row of the explorer's result."""
+"""What the title of a fault leaves out.  It is short, because it heads a row of the explorer's result."""
 
 NAMES = {
     "rusd explore": {
         "Names of the faults that hit a program": {
-            name: kind.title + _TIMEOUTS.get(name, "") for name, kind in KINDS.items()
+            name: kind.title + _DETAILS.get(name, "") for name, kind in KINDS.items()
         },
         "Names of the faults with --envtest": {name: fault.heading for name, fault in envtest.FLAGS.items()},
         "Names of the rules, and what to do": {name: rule.advice for name, rule in RULES.items()},
@@ -79,8 +84,8 @@ UNLISTED = {"scenarios", "faults", "workloads", "without"}
 WITHOUT_PARSER = {"version": "rusd version", "help": "rusd help [COMMAND [SUBCOMMAND]]"}
 """The usage of the commands that ``rusd.cli`` answers itself."""
 
-_TERM = re.compile(r" +(?P<name>[A-Z]{2}.*?|[/{].*?)  +(?P<meaning>.+)")
-"""A line of a help that explains variables, names in braces, or the paths of an HTTP API."""
+_TERM = re.compile(r" +(?P<name>[A-Z]{2}.*?|[/{].*?|[a-z]+(?:/|\.[a-z]+))  +(?P<meaning>.+)")
+"""A line of a help that explains variables, names in braces, the paths of an HTTP API, or files."""
 
 
 def command_page() -> str:

@@ -33,22 +33,32 @@ Examples:
 The commands of --break and --heal get these variables:
   MEMBER                                     the place of the member in --endpoints, from 1
   LEADER                                     the place of the leader
-  MEMBER_NAME, MEMBER_ENDPOINT, MEMBER_HOST  the member's name, address and host
-Behind a load balancer, only MEMBER is known.
+  MEMBER_NAME, MEMBER_ENDPOINT, MEMBER_HOST  the member's name, URL and host
+Behind a load balancer, only MEMBER is known. It counts from 1 to the number of voting members.
 
 The command of --command gets ETCDCTL_ENDPOINTS, RUSD_ENDPOINT and the variables for TLS and logins, as with \
 `rusd run`.
 
 {PARTS_HELP}
 
-The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if \
-nothing was tested."""
+The folder of --report has these files:
+  report.html      the result
+  recording.html   a film of the run
+  history.jsonl    all requests and faults, for `rusd chaos check`
+  output.log       the output of --command
+  members/         each member's log; its data stays only after a failure
+  scenarios/       a folder like this one for each scenario
+  smallest/        the smallest run of --shrink that has failed
+
+The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if the \
+run proves nothing: for example, the cluster did not start, your command met no fault, or --break failed or \
+had no effect."""
 
 _ETCDCTL_FLAGS = {
     "--cacert": ("FILE", "trust the certificates that this authority has signed"),
     "--cert": ("FILE", "the certificate of the client"),
     "--key": ("FILE", "the private key of --cert"),
-    "--user": ("NAME[:PASSWORD]", "log in as this user"),
+    "--user": ("NAME[:PASSWORD]", "log in as this user; a missing password is asked for at the terminal"),
     "--password": ("PASSWORD", "the password of --user"),
     "--insecure-skip-tls-verify": ("BOOL", "do not check the certificates of the members (default: false)"),
     "--insecure-transport": (
@@ -113,7 +123,10 @@ def make_parser() -> Parser:
     requests = parser.add_argument_group("the requests")
     add = requests.add_argument
     workloads = add(
-        "--workloads", metavar="NAMES", help="what the clients do, written like --faults (default: all)"
+        "--workloads",
+        metavar="NAMES",
+        help="what the clients do, written like --faults; those that need --auth are left out without "
+        "it (default: all)",
     )
     offer(workloads, lambda: ["all", "none", *WORKLOADS])
     add(
@@ -121,17 +134,20 @@ def make_parser() -> Parser:
         metavar="N",
         type=float,
         default=60.0,
-        help="all clients together send about N requests a second (default: 60)",
+        help="the pace of the workloads, in steps a second for all clients together; a step can have "
+        "several requests, so a default run sends about 90 requests a second (default: 60)",
     )
     add(
         "--command",
         metavar="COMMAND",
-        help="run this shell command in place of the workloads; it must succeed within --duration",
+        help="run this shell command in place of the workloads; it must succeed within --duration, and "
+        "the faults end when it ends",
     )
     add(
         "--serve-clients",
         action="store_true",
-        help="run no workloads, and print the addresses of the cluster so that you can connect your program",
+        help="run no workloads, and print the addresses of the cluster so that you can connect your "
+        "program; the run ends after --duration",
     )
     add_address_flags(requests)
 
@@ -140,15 +156,17 @@ def make_parser() -> Parser:
         "--report",
         metavar="FOLDER",
         type=Path,
-        help="where to write the report, the history and the logs; a folder that is not empty gets a new"
-        " subfolder (default: a temporary folder)",
+        help="where to write the report, the history and the logs; they stay, also after a run that "
+        "passes; a folder that is not empty gets a subfolder run-2, run-3 and so on (default: a new "
+        "folder chaos-XXXXXXXX in $TMPDIR or /tmp)",
     )
     add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
     allow = add(
         "--allow",
         metavar="NAMES",
         default="none",
-        help="accept these known bugs of etcd, written like --faults (default: none)",
+        help="accept these known bugs of etcd, written like --faults; docs/chaos/scenarios.md explains "
+        "them (default: none)",
     )
     offer(allow, lambda: ["all", "none", *BUGS])
     add(
@@ -157,13 +175,14 @@ def make_parser() -> Parser:
         type=int,
         const=MOST_RUNS,
         metavar="RUNS",
-        help="after a failure, look for the smallest set of faults that still fails, in at most RUNS more"
-        f" runs; without RUNS, in {MOST_RUNS}",
+        help="after a failure under random faults, look for the smallest set of faults that still fails, "
+        f"in at most RUNS more runs; without RUNS, in {MOST_RUNS}",
     )
     add(
         "--stale-reads",
         action="store_true",
-        help="see the checks find an error: a proxy returns outdated values, so the result must be FAIL",
+        help="see the checks find an error: during the random faults, a proxy returns outdated values, so "
+        "the result must be FAIL; it can't be used with --tls or --auth",
     )
     return parser
 
@@ -171,7 +190,15 @@ def make_parser() -> Parser:
 def _add_cluster_flags(parser: Parser) -> None:
     group = parser.add_argument_group("the cluster")
     add = group.add_argument
-    add("--members", metavar="N", type=int, default=3, help="the number of members (default: 3)")
+    add(
+        "--members",
+        metavar="N",
+        type=int,
+        default=3,
+        help="the number of members for the random faults; each scenario has its own number, and is left "
+        "out if that is larger; with --endpoints, the number of voting members to expect, which is "
+        "checked only if you give it (default: 3)",
+    )
     program = group.add_mutually_exclusive_group().add_argument
     program("--etcd-binary", metavar="PATH", type=_program, help="test this etcd program in place of rusd")
     program("--e", dest="etcd_binary", type=_program, help=argparse.SUPPRESS)  # older than --env
@@ -184,13 +211,18 @@ def _add_cluster_flags(parser: Parser) -> None:
     )
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
-    add("--auth", action="store_true", help="enable access control; each workload has a user with few rights")
+    add(
+        "--auth",
+        action="store_true",
+        help="enable access control during the random faults; each workload has a user with few rights",
+    )
     add("--a", dest="auth", action="store_true", help=argparse.SUPPRESS)  # older than --allow
     add(
         "--flag",
         action="append",
         default=[],
-        help="give every member this flag, as in --flag=--snapshot-count=100; can be repeated",
+        help="give every member this flag, as in --flag=--snapshot-count=100; but the fault quota always "
+        "sets a quota of 32 MiB; can be repeated",
     )
 
 
@@ -199,23 +231,24 @@ def _add_fault_flags(parser: Parser) -> None:
     scenarios = add(
         "--scenarios",
         metavar="NAMES",
-        help="play these scenarios, written like --faults, or those in your FILE.py; random faults then"
-        " follow only with --faults or --duration (default: all, or none with --faults, --only, --duration,"
-        " --command or --serve-clients)",
+        help="play these scenarios, written like --faults, or those in your FILE.py; FILE.py:NAME is one "
+        "of them; random faults then follow only with --faults, --only, --duration, --command or "
+        "--serve-clients (default: all, or none with one of those five flags)",
     )
     offer(scenarios, lambda: ["all", "none", *SCENARIOS])
     add(
         "--duration",
         metavar="TIME",
         type=seconds,
-        help="how long the random faults go on, such as 30, 30s or 5m (default: 60s, or at most 10m with"
-        " --command)",
+        help="how long the random faults go on, such as 30, 30s or 5m; for --endpoints, see below "
+        "(default: 60s, or at most 10m with --command)",
     )
     faults = add(
         "--faults",
         metavar="NAMES",
-        help="the random faults to play: names with commas between them, or all, or none; all,-kill is all "
-        "except kill (default: all)",
+        help="the random faults to play: names with commas between them, or all, or none; all,-kill is "
+        "all except kill; a fault is left out if it needs another flag, more members, or another "
+        "system or server; with --endpoints, the names are those of --name (default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
     add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
@@ -223,19 +256,30 @@ def _add_fault_flags(parser: Parser) -> None:
         "--seed",
         metavar="N",
         type=int,
-        help="the same seed gives the same faults and requests again (default: a random one)",
+        help="with the same seed and flags, the same faults are planned and the clients make the same "
+        "choices; the timing still differs (default: a random one)",
     )
-    add("--show-schedule", action="store_true", help="print a numbered list of the faults, and run nothing")
+    add(
+        "--show-schedule",
+        action="store_true",
+        help="print a numbered list of the random faults, and run nothing",
+    )
     add(
         "--only",
         metavar="NUMBERS",
-        help="play only these faults of --show-schedule, or none; 3,7@2.5 plays fault 3 as planned, and"
-        " fault 7 after 2.5 seconds",
+        help="play only these faults of --show-schedule, or none; give the same --seed; 3,7@2.5 plays "
+        "fault 3 as planned, and fault 7 at 2.5 seconds after the start",
     )
 
 
 def _add_external_flags(parser: Parser) -> None:
-    about = "With --endpoints, etcdctl's variables for TLS and logins count too, such as ETCDCTL_CACERT."
+    about = (
+        "With --endpoints, etcdctl's variables for TLS and logins count too, such as ETCDCTL_CACERT. Of the "
+        "flags in the other groups, only --members, --duration, --faults, --seed, --workloads, --rate, "
+        "--report, --junit and --allow can be used. Each fault hits each member once, and then the leader. "
+        "With --duration, that is repeated until the time is up. Without --break, the run lasts 60s or "
+        "--duration."
+    )
     add = parser.add_argument_group("your own cluster", about).add_argument
     add(
         "--endpoints",
@@ -250,24 +294,40 @@ def _add_external_flags(parser: Parser) -> None:
             "COMMAND",
             "begin a fault with this shell command; $MEMBER is a place in --endpoints, from 1",
         ),
-        ("heal", "COMMAND", "end the fault of --break with this shell command"),
+        (
+            "heal",
+            "COMMAND",
+            "end the fault of --break with this shell command; it also runs after an error or Ctrl-C",
+        ),
         (
             "name",
             "NAME",
-            "a name for the fault of --break; repeat --name, --break and --heal for more faults",
+            "a name for the fault of --break; repeat --name, --break and --heal for more faults "
+            "(default: script, or script-1, script-2 and so on)",
         ),
     ):
         add(f"--{flag}", dest=f"{flag}s", metavar=metavar, action="append", default=[], help=text)
     for flag, default, text in (
         ("--hold", 5.0, "the time between --break and --heal"),
-        ("--script-timeout", 60.0, "how long each command of --break and --heal may take"),
-        ("--recovery-timeout", 60.0, "how long the members may take to answer after --heal"),
+        (
+            "--script-timeout",
+            60.0,
+            "how long each command of --break and --heal may take; then --break is stopped, --heal "
+            "is left running, and the run has no verdict",
+        ),
+        (
+            "--recovery-timeout",
+            60.0,
+            "how long the members may take to answer after --heal; if one takes longer, the run "
+            "fails, or has no verdict behind a load balancer",
+        ),
     ):
         add(flag, metavar="TIME", type=seconds, default=default, help=f"{text} (default: {default:g}s)")
     add(
         "--prefix",
         default="rusd-chaos/",
-        help="all keys of the run begin with this and a random name (default: rusd-chaos/)",
+        help="all keys of the run begin with this and a random name; they are deleted at the end "
+        "(default: rusd-chaos/)",
     )
     for flag, (metavar, text) in _ETCDCTL_FLAGS.items():
         if metavar == "BOOL":

@@ -23,7 +23,8 @@ class Clients:
 
     name: str = "clients"
     summary: str = (
-        "the application's connections to some members are cut, slow, or reset; needs --serve-clients"
+        "your program's connections to some members are cut, slow, or reset; needs --command or"
+        " --serve-clients"
     )
     nodes: int = 1
     alone: bool = False

@@ -27,7 +27,7 @@ class Impostor:
     """Restarts a member with a wrong certificate, while only its vote is missing for a majority."""
 
     name: str = "impostor"
-    summary: str = "a member is started with a wrong certificate, and must not get a vote; needs --tls"
+    summary: str = "a member is started with a wrong certificate, and its vote must not count; needs --tls"
     nodes: int = 3
     alone: bool = True
     flags: tuple[str, ...] = ()

@@ -143,7 +143,9 @@ WORKLOADS = (
         "register", "writes, reads and deletions of a few keys", 3, play_registers, (Right("register/"),)
     ),
     Workload("cas", "compare-and-set of a value that was read before", 2, play_swaps, (Right("swap/"),)),
-    Workload("append", "lists that only grow", 2, play_lists, (Right("list/"),)),
+    Workload(
+        "append", "lists that grow, and are deleted when they are long", 2, play_lists, (Right("list/"),)
+    ),
     Workload("counter", "counters that are incremented", 2, play_counters, (Right("count/"),)),
     Workload(
         "txn",

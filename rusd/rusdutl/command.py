@@ -229,7 +229,9 @@ def _in_order(arguments: Sequence[str]) -> list[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="rusdutl",
-        description="Work on the files of rusd and of etcd while no server uses them.",
+        description="Work on the files of rusd and of etcd while no server uses them. "
+        "`wal dump` can also read "
+        "the log of a server that runs.",
         epilog="The exit status is 0, or 1 after any error, also for a wrong command line.",
     )
     _add_common_flags(parser, timeout=10.0, write_out="simple")
@@ -238,10 +240,12 @@ def _parser() -> argparse.ArgumentParser:
     snapshots = snapshot.add_subparsers(title="commands", metavar="COMMAND", required=True)
     _add_restore(_command(snapshots, "restore", _restore, "create a data directory of rusd from a snapshot"))
     status = _command(snapshots, "status", _status, "show hash, revision and size of a snapshot")
+    status.epilog = "It prints the hash, the revision, the number of keys, the size and the storage version."
     status.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv = _command(
         commands, "hashkv", _hash_kv, "show the hash of the history, as 'etcdctl endpoint hashkv'"
     )
+    hash_kv.epilog = "It prints the hash, the last revision in it, and the revision of the last compaction."
     hash_kv.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv.add_argument(
         "--rev", metavar="N", type=_integer, default=0, help="last revision to hash (default: the newest)"
@@ -249,21 +253,38 @@ def _parser() -> argparse.ArgumentParser:
     migrate = _command(
         commands, "migrate", _migrate, "turn the data directory of a stopped etcd into one of rusd, or back"
     )
+    migrate.epilog = (
+        "The old directory stays as it is. This works for a cluster of one member, and for a directory that "
+        "`etcdutl snapshot restore` has just made. Move a larger cluster with a snapshot."
+    )
     migrate.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped server"
     )
     migrate.add_argument(
-        "--output-dir", metavar="FOLDER", required=True, help="new data directory for the other server"
+        "--output-dir",
+        metavar="FOLDER",
+        required=True,
+        help="new data directory for the other server, which also gets the log; it must be empty or missing",
     )
     migrate.add_argument(
-        "--wal-dir", metavar="FOLDER", default="", help="directory of the log, if the server had a --wal-dir"
+        "--wal-dir",
+        metavar="FOLDER",
+        default="",
+        help="directory of the log, if the server had a --wal-dir (default: in the data directory)",
     )
     defrag = _command(commands, "defrag", _defragment, "give back the disk space of compacted history")
+    defrag.epilog = (
+        "It changes a data directory of rusd in place. One of etcd stays as it is: the command warns, and "
+        "its exit status is 0."
+    )
     defrag.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped member"
     )
     defrag.add_argument(
-        "--wal-dir", metavar="FOLDER", default="", help="directory of the log, if the server had a --wal-dir"
+        "--wal-dir",
+        metavar="FOLDER",
+        default="",
+        help="directory of the log, if the server had a --wal-dir (default: in the data directory)",
     )
     wal = commands.add_parser("wal", help="look into the write-ahead log")
     logs = wal.add_subparsers(title="commands", metavar="COMMAND", required=True)
@@ -305,20 +326,26 @@ def _add_common_flags(parser: argparse.ArgumentParser, *, timeout: object, write
         type=seconds,
         metavar="TIME",
         default=timeout,
-        help="how long to wait while an etcd uses the file, such as 30, 30s or 5m; "
-        "0 waits forever (default: 10s)",
+        help="how long to wait while an etcd uses the file, or while a rusd uses the directory of "
+        "`defrag`, such as 30, 30s or 5m; 0 waits forever (default: 10s)",
     )
 
 
 def _add_restore(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("filename", metavar="FILE", help=FILE_HELP)
-    add("--data-dir", metavar="FOLDER", default="", help="new data directory (default: NAME.etcd)")
+    add(
+        "--data-dir",
+        metavar="FOLDER",
+        default="",
+        help="new data directory; it must be empty or missing; NAME is the value of --name (default: "
+        "NAME.etcd)",
+    )
     add(
         "--wal-dir",
         metavar="FOLDER",
         default="",
-        help="new directory for the log (default: in the data directory)",
+        help="new directory for the log; it must not exist yet (default: in the data directory)",
     )
     add("--name", default="default", help="name of this member (default: default)")
     add(
@@ -337,12 +364,14 @@ def _add_restore(parser: argparse.ArgumentParser) -> None:
         "--initial-advertise-peer-urls",
         metavar="URLS",
         default="http://localhost:2380",
-        help="peer URLs of this member (default: http://localhost:2380)",
+        help="peer URLs of this member, with commas between them; --initial-cluster must have the same "
+        "for it (default: http://localhost:2380)",
     )
     add(
         "--skip-hash-check",
         action="store_true",
-        help="accept a file without a hash, such as one that was copied from a data directory",
+        help="don't check the hash, and so accept a file that was copied from a data directory, but also "
+        "a damaged one",
     )
     add(
         "--bump-revision",

@@ -37,10 +37,11 @@ from rusd.testing.variables import MOST_MEMBERS, describe_port_error
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
 ports. Once the cluster has a leader, the command prints one line of JSON with client_urls, control_url, \
-control_token and env.
+control_token, `members`, `pid` and `env`, which has the variables for etcdctl.
 
 Other flags of `rusd --help` are passed on to all members. For example, \
---heartbeat-interval=20 --election-timeout=200 makes elections five times as fast."""
+--heartbeat-interval=20 --election-timeout=200 makes elections five times as fast. Flags for data \
+directories, peer URLs and the initial cluster are refused. --name and client URLs need `--members 1`."""
 
 EPILOG = """\
 A test steers the cluster with POST requests to control_url. Members are numbered from 0:
@@ -48,7 +49,7 @@ A test steers the cluster with POST requests to control_url. Members are numbere
   curl -H "Authorization: Bearer $TOKEN" $CONTROL_URL/kill -d '{"member": 0}'
 
   /kill {"member": 0}              as kill -9; the member keeps its data and its port
-  /restart {"member": 0}           start it again; without "member", all of them
+  /restart {"member": 0}           start it again, after a kill if it runs; without "member", all of them
   /pause, /resume {"member": 0}    as SIGSTOP and SIGCONT
   /cut {"member": 0, "other": 1}   cut one link; without "other", all links of the member
   /heal                            restore all links
@@ -355,7 +356,8 @@ def make_parser() -> Parser:
         "--ready-file",
         metavar="FILE",
         default="-",
-        help="write the line of JSON to this file; - is the standard output (default: -)",
+        help="write the line of JSON to this file, which only you can read, and which stays after the "
+        "end; - is the standard output (default: -)",
     )
     add(
         "--end-with-parent",
@@ -366,7 +368,7 @@ def make_parser() -> Parser:
         "--control",
         metavar="HOST:PORT",
         default="127.0.0.1:0",
-        help="address of the HTTP API for tests (default: a free port)",
+        help="address of the HTTP API for tests (default: a free port of 127.0.0.1)",
     )
     add(
         "--control-token",

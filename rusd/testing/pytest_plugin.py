@@ -39,19 +39,25 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the options of this plugin."""
     group = parser.getgroup("etcd", "etcd for tests (rusd)")
     group.addoption(
-        "--etcd-binary", metavar="PATH", help="run the tests on this etcd program in place of rusd"
+        "--etcd-binary",
+        metavar="PATH",
+        help="run the tests on this etcd program in place of rusd; tests that use etcd_cluster, "
+        "advance, lose_leader, frozen_time or tls are skipped; etcd.explore searches on rusd, "
+        "and repeats its findings on this program",
     )
     group.addoption(
         "--etcd-option",
         metavar="NAME=VALUE",
         action="append",
         default=[],
-        help="a flag for all servers, for example quota-backend-bytes=1000000; can be repeated",
+        help="a flag for the servers of all fixtures, for example quota-backend-bytes=1000000; it wins "
+        "over etcd_options, and a test's marker wins over both; can be repeated",
     )
     group.addoption(
         "--etcd-restore",
         action="store_true",
-        help="restore the keys and leases of etcd_session after each test",
+        help="after each test, put the keys and leases of etcd_session back as they were before it; those "
+        "of fixtures with a wider scope stay",
     )
     group.addoption(
         "--etcd-show-values",
@@ -69,7 +75,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addini(
         "etcd_restore_until_quiet",
-        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms; 0 restores once",
+        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms, and fail if "
+        "clients still write after 10 s; 0 restores once",
         default="0",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)

@@ -40,7 +40,8 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         metavar="N",
         type=_port,
         default=0,
-        help="serve the first member on this port, for tests with a fixed address (default: a free port)",
+        help="serve the first member on this port of 127.0.0.1, for tests with a fixed address (default: a "
+        "free port)",
     )
     group.add_argument(
         "--env",
@@ -48,8 +49,8 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         type=partial(_own_variable, parts),
         action="append",
         default=[],
-        help="put the addresses into this variable, as host:port; for another form, give a TEXT with the "
-        "names in braces that are listed below, as in NAME={url}; can be repeated",
+        help="put host:port of all members into this variable, with commas between them; for another form, "
+        "give a TEXT with the names in braces that are listed below, as in NAME={url}; can be repeated",
     )
 
 

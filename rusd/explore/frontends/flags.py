@@ -33,15 +33,17 @@ Examples:
 
 EPILOG = """\
 Commands run through sh -c, with these variables:
-  ETCDCTL_ENDPOINTS  the URL to connect to; each actor and service has its own
+  ETCDCTL_ENDPOINTS  the URL to connect to, or several with --endpoints; each actor and service has its own
   RUSD_ENDPOINT      the same as host:port
-  ETCDCTL_USER       with --auth: the login, as user:password
+  ETCDCTL_USER       with --auth: the login, as user:password; --setup needs none
   ETCDCTL_CACERT     with --tls: the certificate to trust; ETCDCTL_CERT and ETCDCTL_KEY are the client's
-  RUSD_ACTOR         the name of the actor or service: a, b, and so on
+  RUSD_ACTOR         the name of the actor or service: a, b, and so on; the actors get the first names
   RUSD_GAVE_UP       for the check: the actors that were crashed or failed after a fault, separated by spaces
-  RUSD_RUN_DIR       an empty folder for the files of this run
+  RUSD_RUN_DIR       a new folder for the files of this run; it is removed after the run
+The command of --envtest gets none of these. It finds its etcd through TEST_ASSET_ETCD.
 
-The exit status is 0 if nothing was found, 1 for a bug, and 2 if there is no verdict."""
+The exit status is 1 for a bug. Warnings and bugs that a baseline accepts leave it at 0. It is 2 if the \
+whole search has no verdict, as when a program can't start, or if the result can't be written."""
 
 _ON_REQUEST = [name for name in KINDS if name not in FAULTS]
 _WITHOUT_CHECK = [name for name, row in KINDS.items() if row.is_default_without_check]
@@ -161,13 +163,16 @@ def make_parser() -> Parser:
     add(
         "--envtest",
         metavar="COMMAND",
-        help="in place of services and actors: the tests of a Kubernetes operator, which use envtest",
+        help="in place of services and actors: the tests of a Kubernetes operator, which use envtest; it "
+        "can't be used with the other flags for programs and their connections, nor with --runs, "
+        "--depth, --prefix, --patience, --no-skip or --etcd-binary",
     )
     add("--setup", metavar="COMMAND", help="prepares the data at the start of each run, without faults")
     add(
         "--check",
         metavar="COMMAND",
-        help="runs after the actors, without faults; it must fail if the data is wrong",
+        help="runs after the actors, without faults; it must fail if the data is wrong; with services, a "
+        "failing check is repeated for a while, so that they can catch up",
     )
 
     add = parser.add_argument_group("how the programs connect").add_argument
@@ -200,17 +205,25 @@ def make_parser() -> Parser:
         type=seconds,
         help="try new faults for this long, such as 30, 30s or 5m; if a possible bug is still being "
         "checked then, that can take about 2 min more; with --envtest, the first run of the tests "
-        "doesn't count (default: 3m if there are only services, otherwise no limit)",
+        "doesn't count (default: 3m for services without a --check and without actors that call "
+        "etcd, otherwise no limit)",
     )
     faults = add(
         "--faults",
         metavar="NAMES",
-        help="the faults to try: names with commas between them, or all, default or none. The default is "
-        f"{', '.join(FAULTS)}, and also {names(_WITHOUT_CHECK)} if there is no --check. all adds "
-        f"{names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)} (default: default)",
+        help="the faults to try: names with commas between them, or all, default or none. default is "
+        f"{', '.join(FAULTS)}. all adds {names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)}, "
+        f"and needs at least one (default: default, and also {names(_WITHOUT_CHECK)} if there is no --check)",
     )
     offer(faults, lambda: ["all", "default", "none", *KINDS, *envtest.FLAGS])
-    add("--runs", metavar="N", type=int, default=RUNS, help="make at most N runs (default: %(default)s)")
+    add(
+        "--runs",
+        metavar="N",
+        type=int,
+        default=RUNS,
+        help="try at most N combinations of faults and orders; the runs that confirm and shorten a "
+        "finding come on top (default: %(default)s)",
+    )
     add(
         "--depth",
         metavar="N",
@@ -223,8 +236,8 @@ def make_parser() -> Parser:
         "--jobs",
         metavar="N",
         help="make N runs at once; write `--jobs auto` to let the explorer add runs while the programs "
-        "mostly sleep; without this flag, it makes up to 6 at once if there are only services that have no "
-        "port and write no file, and up to 12 with --envtest (default: usually 1)",
+        "mostly sleep; without this flag, it makes up to 6 at once for services that have no "
+        "--check, have no port and write no file, and up to 12 with --envtest (default: usually 1)",
     )
     add(
         "--prefix",
@@ -246,7 +259,8 @@ def make_parser() -> Parser:
         help="also try orders that only swap calls which don't affect each other",
     )
 
-    add = parser.add_argument_group("findings", f"The rules are: {', '.join(RULES)}.").add_argument
+    about = f"The rules are: {', '.join(RULES)}. docs/explore/rules.md says which of them only warn."
+    add = parser.add_argument_group("findings", about).add_argument
     allow = add(
         "--allow",
         metavar="RULE",
@@ -271,7 +285,8 @@ def make_parser() -> Parser:
         metavar="FILE",
         nargs="?",
         const="",
-        help="accept all bugs, and add them to this file; without FILE, to that of --baseline",
+        help="accept all bugs, and add them to this file, whose old lines stay; without FILE, to that of "
+        "--baseline",
     )
     add(
         "--verbose",
@@ -280,17 +295,29 @@ def make_parser() -> Parser:
         help="show all steps and all output in the stories, and in a replay that passes; with --envtest, "
         "also the values of fields",
     )
-    add("--replay", metavar="TOKEN", help="repeat one run; the token is in the last line of a finding")
+    add(
+        "--replay",
+        metavar="TOKEN",
+        help="repeat one run, with the same programs as in the search; the token is in the last line of a "
+        "finding",
+    )
     add(
         "--report",
         metavar="FILE",
-        help="write the findings as an HTML page, with a timeline for each program",
+        help="write the result as an HTML page, with a timeline for each finding; it is also written "
+        "after a search that passes, but not if nothing could be explored",
     )
     add("--junit", metavar="FILE", help="write the result as JUnit XML, with one test for each kind of fault")
-    add("--etcd-binary", metavar="PATH", help="repeat a finding on this etcd program, to confirm it")
+    add(
+        "--etcd-binary",
+        metavar="PATH",
+        help="repeat each bug on this etcd program, and say whether it happens there too; the search and "
+        "the exit status don't change; it can't be used with --tls",
+    )
     add(
         "--no-remember",
         action="store_true",
-        help=f"don't save findings in {FOLDER}; the next search tries saved ones first",
+        help=f"don't use the folder {FOLDER} in the current folder; otherwise the first bug is saved "
+        "there, and the next search of the same programs tries it first; --envtest saves nothing",
     )
     return parser

@@ -29,7 +29,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="TOKEN",
         help="let etcd.explore repeat one run; the token is in the last line of a finding",
     )
-    group.addoption("--etcd-report", metavar="FILE", help="write a finding of etcd.explore as an HTML page")
+    group.addoption(
+        "--etcd-report",
+        metavar="FILE",
+        help="if etcd.explore fails a test, write its findings as an HTML page; for further tests, and "
+        "with pytest-xdist, the test's name is added to the file's name",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -20,9 +20,9 @@ from rusd.teaching.viewer import page
 DESCRIPTION = (
     "Run a cluster in this process, and show in a web page what Raft does in it. The page can slow time"
     " down, kill members and cut links, and etcdctl works with the cluster. The command prints the"
-    " page's address, and does not open a browser."
+    " page's address, and does not open a browser. The data is only in memory."
 )
-EPILOG = "The exit status is 0 after Ctrl-C, 1 if a port can't be used, and 2 for a wrong flag."
+EPILOG = "The exit status is 0 after Ctrl-C or SIGTERM, 1 if a port can't be used, and 2 for a wrong flag."
 MOST_MEMBERS = 9
 
 

@@ -1,7 +1,7 @@
 """The command line of the lessons: ``rusd learn --help``.
 
-The exit status is 0, 1 if an expectation of a script was not met, and 2 if the command line or a script is
-wrong.
+The exit status is 1 if a lesson that is played with all rules misses an expectation of its script.  It is 2
+if the command line or a script is wrong.
 """
 
 from __future__ import annotations
@@ -69,15 +69,16 @@ def make_parser() -> Parser:
         prog="rusd learn",
         usage="%(prog)s [LESSON] [options]",
         description=INTRODUCTION,
-        epilog="Without arguments, the command lists the lessons and shows examples. The exit status is 0, "
-        "or 1 if a lesson doesn't go as its script expects, or 2 for a wrong command line or script. "
+        epilog="Without arguments, the command lists the lessons and shows examples. The exit status is 1 "
+        "if a lesson doesn't go as its script expects. With --without, --page or --new, it is 0 even "
+        "then. It is 2 for a wrong command line or script, or a file that can't be read or written. "
         "The variable NO_COLOR turns colours off.",
         allow_abbrev=True,
     )
     add = parser.add_argument
     lesson = add("lesson", metavar="LESSON", nargs="?", help="a lesson's name, or a .txt file with your own")
     offer(lesson, lessons)
-    add("--step", action="store_true", help="wait for a key after each step")
+    add("--step", action="store_true", help="wait for a key after each step; q stops; needs a terminal")
     without = add(
         "--without",
         metavar="RULE",
@@ -87,8 +88,17 @@ def make_parser() -> Parser:
         "the rule that the lesson is about",
     )
     offer(without, rule_names)
-    add("--new", action="store_true", help="type your own commands; with a lesson, begin in its middle")
-    add("--page", metavar="FILE", help="write the lesson or your game as an animated HTML page")
+    add(
+        "--new",
+        action="store_true",
+        help="type your own commands; with a lesson, begin at the point where its rule matters",
+    )
+    add(
+        "--page",
+        metavar="FILE",
+        help="write the lesson as an animated HTML page, and don't print it; with --new, write your game "
+        "there as it goes on",
+    )
     add("--rules", action="store_true", help="list the rules that --without takes")
     return parser
 

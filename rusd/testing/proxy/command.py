@@ -141,31 +141,34 @@ def make_parser() -> Parser:
         "--listen",
         metavar="URL",
         required=True,
-        help="address that clients connect to, such as http://127.0.0.1:23790",
+        help="address that clients connect to, such as http://127.0.0.1:23790; it can't be https; port 0 "
+        "takes a free one",
     )
     parser.add_argument(
         "--control",
         metavar="HOST:PORT",
         default="127.0.0.1:0",
-        help="address of the HTTP API for tests (default: a free port, which is logged)",
+        help="address of the HTTP API for tests (default: a free port of 127.0.0.1, which is logged)",
     )
     parser.add_argument(
         "--control-token",
         metavar="TOKEN",
         default="",
-        help="the token that requests to --control must have (default: a random one)",
+        help="the token that requests to --control must have (default: a random one, which is logged)",
     )
     parser.add_argument(
         "--host-whitelist",
         metavar="NAMES",
         default="",
-        help="further host names that requests to --control may use, with commas between them",
+        help="host names that requests to --control may use besides localhost and IP addresses, with "
+        "commas between them",
     )
     parser.add_argument(
         "--cacert",
         metavar="FILE",
         default="",
-        help="certificate of the CA that has signed etcd's certificate",
+        help="certificate of the CA that has signed etcd's certificate; --cacert, --cert and --key count "
+        "only for an --upstream with https",
     )
     parser.add_argument(
         "--cert", metavar="FILE", default="", help="client certificate that the proxy shows to etcd"
@@ -177,11 +180,16 @@ def make_parser() -> Parser:
         default="",
         help="login for commands such as /put and /restore, if etcd has access control",
     )
-    parser.add_argument("--end-with-parent", action="store_true", help="end when the parent process ends")
+    parser.add_argument(
+        "--end-with-parent",
+        action="store_true",
+        help="end when the parent process ends; this is always on with --ready-file=-",
+    )
     parser.add_argument(
         "--ready-file",
         metavar="FILE",
         default="",
-        help="once clients are served, write the addresses to this file as JSON; - is the standard output",
+        help="once clients are served, write client_urls, control_url, control_token and pid to this file "
+        "as JSON; it stays after the end; - is the standard output",
     )
     return parser

@@ -27,7 +27,7 @@ from rusd.testing.variables import MOST_MEMBERS, PARTS, PARTS_HELP, add_address_
 
 DESCRIPTION = """\
 Start a server in memory, run a command, clean up, and end with the status of the command. For the command, \
-`etcd` and `etcdutl` on the path are rusd's."""
+`etcd` and `etcdutl` on the path are rusd's. Processes that the command leaves running are ended too."""
 
 EPILOG = f"""\
 Examples:
@@ -44,6 +44,7 @@ The command gets these variables:
   ETCDCTL_USER                                    with --auth, as user:password
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for causing faults, as `rusd cluster --help` describes
   TEST_ASSET_ETCD, KWOK_ETCD_BINARY               the path of rusd's `etcd`, for envtest and kwok
+With `--members 0`, it gets only the last two.
 
 {PARTS_HELP}
   {{etcd}}                   the path of rusd's `etcd`, for tests that start a server themselves
@@ -257,14 +258,26 @@ def make_parser() -> Parser:
         help="leave out the variables ETCDCTL_*, for a command that gives flags to its own copy of etcdctl",
     )
     add("--tls", action="store_true", help="serve https, with generated certificates")
-    add("--auth", action="store_true", help="enable access control, with a user who may do everything")
+    add("--auth", action="store_true", help="enable access control, with the user root and a random password")
     add("--frozen-time", action="store_true", help="stop the clock of leases; a test moves it with /advance")
-    add("--setup", metavar="COMMAND", help="a shell command that prepares the data before the command starts")
+    add(
+        "--setup",
+        metavar="COMMAND",
+        help="a shell command that prepares the data before the command starts; its output is shown only "
+        "if it fails",
+    )
     add(
         "--flag",
         action="append",
         default=[],
-        help="give every member this flag, as in --flag=--max-txn-ops=1000; can be repeated",
+        help="give every member this flag, as in --flag=--max-txn-ops=1000; flags for data directories "
+        "and peer URLs are refused; can be repeated",
     )
-    add("--verbose", "-v", action="store_true", help="if the command fails, show its last calls to etcd")
+    add(
+        "--verbose",
+        "-v",
+        action="store_true",
+        help=f"if the command fails, show its last {SHOWN_LINES} calls to etcd, or the last writes to an "
+        "`etcd` that it has started",
+    )
     return parser
