@@ -18,7 +18,12 @@ DEPTH = 2
 
 
 class ExploreError(Exception):
-    """Nothing could be explored, for example because no actor has made a call."""
+    """The explorer can't give a verdict.
+
+    For example, no actor has made a call, a program can't start, an actor never ends, or a replayed schedule
+    does not fit the program.  It is also raised if the search ends before a suspected bug is confirmed or
+    refuted.  Under pytest, the test fails with its message.
+    """
 
 
 class ProgramError(ExploreError):
@@ -38,7 +43,11 @@ def output_lines(name: str, lines: Sequence[str], most: int = 20) -> list[str]:
 
 
 class ExploreWarning(UserWarning):
-    """A finding that does not fail its test.  pytest shows it among its warnings."""
+    """A finding that does not fail its test.  pytest shows it among its warnings.
+
+    pytest also gets one if faults were caused, but no run with a fault gave a clear result.  :func:`run_test`
+    issues none, and returns the findings in :attr:`Coverage.warnings`.
+    """
 
 
 @attrs.frozen

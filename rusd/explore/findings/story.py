@@ -60,11 +60,14 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
     """A schedule with which the program fails.  It is an :class:`AssertionError`.  ``str()`` gives its
     *story*, which lists what happened step by step.
 
+    :func:`run_test` raises it.  Under pytest, the test fails with the story as its message.
+
     Attributes:
         headline: One line that says what went wrong.
         details: Further lines about the failure, such as a traceback.
         actors: The names of the programs, sorted.
-        commands: The command line of each program that is a command, by its name.
+        commands: The command line of each program, by the program's name.  For a function, it is the name of
+            the function.
         lines: The steps of the story.  Each has an ``actor``, a ``text``, an ``outcome`` and a ``fault``,
             which are text and may be empty.
         command: The command line that repeats this finding.
@@ -105,11 +108,14 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         self.hints = [line.hint for line in lines if line.hint]
         """Descriptions of the well-known mistakes that the story shows."""
         self.replay = replay
-        """A short text that identifies the schedule.  Pass it as ``replay`` to run this schedule again."""
+        """A short text that identifies the schedule.  To run this schedule again, pass it as ``replay`` to
+        :func:`run_test`, or as ``--etcd-replay`` to pytest.
+        """
         self.command = command
         self.run = run
-        """The number of the run that found the failure.  It is 0 if the schedule was replayed, or remembered
-        from an earlier search.
+        """The number of the run that found the failure.  The first run is 1.  It is 0 if the schedule was
+        replayed or remembered from an earlier search, or if services failed in the run that observes them
+        without faults.
         """
         self.origin = f"{origin}; {count(len(self.faults), 'fault') if self.faults else 'no fault'}"
         if failure.check and failure.is_warning:
@@ -117,16 +123,22 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
             notes = (*notes, f"Only a check can tell whether that does harm. Begin with:  {check}")
         self.notes = tuple(map(printable, notes))
         self.on_etcd = on_etcd
-        """Whether the program also fails on a real etcd, or None if that was not tried."""
+        """Whether the program also fails on a real etcd, or None if that was not tried or not possible.  It
+        is tried with ``etcd_binary`` or ``--etcd-binary``.
+        """
         self.others: list[Finding] = []
-        """The other findings, if the search went on after this one."""
+        """The other findings of the search: further bugs with ``first=False``, and then the warnings.  Only
+        the finding that :func:`run_test` raises has them.
+        """
         self.verbose = verbose
         self._advice = failure.advice or failure.rule.advice
         super().__init__("\n".join(self._text()))
 
     @property
     def title(self) -> str:
-        """A one-line description of the finding.  For most rules, it begins with the name of the rule."""
+        """A one-line description of the finding.  For most rules, it begins with the name of the rule.  For a
+        warning, "Warning" comes first.
+        """
         name = "" if RULES[self.kind].has_own_words else f"{self.kind}: "
         return (
             f"{'Warning, ' if name else 'Warning: '}{name}{self.headline}"

@@ -40,18 +40,19 @@ def run_test(
     remember: bool = True,
     **settings: Any,
 ) -> Coverage:
-    """Run the explorer without pytest: call ``test(etcd)`` once for each schedule, each time with a new
+    """Run the explorer without pytest: call ``test(etcd)`` for each schedule, each time with a new
     :class:`~rusd.testing.Etcd`.
 
     Args:
         test: A function that calls :meth:`~rusd.testing.Etcd.explore` and then checks the result, as it would
-            under pytest.
+            under pytest.  It can be a coroutine function of asyncio or Trio.
         replay: The token of a finding, to run only its schedule.  None takes it from the variable
             ``RUSD_REPLAY``, if that is set.
-        report: The path of an HTML page to write about the search.
-        etcd_binary: The path of a real etcd, on which a finding is replayed.
-        remember: If true, a failing schedule is saved in the folder ``.rusd-explore``, and the next search
-            tries it first.
+        report: The path of an HTML page to write about the search, also if it finds nothing.
+        etcd_binary: The path of a real etcd, on which a finding is replayed.  The search itself runs on rusd.
+            The result is in :attr:`Finding.on_etcd`.
+        remember: If true, a failing schedule is saved in the folder ``.rusd-explore`` of the working
+            directory, and the next search tries it first.
         **settings: The arguments for each :class:`~rusd.testing.Etcd`.
 
     Returns:
@@ -59,8 +60,9 @@ def run_test(
         warnings.
 
     Raises:
-        Finding: The explorer has found a bug.  Further bugs are in its ``others``.
-        ExploreError: Nothing could be explored.
+        Finding: The explorer has found a bug.  Further bugs and the warnings are in its ``others``.
+        ExploreError: The explorer can't give a verdict, or ``test`` has not called ``explore``.
+        ValueError: ``replay`` is not a token.
 
     Example:
         import etcd3gw

@@ -61,13 +61,20 @@ class Run:
     after a fault.
     """
     results: dict[str, Any]
-    """The return value of each function, by the name of its actor: ``results["a"]`` is that of the first."""
+    """The return value of each function, by the name of its actor: ``results["a"]`` is that of the first.  A
+    command that has succeeded has None.  Actors that gave up and services that still run are missing.  With
+    ``processes=True``, a value that can't be pickled is replaced by its ``repr()``.
+    """
     errors: dict[str, BaseException]
-    """The exception of each actor that gave up, by its name."""
+    """The exception of each actor that gave up, by its name.  It is a :class:`subprocess.CalledProcessError`
+    for a command, and for a function that the explorer has crashed.
+    """
     output: dict[str, str]
-    """The text that each actor has printed, by its name."""
+    """The text that each program has written to stdout and stderr, by its name.  The last 65,536 characters
+    are kept.
+    """
     faults: list[str]
-    """The names of the faults in this run."""
+    """The names of the faults in this run, in the order in which they happened."""
 
     def __await__(self) -> Generator[Any, None, Self]:
         yield from ()

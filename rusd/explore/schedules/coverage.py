@@ -29,7 +29,9 @@ class Undecided(NamedTuple):
 
 @attrs.define
 class Coverage:
-    """A summary of the schedules that a search has tried.  ``str()`` gives it as a sentence."""
+    """A summary of the schedules that a search has tried.  :func:`run_test` returns it.  ``str()`` gives it
+    as a sentence, which pytest shows for each test that has passed.
+    """
 
     depth: int
     """The first schedule has no faults, and serves each actor until it ends or has to wait.  Each change to
@@ -37,7 +39,7 @@ class Coverage:
     departures in one schedule (docs/explore/details.md#how-it-searches).
     """
     runs: int = 0
-    """How many schedules were run."""
+    """How many schedules were run.  The runs that confirm and shrink a failure don't count."""
     skipped: int = 0
     """How many schedules were not run, because they differ from another schedule only in the order of calls
     that don't affect each other.
@@ -51,17 +53,21 @@ class Coverage:
     client timed out, or the run was too long.  These runs don't count as :attr:`unrepeated`.
     """
     full_depth: int = -1
-    """The highest number of departures for which every schedule was tried."""
+    """The highest number of departures for which every schedule was tried.  It is -1 after a replay, or if
+    the search has ended in its first run.
+    """
     silent: tuple[str, ...] = ()
-    """The actors that have made no call."""
+    """The programs that made no explored call in the first schedule, which has no faults.  Logins and calls
+    outside ``prefix`` don't count.
+    """
     sleepers: tuple[str, ...] = ()
-    """The actors that slept for a long time.  The explorer did not wait for them, so it has not tried some
-    orders of calls.
+    """The actors that slept or were blocked while the others went on.  Because of them, the explorer has not
+    tried some orders of calls.
     """
     doubt: str = ""
     """A one-line description of the first failure that the explorer saw but could not confirm, or ""."""
     failed: int = 0
-    """How many runs have failed."""
+    """How many runs have failed.  A run whose finding is only a warning counts as passed."""
     undecided: list[Undecided] = attrs.Factory(list)
     """The runs that count as :attr:`unrepeated` or :attr:`inconclusive`.  Each has a ``reason``, and a
     ``token`` that you can pass as ``replay`` to run its schedule again.
@@ -76,7 +82,8 @@ class Coverage:
     """
     stopped_by: str = ""
     """The reason for an early end of the search: "the time", "the first failure", "an interruption" or "an
-    error".  It is "" if the search has finished, or has reached its limit of runs.
+    error".  It is "" if the search has finished, or has reached its limit of runs.  :func:`run_test` returns
+    only "" or "the time", because it raises an exception in the other cases.
     """
     warnings: list[AssertionError] = attrs.Factory(list)
     """The findings that are only warnings."""
@@ -97,7 +104,9 @@ class Coverage:
 
     @property
     def complete(self) -> bool:
-        """Whether every schedule with up to ``depth`` departures is known to pass."""
+        """Whether every schedule with up to ``depth`` departures is known to pass.  It can be true in spite
+        of :attr:`warnings`.
+        """
         return self.full_depth >= self.depth and self.is_exact and not self.failed
 
     def __str__(self) -> str:
