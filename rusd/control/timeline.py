@@ -36,6 +36,8 @@ class Timeline:
     ``len()`` and ``for`` work too.  The latest 10,000 entries are kept, or fewer if their messages have more
     than 64 MiB together.  Any thread may read it.
 
+    A call that was held or delayed moves to the end when it continues, with a new number and time.
+
     Example:
         def test_show_what_the_program_does(etcd, client):
             since = etcd.timeline.last_number

@@ -17,8 +17,8 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 class Address:
     """A separate address of the server for one client.  :meth:`Member.address_for` returns it, and the
-    explorer passes one to each function.  In a cluster, ``url``, ``endpoint``, ``host`` and ``port`` lead to
-    member 0.
+    explorer passes one to each function.  If the address comes from a cluster, ``url``, ``endpoint``,
+    ``host`` and ``port`` lead to member 0.  ``cluster[1].address_for(name)`` leads only to member 1.
     """
 
     def __init__(self, name: str, urls: Sequence[str], env: Mapping[str, str]) -> None:
@@ -63,7 +63,9 @@ class Held:
 
     @property
     def calls(self) -> list[SeenCall]:
-        """The calls that were held so far.  The list is empty if events are held."""
+        """The calls that were held so far, oldest first, also after their release.  The list is empty if
+        events are held.
+        """
         return list(self._hold.seen) if isinstance(self._hold, Hold) else []
 
     def wait(self, timeout: float = WAIT_SECONDS, count: int = 1) -> SeenCall | None:
@@ -80,7 +82,8 @@ class Held:
 
         Raises:
             TimeoutError: Fewer have come within ``timeout``.  The message shows what came instead.
-            ValueError: The hold was released before they came.
+            ValueError: The hold was released before they came, ``count`` is less than 1, or ``timeout`` is
+                negative or infinite.
 
         Example:
             from concurrent.futures import ThreadPoolExecutor
@@ -139,7 +142,7 @@ class Outage:
 
     def end(self) -> None:
         """End the outage.  When this returns, clients can connect again, and their waiting calls have
-        continued.
+        continued.  A second call does nothing.
         """
         with suppress(RuntimeError):  # the server has ended, and with it the outage
             self._loop.run(self._end)

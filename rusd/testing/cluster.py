@@ -149,14 +149,15 @@ class Cluster(WithBlock, WithData, WithCredentials):
         it.
 
         Args:
-            to: The number of the new leader.  None chooses any other member.  If it leads already, nothing
-                happens.
+            to: The number of the new leader.  If that member leads already, nothing happens.  None chooses
+                the running member with the lowest number that is linked to the leader.
 
         Returns:
             The number of the new leader.
 
         Raises:
-            ValueError: That member is not running, or is not linked to the leader.
+            ValueError: That member does not exist, is not running, is paused, or is not linked to the leader.
+                With None, there is no member to choose.
             RuntimeError: There is no leader after 30 s.
 
         Example:
@@ -169,7 +170,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
     def lose_leader(self, seconds: float = 3.0) -> None:
         """Leave the cluster without a leader for some time.  This returns at once.
 
-        No member can talk to another one meanwhile.  A later call replaces an earlier one.
+        No member can talk to another one meanwhile.  A later call replaces an earlier one, so
+        ``lose_leader(0)`` begins the election at once.  :meth:`heal` and :meth:`clear_faults` don't end the
+        wait.
 
         Args:
             seconds: How long it takes until the members begin an election.
@@ -190,7 +193,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         """Make all leases older, without waiting.  When this returns, the expired leases and their keys are
         gone.
 
-        If there is no leader, this waits for one first, as :attr:`leader` does.
+        If there is no leader, this waits for one first, as :attr:`leader` does.  After an election, each
+        lease has its full TTL again, plus one election timeout.
 
         Args:
             seconds: How much older the leases get.
@@ -223,7 +227,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             That revision.
 
         Raises:
-            ValueError: The revision is in the future.
+            ValueError: The revision is negative or in the future.
             RuntimeError: There is no leader after 30 s.
 
         Example:
@@ -347,6 +351,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
     def kill(self, index: int) -> None:
         """End a member at once, as ``kill -9`` does.  It keeps its data and its port for :meth:`restart`.
 
+        This returns when the member has ended.  A member that is not running stays as it is.
+
         Args:
             index: The number of the member, from 0.
 
@@ -364,7 +370,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
     def restart(self, index: int | None = None, *, wiped: bool = False) -> None:
         """Start a member again.  If it is still running, kill it first.
 
-        This returns when the member serves clients again, or at once if it may not reach a leader.
+        This returns when the member serves clients again.  If cut links or a missing majority could keep it
+        from reaching a leader, this returns at once, and the member starts in the background.  A restart ends
+        a pause, but not a cut.
 
         Args:
             index: The number of the member, from 0.  None restarts all members at once.
@@ -374,7 +382,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 some seconds, unless it has the setting ``strict_reconfig_check=False``.
 
         Raises:
-            rusd.StartError: The member can't start, or is refused.  The message has its log.
+            rusd.StartError: The member can't start, is refused, or serves no clients after 30 s.  The message
+                has its log.
             ValueError: ``wiped`` is given without ``index``.
             IndexError: There is no such member.
 
@@ -398,6 +407,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
     def pause(self, index: int) -> None:
         """Pause a member until :meth:`resume`, as SIGSTOP does.  Its connections stay open, but it answers
         neither clients nor other members.
+
+        During the pause, methods of the member such as :meth:`Member.get` raise :class:`RuntimeError`.
+        :meth:`kill` and :meth:`restart` end the pause too.
 
         Args:
             index: The number of the member, from 0.
@@ -447,6 +459,9 @@ class Cluster(WithBlock, WithData, WithCredentials):
         A member that is not running gets the point for its next start.  If the crash never happens, the test
         fails at its end (see :meth:`check_faults`).
 
+        After the crash, the member stays down until :meth:`restart`.  A later ``crash_at`` or
+        :meth:`sleep_at` for the same member and point replaces this one.
+
         Args:
             index: The number of the member, from 0.
             point: The name of a crash point, such as "walBeforeSync"
@@ -455,7 +470,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             power_loss: If true, the member also loses all data that it has not synced.
 
         Raises:
-            ValueError: The point is unknown.
+            ValueError: The point is unknown, or ``skip`` is negative.
             IndexError: There is no such member.
 
         Example:
@@ -479,7 +494,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
             index: The number of the member, from 0.
             point: The name of a crash point, such as "walBeforeSync"
                 (docs/testing/crash-points.md#the-points).
-            seconds: How long the member is paused.  :meth:`clear_faults` wakes it earlier.
+            seconds: How long the member is paused, at most one day.  :meth:`clear_faults` and :meth:`resume`
+                wake it earlier.
             skip: How often the member passes the point first.
             times: How often it is paused.  None pauses it every time.
 

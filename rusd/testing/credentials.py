@@ -79,27 +79,29 @@ class WithCredentials:
 
     @property
     def ca_file(self) -> str | None:
-        """With ``tls=True``, the path of the certificate that clients must trust."""
+        """With ``tls=True``, the path of the certificate that clients must trust.  Otherwise None.  The
+        certificates and keys are deleted at the end of the ``with`` block.
+        """
         return self._credentials.path("ca.crt")
 
     @property
     def cert_file(self) -> str | None:
         """With ``tls=True``, the path of a certificate for clients.  Clients need it only if you also pass
-        the setting ``client_cert_auth=True``.
+        the setting ``client_cert_auth=True``.  It is None without TLS.
         """
         return self._credentials.path("client.crt")
 
     @property
     def key_file(self) -> str | None:
-        """With ``tls=True``, the path of the private key of :attr:`cert_file`."""
+        """With ``tls=True``, the path of the private key of :attr:`cert_file`.  Otherwise None."""
         return self._credentials.path("client.key")
 
     @property
     def user(self) -> str | None:
-        """With ``auth=True``, the name of a user who may do everything."""
+        """With ``auth=True``, "root", the name of a user with all permissions.  Otherwise None."""
         return self._credentials.user
 
     @property
     def password(self) -> str | None:
-        """With ``auth=True``, the password of :attr:`user`."""
+        """With ``auth=True``, the random password of :attr:`user`.  Otherwise None."""
         return self._credentials.password

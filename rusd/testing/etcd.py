@@ -20,7 +20,8 @@ class Etcd(Member, Explorable, WithBlock):
     """An etcd server in memory, on a free port, for the duration of a ``with`` block.
 
     It runs in a thread of its own, so it serves clients of any kind.  ``async with`` works too, under Trio
-    and asyncio.  It has all methods and attributes of :class:`Member`, such as :meth:`fail` and :meth:`hold`.
+    and asyncio.  Each block needs a new object.  It has all methods and attributes of :class:`Member`, such
+    as :meth:`fail` and :meth:`hold`.
 
     Args:
         frozen_time: If true, leases get older only through :meth:`advance`, so a slow machine can't make them
@@ -28,11 +29,13 @@ class Etcd(Member, Explorable, WithBlock):
         tls: If true, clients must use TLS, and trust :attr:`ca_file`.
         auth: If true, access control is on, and clients log in with :attr:`user` and :attr:`password`.
         **settings: Fields of :class:`rusd.Config`, which are etcd's flags.  For example,
-            ``quota_backend_bytes=1_000_000`` is ``--quota-backend-bytes=1000000``.
+            ``quota_backend_bytes=1_000_000`` is ``--quota-backend-bytes=1000000``.  The data stay in memory
+            even with ``data_dir``.
 
     Raises:
         TypeError: There is no such setting.  The message names similar ones.
-        rusd.StartError: At the start of the block, if the server can't start.  The message has its log.
+        rusd.StartError: At the start of the block, if the server can't start, for example because a setting
+            has a wrong value.  The message has its log.
         AssertionError: At the end of the block, if a planned error has not happened (see
             :meth:`check_faults`).
 

@@ -45,23 +45,33 @@ class Explorable(FaultyServer, WithData):
         Each call of this method runs the actors once. rusd repeats your whole test function many times, each
         time with another *schedule*: another order of the actors' requests, or other faults.  The code after
         the call checks the result.  If that check fails, or one of the explorer's rules is broken, the test
-        fails with a :class:`~rusd.explore.Finding`.
+        fails with the story of a :class:`~rusd.explore.Finding`.  After some failures, such as a hang, the
+        check is skipped.
 
-        The test must run under pytest with the fixture ``etcd``, or under :func:`rusd.explore.run_test`.
-        Leases don't get older from this call on, except by :meth:`advance` and by faults.
+        The test must run under pytest with the fixture ``etcd``, or under :func:`rusd.explore.run_test`.  It
+        can call this method only once.  pytest sets the test's fixtures up again for each run, if they have
+        the scope "function".
+
+        Leases don't get older by the clock from this call on, but only by :meth:`advance` and by the
+        explorer's own steps.  If a program fails only for that reason, the explorer lets the clock run
+        instead.
 
         Args:
             *actors: The programs that run to their end.  A function or a coroutine function gets an
                 :class:`~rusd.testing.Address` as its argument.  A command is a line for the shell or a list
-                of arguments, and gets its address in variables such as ``RUSD_ENDPOINT``.  The programs are
-                named a, b, and so on.
-            services: Programs that never end, and run until the test does.
+                of arguments, and gets its address in the variables ``RUSD_ENDPOINT`` (host and port) and
+                ``ETCDCTL_ENDPOINTS`` (URL).  The programs are named a, b, and so on, with the services after
+                the actors.  A command finds its name in ``RUSD_ACTOR``.
+            services: Programs that never end, and run until the test does.  A service that fails after a
+                fault is started again.
             faults: The names of the faults to cause (docs/explore.md#faults), as a list or as text with
-                commas.  None means :data:`rusd.explore.FAULTS`.  "none" tries only orders of calls, and "all"
-                means every fault.
-            runs: The highest number of schedules that are run.
+                commas.  None and "default" mean :data:`rusd.explore.FAULTS`.  "none" tries only orders of
+                calls, and "all" means every fault.
+            runs: The highest number of schedules that are run.  The runs that confirm and shrink a failure
+                come on top.
             depth: The highest number of faults and changes of order in one schedule.
-            prefix: Explore only the calls for keys with this prefix.
+            prefix: Explore only the calls for keys with this prefix.  Calls for other keys pass at once.
+                Calls that name no key, such as those for leases, are still explored.
             processes: If true, functions run in forked processes instead of threads, so that the fault
                 ``crash`` can kill them.
             skip_equivalent: If true, skip schedules that differ only in the order of calls that don't affect
@@ -71,12 +81,15 @@ class Explorable(FaultyServer, WithData):
                 grow with it (docs/explore/details.md#waits).
             async_library: "asyncio" or "trio", if the code of a coroutine function does not show which one it
                 needs.
-            time: After how many seconds the search ends.  None sets no limit.
-            first: If true, the search ends at the first failure.
+            time: After how many seconds the search ends.  None sets no limit, except for services without
+                actors and without a check, which get 180 s.
+            first: If true, the search ends at the first failure.  Warnings don't end it.
             allow: The names of rules (docs/explore/rules.md) that only warn, instead of failing the test.
-            strict: The names of rules that fail the test, instead of only warning.  True means all rules.
+            strict: The names of rules that fail the test, instead of only warning.  True means all rules.  A
+                rule that is in ``allow`` too only warns.
             auth: If true, each program must log in with the ``user`` and ``password`` of its address.
-            endpoints: How many URLs each program gets.  With 3, it sees the server as three members.
+            endpoints: How many URLs each program gets, at most 9.  With 3, it sees the server as three
+                members.
             port: A fixed port for the first service, or else for the first actor. 0 chooses a free one.
             verbose: If true, a finding shows every step and all output.
 
@@ -84,8 +97,9 @@ class Explorable(FaultyServer, WithData):
             A :class:`~rusd.explore.Run`, which says how the actors of this run have ended.
 
         Raises:
-            rusd.explore.ExploreError: The test runs neither under pytest nor under ``run_test``, or nothing
-                could be explored, for example because no actor has made a call.
+            rusd.explore.ExploreError: The test runs neither under pytest nor under ``run_test``, calls this
+                method twice, or uses ``etcd_session``.  Or nothing could be explored, for example because no
+                actor has made a call or ``port`` is in use.
             TypeError: An actor is neither a function nor a command.
             ValueError: An option is wrong, or there are no programs or more than 26.
 

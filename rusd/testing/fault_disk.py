@@ -61,6 +61,8 @@ class FaultDisk:
     def fail(self, operation: Operation | None, nth: int = 1, error: OSError | None = None) -> None:
         """Make one operation raise an error instead of doing its work.
 
+        Reads can't be chosen.  The operation "create" is ``open(path, create=True)``.
+
         Args:
             operation: The kind of operation, or None for any kind.
             nth: Which of the next such operations fails.  ``fail("sync", 2)`` lets the next sync pass, and
@@ -72,6 +74,8 @@ class FaultDisk:
     def stop_after(self, operation: Operation | None, nth: int = 1, *, written: int = 0) -> None:
         """Make one operation fail with EIO, and then stop the disk, so that all later operations fail too.
 
+        Reads fail then too, and the disk can't be started again.  The data are still in :attr:`disk`.
+
         Args:
             operation: The kind of operation, or None for any kind.
             nth: Which of the next such operations fails. 1 is the next one.
@@ -81,7 +85,7 @@ class FaultDisk:
         self._faults.append(_Fault(operation, nth, None, written))
 
     def clear(self) -> None:
-        """Drop all faults that were planned and have not happened."""
+        """Drop all faults that were planned and have not happened.  A stopped disk stays stopped."""
         self._faults.clear()
 
     # -- the contract of rusd.environment.Disk

@@ -55,6 +55,9 @@ class Faulty:
 
         Each call is a ``str`` with two attributes.  ``request`` is etcd's protobuf message.  ``client`` is
         the name from :meth:`address_for`, or "" for the server's own address.
+
+        A stream counts as one call for each message that its client sends.  Calls that have failed are listed
+        too.  A cluster lists the calls of all its members.
         """
         return self._faults.calls
 
@@ -75,10 +78,10 @@ class Faulty:
         """Give one client an address of its own, so that faults can be aimed at this client alone.
 
         All calls to this address count as calls of the client ``name``.  A name keeps its address, also when
-        the server restarts.
+        the server restarts.  A cluster gives the client a port at each member.
 
         Args:
-            name: Any name of 1 to 100 characters.
+            name: A name of 1 to 100 printable characters.  A server can have 1000 names.
             port: A fixed port, for a program whose address you can't change. 0 chooses a free one.  Only for
                 a single server.
             endpoints: The number of ports, at most 9.  With 3, the client sees one server as three members.
@@ -88,8 +91,8 @@ class Faulty:
             The :class:`~rusd.testing.Address`.  You can pass it, or its name, as ``client`` to other methods.
 
         Raises:
-            ValueError: The port is in use, the name already has another port or number of endpoints, or a
-                cluster was given ``port`` or ``endpoints``.
+            ValueError: An argument is out of range, the port is in use, the name already has another port or
+                number of endpoints, or a cluster was given ``port`` or ``endpoints``.
 
         Example:
             import etcd3gw
@@ -119,7 +122,8 @@ class Faulty:
             method: A gRPC method such as "KV/Put" or "Watch/Watch", or a pattern such as ``"KV/*"``.  Calls
                 over HTTP and JSON have the same names.  "write" stands for the calls that can change a key,
                 and "read" for those that only read keys.  A transaction is a write if any of its branches can
-                change a key.
+                change a key.  Revoking a lease, locking and campaigning are writes too.  Watches,
+                compactions, and grants and renewals of leases are neither reads nor writes.
             key: Select only calls that name this key anywhere in their request, also in a range or in a
                 nested transaction.
             prefix: The same for any key with this prefix.  Give ``key`` or ``prefix``, not both.
@@ -158,6 +162,10 @@ class Faulty:
     ) -> None:
         """Make the next selected calls fail with one of etcd's errors.
 
+        If several planned errors select a call, it gets the one that was planned first.  A stream such as
+        "Watch/Watch" ends with the error when its client sends the next message.  To end a stream at once,
+        use :meth:`break_watches` or :meth:`break_renewals`.
+
         If fewer than ``times`` calls come, the test fails at its end (see :meth:`check_faults`).
 
         Args:
@@ -165,7 +173,8 @@ class Faulty:
                 ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
             error: The text of one of etcd's errors, such as "request timed out", "no leader" or "too many
                 requests".  The prefix "etcdserver: " can be left out.
-            times: How many calls fail.  None fails all of them, until :meth:`clear_faults`.
+            times: How many calls fail.  None fails all of them, until :meth:`clear_faults`.  At least one
+                call must come then.
             applied: If true, the server carries each call out before it fails.  Real clients see this when a
                 write commits after its timeout.  It applies to no stream but "KV/RangeStream".
             key: Select only calls that name this key, or a range that includes it.
@@ -204,6 +213,9 @@ class Faulty:
         skip: int = 0,
     ) -> None:
         """Make the selected calls wait before the server carries them out.
+
+        If a client gives up during the delay, its call is never carried out.  Use :meth:`hold` for a call
+        that arrives after its timeout.  The test does not fail if no call comes.
 
         Args:
             method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
@@ -249,7 +261,8 @@ class Faulty:
         Args:
             method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
                 ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
-            times: How many answers are dropped.  None drops all of them, until :meth:`clear_faults`.
+            times: How many answers are dropped.  None drops all of them, until :meth:`clear_faults`.  At
+                least one call must come then.
             key: Select only calls that name this key, or a range that includes it.
             prefix: Select only calls that name a key with this prefix.  Give ``key`` or ``prefix``, not both.
             client: Select only calls of this client.  It is an address from :meth:`address_for`, or its name.
@@ -288,6 +301,9 @@ class Faulty:
         Use this to test a race: hold one call, and let something else happen meanwhile.  The method returns
         at once.  A held call blocks its client, so run that client in another thread.
 
+        The test does not fail if no call comes, unless it calls :meth:`Held.wait`.  Further calls fail with
+        "too many requests" once 10,000 calls or 64 MiB are held.
+
         Args:
             method: The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as
                 ``"KV/*"``.  :meth:`calls_matching` has the details of the selection.
@@ -300,7 +316,8 @@ class Faulty:
         Returns:
             A :class:`~rusd.testing.Held`, for a ``with`` block.  :meth:`Held.wait` waits until a call has
             arrived.  At the end of the block, the server carries out the held calls, even if their clients
-            have given up.  If one of them takes more than 10 s, the block raises :class:`TimeoutError`.
+                have given up.  If one of them takes more than 10 s, the block raises :class:`TimeoutError`.
+                A held message of a stream is lost if the stream ends first, unless it renews a lease.
 
         Raises:
             ValueError: An argument is wrong, such as an unknown method or client.  The message says what
@@ -325,8 +342,8 @@ class Faulty:
     ) -> Held:
         """Hold back the watch events of the selected keys, while the writes themselves succeed.
 
-        Later events of the same watch wait behind them, and so do progress notifications.  Without arguments,
-        all events are held.
+        Later events of the same watch wait behind them, and so do progress notifications.  Events of other
+        keys in the same response wait too.  Without arguments, all events are held.
 
         Args:
             key: Select only the events of this key.
@@ -378,8 +395,8 @@ class Faulty:
             the waiting events are sent.
 
         Raises:
-            ValueError: ``seconds`` is negative, the client is unknown, or both ``key`` and ``prefix`` are
-                given.
+            ValueError: ``seconds`` is negative or infinite, the client is unknown, or both ``key`` and
+                ``prefix`` are given.
 
         Example:
             import time
@@ -398,7 +415,8 @@ class Faulty:
         return Held(self._loop, hold)
 
     def outage(self, kind: str = "refused", *, client: str | Address | None = None) -> Outage:
-        """Make the server unavailable until the end of a ``with`` block.  There are four kinds of outage:
+        """Make the server unavailable from now until the end of a ``with`` block.  There are four kinds of
+        outage:
 
         * "refused": Connections are closed, and new ones are refused.
         * "no leader": Streams end, and calls fail with this error.
@@ -408,6 +426,8 @@ class Faulty:
           the outage ends.
 
         Leases get older meanwhile, and the test's own methods such as :meth:`put` and :meth:`advance` work.
+        With "cut off", a client that requires a leader gets "no leader" at once.  An outage of a cluster hits
+        all its members.
 
         Args:
             kind: One of the four kinds.
@@ -471,8 +491,14 @@ class Faulty:
     def clear_faults(self) -> None:
         """Drop all planned errors, delays and dropped answers, release all holds, and end all outages.
 
-        In a cluster, this also drops planned crashes and sleeps.  It does not undo ``kill``, ``pause``,
-        ``cut``, :meth:`lose_leader` or :meth:`fill_quota`.  The fixtures call it after each test.
+        This waits until the released calls are carried out.  A call that is already in a delay waits for the
+        rest of it, and a dropped answer is never sent.
+
+        On a cluster, this clears the faults of all members too, with their planned crashes and sleeps.  On a
+        member, it leaves the faults that were planned on the cluster.
+
+        This does not undo ``kill``, ``pause``, ``cut``, :meth:`lose_leader` or :meth:`fill_quota`.  The
+        fixtures call it after each test.
 
         Example:
             def test_writes_work_again(etcd, client):
@@ -486,8 +512,8 @@ class Faulty:
             self._loop.run(self._faults.wait_released)
 
     def clear_calls(self) -> None:
-        """Empty :attr:`calls` and :attr:`timeline`.  A member of a cluster keeps the timeline, because it is
-        the cluster's.
+        """Empty :attr:`calls` and :attr:`timeline`.  On a cluster, this empties the calls of all members too.
+        A member of a cluster empties only its own calls, because the timeline is the cluster's.
 
         Example:
             def test_only_the_second_step_counts(etcd, client):
@@ -504,9 +530,11 @@ class Faulty:
         The fixtures do this at the end of each test, and so does the end of the server's ``with`` block.  So
         a test can't pass only because its fault never happened.
 
+        Delays, holds, outages and sleeps are not checked.  A cluster also checks the faults of its members.
+
         Raises:
             AssertionError: Fewer calls have come than :meth:`fail` or :meth:`drop_answer` has planned for, or
-                a member has not reached its crash point.
+                a member has not reached its crash point.  With ``times=None``, one call is enough.
 
         Example:
             import pytest
@@ -609,7 +637,7 @@ class FaultyServer(Faulty):
             That revision.  If it is compacted already, nothing else happens.
 
         Raises:
-            ValueError: The revision is in the future, or the server has no leader.
+            ValueError: The revision is negative or in the future, or the server has no leader.
 
         Example:
             import pytest
@@ -627,8 +655,9 @@ class FaultyServer(Faulty):
     def fill_quota(self) -> None:
         """Refuse clients' writes with "database space exceeded" from now on, as a full server does.
 
-        This raises etcd's alarm NOSPACE.  ``etcdctl alarm disarm`` ends it, and so does :meth:`restore`.
-        Reads, deletes and the test's own :meth:`put` still work.
+        This raises etcd's alarm NOSPACE.  ``etcdctl alarm disarm`` ends it, and so does :meth:`restore`.  A
+        restart does not.  New leases are refused too.  Reads, deletes and the test's own :meth:`put` still
+        work.
 
         Raises:
             ValueError: The server has no leader.
@@ -672,7 +701,8 @@ class FaultyServer(Faulty):
             The number of streams that were ended, or of watches that were cancelled.
 
         Raises:
-            ValueError: The error or the client is unknown, or both ``key`` and ``prefix`` are given.
+            ValueError: The error or the client is unknown, both ``key`` and ``prefix`` are given, or there is
+                no leader for the compaction.
 
         Example:
             def test_a_watch_breaks(etcd, client):
@@ -688,7 +718,8 @@ class FaultyServer(Faulty):
         """Make the tokens expire that clients have got by logging in.
 
         Calls and new watches with these tokens fail with "invalid auth token".  Open watches continue, and a
-        new login works.
+        new login works.  In a cluster, the other members still accept the tokens, unless you call
+        :meth:`Cluster.expire_logins` instead.
 
         Args:
             client: The only client whose tokens expire: an address from :meth:`address_for`, or its name.
@@ -719,9 +750,14 @@ class FaultyServer(Faulty):
     def lose_leader(self, seconds: float = 3.0) -> None:
         """Make the server give up its leadership, and start no election for some time.  This returns at once.
 
-        Writes and reads wait meanwhile, and time out after 7 s.  Clients that require a leader get the error
-        "no leader".  In a cluster, the other members can elect a leader meanwhile, unless you call
-        :meth:`Cluster.lose_leader` instead.
+        Writes and linearizable reads wait meanwhile, and time out after 7 s by default.  Serializable reads
+        are answered.  Clients that require a leader get the error "no leader".  After the election, each
+        lease has its full TTL again.
+
+        A later call replaces an earlier one, so ``lose_leader(0)`` ends the wait.
+
+        In a cluster, the leader steps down even if this member is a follower.  The other members can elect a
+        leader meanwhile, unless you call :meth:`Cluster.lose_leader` instead.
 
         Args:
             seconds: How long the server starts no election.

@@ -38,10 +38,10 @@ class ListSink:
         self.lines.append(line)
 
     def events(self, message: str | None = None) -> list[dict[str, Any]]:
-        """Return the log lines as dictionaries: all of them, or those with this ``message``.
+        """Return the log lines as dictionaries: all of them, or those whose "msg" is ``message``.
 
-        This needs a log in the format "json".  :class:`~rusd.testing.Etcd` writes that only with the setting
-        ``log_format="json"``.
+        This raises :class:`ValueError` unless the log has the format "json".  :func:`local_config` has that
+        format by default, but :class:`~rusd.testing.Etcd` only with the setting ``log_format="json"``.
         """
         parsed: list[dict[str, Any]] = [json.loads(line) for line in self.lines]
         return [event for event in parsed if message is None or event["msg"] == message]
@@ -51,15 +51,20 @@ class ApplyGate(Hooks):
     """:class:`~rusd.environment.Hooks` that keep the server from applying committed log entries while the
     gate is closed.
 
-    Meanwhile, writes reach the disk but aren't answered.  Linearizable reads wait, and serializable reads
-    see the state from before the writes.
+    Meanwhile, writes reach the disk but aren't answered.  Linearizable reads wait, and serializable reads see
+    the state from before the writes.
+
+    A new gate is open.  Pass it as ``hooks`` to :func:`make_environment`, and call its methods in the
+    server's event loop.
     """
 
     def __init__(self) -> None:
         self._open = trio.Event()
         self._open.set()
         self.waiting = trio.Event()
-        """An event that is set as soon as an entry waits at the closed gate."""
+        """A ``trio.Event`` that is set as soon as an entry waits at the closed gate.  :meth:`close` replaces
+        it, so read it after that call.
+        """
 
     def close(self) -> None:
         """Hold back all entries from now on."""
@@ -134,7 +139,8 @@ def make_environment(
         transport: The network, such as a :class:`MemoryTransport`.  None means real sockets.
         seed: The seed of the server's random numbers.
         hooks: The points at which the test steps in, such as an :class:`ApplyGate`.
-        log_sink: The destination of the log.  None is a new :class:`ListSink`.
+        log_sink: The destination of the log.  None is a new :class:`ListSink`, which you can read as
+            ``environment.log_sink``.
         threads: The runner of blocking calls, such as :class:`InlineThreads`.  None means real threads.
 
     Example:

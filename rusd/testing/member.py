@@ -71,7 +71,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     All methods can be called from any thread, also from that of another event loop.  Most of them block it
     for about a millisecond.  Methods that need a running server, such as :meth:`put` and :meth:`compact`,
-    raise :class:`RuntimeError` if it is not started, or is killed or paused.
+    raise :class:`RuntimeError` if it is not started, or is killed or paused.  If such a method needs a
+    leader, it waits for one, and raises :class:`ValueError` after 7 s.  That limit is 5 s plus twice the
+    setting ``election_timeout``.
     """
 
     def __init__(
@@ -107,7 +109,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     @property
     def url(self) -> str:
-        """The address for clients, for example ``http://127.0.0.1:41234``."""
+        """The address for clients, for example ``http://127.0.0.1:41234``.  With ``tls=True``, it begins with
+        ``https://``.  Reading it before the first start raises :class:`RuntimeError`.
+        """
         if not self._url:
             raise RuntimeError("the server was not started: use it in a with statement")
         return self._url
@@ -128,14 +132,17 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Make all leases older, without waiting.  When this returns, the expired leases and their keys are
         gone.
 
-        No other clock moves.  If there is no leader, this waits for one first.
+        No other clock moves.  A single server that has no leader waits for one first.
+
+        A lease can outlive the TTL that its client asked for.  The shortest TTL is 2 s by default.  After a
+        restart or an election, each lease has its full TTL again, plus one election timeout.
 
         Args:
             seconds: How much older the leases get.
 
         Raises:
-            ValueError: ``seconds`` is negative, no leader has come in time, or this is a member of a cluster
-                that is not its leader.  Use :meth:`Cluster.advance` there.
+            ValueError: ``seconds`` is negative or infinite, no leader has come in time, or this is a member
+                of a cluster that is not its leader.  Use :meth:`Cluster.advance` there.
 
         Example:
             def test_a_key_ends_with_its_lease(etcd, client):
@@ -150,11 +157,16 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
     def restart(self) -> None:
         """End the server as ``kill -9`` does, and start it again with its data and its ports.
 
-        Clients lose their connections.  Planned faults stay.  This returns when clients are served again, or
-        at once if the member of a cluster may not reach a leader.
+        Clients lose their connections, and held calls are lost.  The server forgets the tokens of logins,
+        unless they are JSON Web Tokens.  Planned faults and outages stay.  On a single server, leases get
+        their full TTL again.
+
+        This returns when clients are served again.  In a cluster, it is the same as :meth:`Cluster.restart`
+        for this member.
 
         Raises:
-            rusd.StartError: The server can't start again.  The message has its log.
+            rusd.StartError: The server can't start again, or serves no clients after 30 s.  The message has
+                its log.
 
         Example:
             def test_a_write_survives_a_restart(etcd, client):
@@ -280,7 +292,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
         Args:
             sink: An object with a method ``write(line)``, such as a :class:`~rusd.testing.ListSink`.  It is
-                called in the server's thread.
+                called in the server's thread, so it must not call methods of the server.
 
         Example:
             import rusd.testing
@@ -295,6 +307,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     def configure(self, **settings: Any) -> None:
         """Change settings of the server.  They take effect at its next start.
+
+        Call :meth:`restart` for that.  A single server keeps its URLs for clients and metrics, even if you
+        change them here.  The arguments ``frozen_time``, ``tls`` and ``auth`` of the constructor can't be
+        changed.
 
         Args:
             **settings: Fields of :class:`rusd.Config`.  Their values are checked at that start.

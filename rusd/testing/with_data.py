@@ -33,7 +33,7 @@ class WithData(Faulty):
 
     def put(self, key: Text, value: Text, *, lease: int = 0) -> int:
         """Write a key for the test itself.  This needs no login, meets no faults, and is not in
-        :attr:`calls`.  Watchers see it like any other write.
+        :attr:`calls`.  Watchers see it like any other write.  It works after :meth:`fill_quota` too.
 
         Args:
             key: The key.  A ``str`` is encoded as UTF-8.
@@ -132,15 +132,17 @@ class WithData(Faulty):
         """Reset the keys and leases to their state at a checkpoint.
 
         All keys change in one new revision, or in several above 32 MiB.  So watchers see the changes, but
-        revisions and versions don't go back.  Leases get their full TTL again, and :meth:`fill_quota` ends.
-        Calls that :meth:`delay` keeps waiting are carried out before, so they are undone too.  Users and
-        roles are not restored.
+        revisions and versions don't go back.  Leases of the checkpoint get their full TTL again, and those
+        that have ended come back with their ids.  Newer leases are revoked, unless they are excluded.
+        :meth:`fill_quota` ends.  Calls that :meth:`delay` keeps waiting are carried out before, so they are
+        undone too.  Users and roles are not restored.
 
         Args:
             checkpoint: The result of :meth:`checkpoint`, from this server or another one.
             exclude: Prefixes of keys to leave alone.  Prefixes that were excluded when the checkpoint was
                 made are left alone too.
-            preset: "kubernetes" also leaves alone what a running API server of Kubernetes needs.
+            preset: "kubernetes" also leaves alone the keys that a running API server of Kubernetes needs, and
+                all leases that no restored key uses.
             until_quiet: For a program that is still writing: repeat the reset until nothing has changed for
                 this many seconds. 0 resets once.
             timeout: For how many seconds ``until_quiet`` repeats the reset at most.
