@@ -230,8 +230,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="rusdutl",
         description="Work on the files of rusd and of etcd while no server uses them. "
-        "`wal dump` can also read "
-        "the log of a server that runs.",
+        "`wal dump` can also read the log of a server that runs.",
         epilog="The exit status is 0, or 1 after any error, also for a wrong command line.",
     )
     _add_common_flags(parser, timeout=10.0, write_out="simple")
