@@ -30,7 +30,13 @@ Each member reports its own numbers. A *counter* starts again when the process s
 A *gauge* is a current value, even if etcd has given it a name that ends in `_total`. A *histogram* is
 served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and [its buckets](#buckets) have the further label `le`.
 
-One metric has another meaning than in etcd: [`etcd_disk_backend_commit_duration_seconds`](#the-disk)."""
+After a restart, a member applies the log since its last snapshot again. The counts of applied requests,
+such as `etcd_mvcc_put_total`, include those. The counts of puts, deletes, reads and transactions can also
+fall when the member installs a snapshot from the leader.
+
+rusd keeps its keys in memory, and has no database file. So [the sizes of the database](#size-and-compaction)
+are estimates of etcd's file, and [`etcd_disk_backend_commit_duration_seconds`](#the-disk) has another meaning
+than in etcd."""
 
 LABELS = {
     "alarm_type": "`NOSPACE` or `CORRUPT`",
@@ -43,7 +49,7 @@ LABELS = {
     "grpc_type": "`unary`, `server_stream` or `bidi_stream`",
     "Local": "the id of this member, in hexadecimal",
     "name": "the name of the feature gate, or of the health check, such as `linearizable_read`",
-    "op": "the kind of request, such as `Put` or `LeaseGrant`",
+    "op": "the kind of request in the log, such as `Put` or `LeaseGrant`; reads don't go through the log",
     "Reason": "the text of the error",
     "Remote": "the id of the other member, in hexadecimal",
     "server_id": "the id of a member, in hexadecimal",

@@ -37,7 +37,9 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "1 if this member is a learner, which has no vote, and otherwise 0."
         ),
         "etcd_server_leader_changes_seen_total": Metric(
-            COUNTER, "How often this member has seen a new leader, including the first one."
+            COUNTER,
+            "How often this member has seen a leader take office. The first leader counts too, and so does "
+            "a leader that returns after a time without one.",
         ),
         "etcd_server_id": Metric(GAUGE, "Always 1. The label has the id of this member.", "server_id"),
         "etcd_server_version": Metric(
@@ -52,7 +54,11 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "1 if the feature gate is on, and otherwise 0.", "name stage"
         ),
         "etcd_debugging_server_alarms": Metric(
-            GAUGE, "1 for each alarm that is active.", "server_id alarm_type", only="while an alarm is active"
+            GAUGE,
+            "1 for each active alarm of the cluster. The label server_id has the member that the alarm is "
+            "about.",
+            "server_id alarm_type",
+            only="while an alarm is active",
         ),
         "etcd_debugging_auth_revision": Metric(
             GAUGE, "The revision of users and roles, which grows with each change of them."
@@ -96,30 +102,47 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "Proposals and linearizable reads that wait for their result."
         ),
         "etcd_server_proposals_failed_total": Metric(
-            COUNTER, "Proposals that got no result, for example because of a timeout."
+            COUNTER,
+            "Proposals of this member that timed out before their entries were applied here. They may still "
+            "be applied later. A request that is refused, for example because its lease is missing, does "
+            "not count.",
         ),
         "etcd_server_apply_duration_seconds": Metric(
             HISTOGRAM, "How long it took to apply requests.", "op success version"
         ),
         "etcd_server_slow_apply_total": Metric(
-            COUNTER, "Requests that took longer to apply than --warning-apply-duration."
+            COUNTER,
+            "Requests from the log that took longer to apply than --warning-apply-duration. Slow reads are "
+            "logged as slow too, but don't count.",
         ),
         "etcd_server_heartbeat_send_failures_total": Metric(
             COUNTER,
-            "Heartbeats that this member sent late as the leader, which points to a slow disk or a busy "
-            "processor.",
+            "Heartbeats that this member sent as the leader more than twice --heartbeat-interval after the "
+            "previous one. A delay counts once for each other member. Late heartbeats point to a slow disk "
+            "or a busy processor.",
         ),
         "etcd_server_read_indexes_failed_total": Metric(
-            COUNTER, "How often linearizable reads failed because the leader changed."
+            COUNTER,
+            "How often linearizable reads failed because the leader changed. Reads that fail together count "
+            "once.",
         ),
         "etcd_server_slow_read_indexes_total": Metric(
-            COUNTER, "How often the leader did not confirm linearizable reads in time."
+            COUNTER,
+            "How often linearizable reads timed out before the leader had confirmed them. Reads that wait "
+            "together count once. A confirmation that arrives after the timeout counts again.",
         ),
     },
     "Calls of clients": {
-        "grpc_server_started_total": Metric(COUNTER, "gRPC calls that have begun.", _METHOD),
+        "grpc_server_started_total": Metric(
+            COUNTER,
+            "gRPC calls of clients that have begun, including requests to the JSON gateway. A stream, such "
+            "as a watch, is one call.",
+            _METHOD,
+        ),
         "grpc_server_handled_total": Metric(
-            COUNTER, "gRPC calls that have ended, by their status.", f"grpc_code {_METHOD}"
+            COUNTER,
+            "gRPC calls of clients that have ended, by their status. Requests to the JSON gateway count too.",
+            f"grpc_code {_METHOD}",
         ),
         "grpc_server_msg_received_total": Metric(COUNTER, "gRPC messages from clients.", _METHOD),
         "grpc_server_msg_sent_total": Metric(COUNTER, "gRPC messages to clients.", _METHOD),
@@ -128,72 +151,121 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_network_client_grpc_sent_bytes_total": Metric(COUNTER, "Bytes of gRPC messages to clients."),
         "grpc_server_handling_seconds": Metric(
-            HISTOGRAM, "How long the server worked on unary calls.", _METHOD, only=_EXTENSIVE
+            HISTOGRAM,
+            "How long unary calls took, from the complete request until the answer was ready. Streams don't "
+            "count.",
+            _METHOD,
+            only=_EXTENSIVE,
         ),
         "etcd_server_request_duration_seconds": Metric(
             HISTOGRAM,
-            "How long the server worked on unary calls that read or change the replicated state.",
+            "How long unary calls took, from the complete request until the answer was ready. Only the "
+            "services KV and Auth count, and the methods Alarm, LeaseGrant and LeaseRevoke.",
             "success type",
             only=_EXTENSIVE,
         ),
         "etcd_server_range_duration_seconds": Metric(
-            HISTOGRAM, "How long the server worked on calls of Range.", "success", only=_EXTENSIVE
+            HISTOGRAM,
+            "How long calls of Range took, including the wait for the leader's confirmation of a "
+            "linearizable read.",
+            "success",
+            only=_EXTENSIVE,
         ),
     },
     "Keys": {
-        "etcd_debugging_mvcc_keys_total": Metric(GAUGE, "The number of keys."),
-        "etcd_debugging_mvcc_current_revision": Metric(GAUGE, "The revision of the last change of a key."),
-        "etcd_mvcc_put_total": Metric(COUNTER, "Puts, including those in transactions."),
+        "etcd_debugging_mvcc_keys_total": Metric(
+            GAUGE, "The number of keys that exist now. Deleted keys and old versions don't count."
+        ),
+        "etcd_debugging_mvcc_current_revision": Metric(
+            GAUGE,
+            "The revision of the last change of a key that this member has applied, or 1 if there was none.",
+        ),
+        "etcd_mvcc_put_total": Metric(
+            COUNTER,
+            "Puts that this member has applied, including those in transactions. Every member applies every "
+            "put, whichever member the client has called.",
+        ),
         "etcd_mvcc_delete_total": Metric(
-            COUNTER, "Deletes, including those in transactions. A delete of a range counts once."
+            COUNTER,
+            "Deletes that this member has applied, including those in transactions. A delete of a range "
+            "counts once, even if no key is found. When a lease ends, each of its keys counts.",
         ),
         "etcd_mvcc_range_total": Metric(
-            COUNTER, "Reads of a key or a range, including those in transactions."
+            COUNTER,
+            "Reads of a key or a range on this member: calls of Range, and reads in transactions. Calls of "
+            "RangeStream don't count.",
         ),
-        "etcd_mvcc_txn_total": Metric(COUNTER, "Transactions with more than one operation."),
+        "etcd_mvcc_txn_total": Metric(
+            COUNTER,
+            "Transactions that ran more than one operation on this member. The end of a lease with several "
+            "keys counts too. For all calls of Txn, see grpc_server_started_total.",
+        ),
         "etcd_debugging_mvcc_total_put_size_in_bytes": Metric(
-            GAUGE, "Bytes of all keys and values that were put since the start."
+            GAUGE,
+            "Bytes of the keys and values of all puts that etcd_mvcc_put_total counts. Deletes and "
+            "compactions don't lower the value.",
         ),
         "etcd_mvcc_db_open_read_transactions": Metric(
-            GAUGE, "Long reads, hashes and snapshots that are under way."
+            GAUGE,
+            "Long reads, large writes, hashes and snapshots that are under way. A compaction waits for them "
+            "if they need the revisions to be removed.",
         ),
         "etcd_mvcc_hash_duration_seconds": Metric(
             HISTOGRAM, "How long hashing the whole state took, for calls of Hash."
         ),
         "etcd_mvcc_hash_rev_duration_seconds": Metric(
-            HISTOGRAM, "How long hashing the history of the keys took, for calls of HashKV."
+            HISTOGRAM,
+            "How long hashing the history of the keys took, for calls of HashKV and for corruption checks "
+            "of other members.",
         ),
     },
     "Size and compaction": {
         "etcd_mvcc_db_total_size_in_bytes": Metric(
             GAUGE,
-            "The size that etcd's database would have, including freed space. The quota applies to this "
-            "size, and only a defragmentation or a restart lowers the value.",
+            "An estimate of the size that etcd's database file would have, including freed space. rusd has "
+            "no such file, so this is neither rusd's memory nor its use of the disk. The value is the "
+            "highest of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A restart "
+            "or a snapshot from the leader can lower the value too. The quota applies to this size.",
         ),
         "etcd_mvcc_db_total_size_in_use_in_bytes": Metric(
-            GAUGE, "The size of the database without the space that compactions have freed."
+            GAUGE,
+            "An estimate of the space that the data would take in etcd's database file. This is neither "
+            "rusd's memory nor its use of the disk. The estimate counts every version of a key that is not "
+            "compacted, and leases, users, roles and alarms. So deleting a key frees space only after a "
+            "compaction. The value changes in steps of 4096 bytes, and is 20480 without any data.",
         ),
         "etcd_server_quota_backend_bytes": Metric(
-            GAUGE, "The size of the database at which writes are refused: --quota-backend-bytes."
+            GAUGE,
+            "The limit on etcd_mvcc_db_total_size_in_bytes, from --quota-backend-bytes. A put or a grant of "
+            "a lease that would reach the limit is refused, and raises the alarm NOSPACE. A negative value "
+            "means no limit.",
         ),
         "etcd_debugging_mvcc_compact_revision": Metric(
-            GAUGE, "The revision of the last compaction. Older revisions can't be read."
+            GAUGE,
+            "The revision of the last compaction, or -1 if there was none. Older revisions can't be read.",
         ),
         "etcd_debugging_mvcc_db_compaction_last": Metric(
             GAUGE,
             "When the last compaction ended, in seconds since 1970, or 0 if there was none since the start.",
         ),
         "etcd_debugging_mvcc_db_compaction_keys_total": Metric(
-            COUNTER, "Old versions of keys that compactions have removed."
+            COUNTER,
+            "Old versions of keys, and records of deletions, that compactions have removed. The count grows "
+            "when a compaction ends.",
         ),
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": Metric(
-            HISTOGRAM, "The processor time of each batch of a compaction."
+            HISTOGRAM,
+            "How long the server worked on each batch of a compaction. Requests are served between the "
+            "steps of a batch, and that time does not count.",
         ),
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": Metric(
             HISTOGRAM, "How long compactions took, including the pauses between their batches."
         ),
         "etcd_disk_defrag_inflight": Metric(GAUGE, "Defragmentations that are under way."),
-        "etcd_disk_backend_defrag_duration_seconds": Metric(HISTOGRAM, "How long defragmentations took."),
+        "etcd_disk_backend_defrag_duration_seconds": Metric(
+            HISTOGRAM,
+            "How long successful defragmentations took. Unlike etcd, rusd serves requests meanwhile.",
+        ),
     },
     "Watches": {
         "etcd_debugging_mvcc_watch_stream_total": Metric(
@@ -201,18 +273,30 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_debugging_mvcc_watcher_total": Metric(GAUGE, "Watchers on all streams of this member."),
         "etcd_debugging_mvcc_slow_watcher_total": Metric(
-            GAUGE, "Watchers that lag behind, and are catching up from the history."
+            GAUGE,
+            "Watchers that are catching up from the history, because they began at an old revision or their "
+            "client reads too slowly.",
         ),
-        "etcd_debugging_mvcc_events_total": Metric(COUNTER, "Events that were sent to watchers."),
-        "etcd_debugging_mvcc_pending_events_total": Metric(GAUGE, "Events that wait to be sent to watchers."),
+        "etcd_debugging_mvcc_events_total": Metric(
+            COUNTER,
+            "Events that this member has sent to watchers. An event counts once for each watcher that gets "
+            "the event.",
+        ),
+        "etcd_debugging_mvcc_pending_events_total": Metric(
+            GAUGE,
+            "New revisions that wait to be sent to watchers. A revision counts once for each of its "
+            "watchers, even with many events. Watchers that are catching up from the history don't count.",
+        ),
     },
     "Leases": {
-        "etcd_debugging_lease_granted_total": Metric(COUNTER, "Leases that were granted."),
+        "etcd_debugging_lease_granted_total": Metric(
+            COUNTER, "Leases that were granted, through any member of the cluster."
+        ),
         "etcd_debugging_lease_renewed_total": Metric(
             COUNTER, "Renewals of leases that this member has made as the leader."
         ),
         "etcd_debugging_lease_revoked_total": Metric(
-            COUNTER, "Leases that were revoked, including those that expired."
+            COUNTER, "Leases that were revoked through any member of the cluster, or that expired."
         ),
         "etcd_debugging_server_lease_expired_total": Metric(
             COUNTER, "Expired leases that this member has revoked as the leader."
@@ -221,28 +305,43 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
     },
     "The disk": {
         "etcd_disk_wal_fsync_duration_seconds": Metric(
-            HISTOGRAM, "How long syncs of the write-ahead log took. Each write waits for one."
+            HISTOGRAM,
+            "How long syncs of the write-ahead log took. Each write of a client waits for a sync, and "
+            "writes that arrive together share one.",
         ),
         "etcd_disk_wal_write_duration_seconds": Metric(
             HISTOGRAM, "How long writes to the write-ahead log took, without the syncs."
         ),
-        "etcd_disk_wal_write_bytes_total": Metric(GAUGE, "Bytes that were written to the write-ahead log."),
+        "etcd_disk_wal_write_bytes_total": Metric(
+            GAUGE,
+            "Bytes of records that were written to the write-ahead log since the start. This is not the "
+            "size of the log's files.",
+        ),
         "etcd_disk_backend_commit_duration_seconds": Metric(
             HISTOGRAM,
-            "How long syncs of this member's own snapshots took. Unlike etcd, rusd has no database file to "
-            "commit, so there are no values before the first snapshot.",
+            "How long syncs of this member's own snapshots took, as in etcd_snap_fsync_duration_seconds. "
+            "Unlike etcd, rusd has no database file to commit, so there are no values before the first "
+            "snapshot.",
         ),
         "etcd_snap_fsync_duration_seconds": Metric(
-            HISTOGRAM, "How long syncs of this member's own snapshots took."
+            HISTOGRAM,
+            "How long syncs of this member's own snapshots took. A snapshot is synced after each 16 MiB, "
+            "and at its end.",
         ),
         "etcd_debugging_snap_save_marshalling_duration_seconds": Metric(
-            HISTOGRAM, "The processor time for encoding each of this member's own snapshots."
+            HISTOGRAM,
+            "How long the server worked on encoding each of this member's own snapshots, without the pauses "
+            "and the writes to the disk.",
         ),
         "etcd_debugging_snap_save_total_duration_seconds": Metric(
-            HISTOGRAM, "How long writing this member's own snapshots took."
+            HISTOGRAM,
+            "How long writing each of this member's own snapshots took. That includes the pauses that the "
+            "server makes in favour of requests.",
         ),
         "etcd_disk_backend_snapshot_duration_seconds": Metric(
-            HISTOGRAM, "How long snapshots for clients took, as for etcdctl snapshot save."
+            HISTOGRAM,
+            "How long making and sending each complete snapshot for a client took, as for etcdctl snapshot "
+            "save.",
         ),
     },
     "Other members": {
@@ -250,19 +349,30 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "1 for each member of the cluster, including this one.", "Local Remote"
         ),
         "etcd_network_active_peers": Metric(
-            GAUGE, "1 if the other member is connected, and otherwise 0.", "Local Remote", only=_CLUSTER
+            GAUGE,
+            "1 if this member can exchange messages with the other member in both directions, and otherwise "
+            "0.",
+            "Local Remote",
+            only=_CLUSTER,
         ),
         "etcd_network_disconnected_peers_total": Metric(
             COUNTER, "How often the connection to each member was lost.", "Local Remote", only=_CLUSTER
         ),
         "etcd_network_peer_sent_bytes_total": Metric(
-            COUNTER, "Bytes of messages to each member.", "To", only=_CLUSTER
+            COUNTER, "Bytes of messages to each member, without snapshots.", "To", only=_CLUSTER
         ),
         "etcd_network_peer_received_bytes_total": Metric(
-            COUNTER, "Bytes of messages from each member.", "From", only=_CLUSTER
+            COUNTER,
+            "Bytes of messages from each member, without snapshots.",
+            "From",
+            only="once a member has sent a message",
         ),
         "etcd_network_peer_sent_failures_total": Metric(
-            COUNTER, "Messages that could not be sent to each member.", "To", only=_CLUSTER
+            COUNTER,
+            "Raft messages to each member that were dropped, because that member was not connected or its "
+            "queue was full.",
+            "To",
+            only=_CLUSTER,
         ),
         "etcd_network_peer_round_trip_time_seconds": Metric(
             HISTOGRAM,
@@ -282,7 +392,10 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "Snapshots that this member is sending now.", "To", only=_SENT
         ),
         "etcd_network_snapshot_send_total_duration_seconds": Metric(
-            HISTOGRAM, "How long sending snapshots to each member took.", "To", only=_SENT
+            HISTOGRAM,
+            "How long sending a snapshot to each member took. Failed attempts don't count.",
+            "To",
+            only=_SENT,
         ),
         "etcd_network_snapshot_receive_success": Metric(
             COUNTER, "Snapshots that this member has received and stored.", "From", only=_RECEIVED
@@ -294,10 +407,14 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "Snapshots that this member is receiving now.", "From", only=_RECEIVED
         ),
         "etcd_network_snapshot_receive_total_duration_seconds": Metric(
-            HISTOGRAM, "How long receiving snapshots from each member took.", "From", only=_RECEIVED
+            HISTOGRAM,
+            "How long receiving and storing a snapshot from each member took. Failed attempts don't count.",
+            "From",
+            only=_RECEIVED,
         ),
         "etcd_snap_db_save_total_duration_seconds": Metric(
-            HISTOGRAM, "How long receiving snapshots from any leader took."
+            HISTOGRAM,
+            "How long receiving and storing a snapshot from any leader took. Failed attempts don't count.",
         ),
         "etcd_snap_db_fsync_duration_seconds": Metric(
             HISTOGRAM, "How long syncs of snapshots from the leader took."
@@ -310,9 +427,14 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "process_cpu_seconds_total": Metric(
             COUNTER, "The processor time of the process, in user and system mode."
         ),
-        "process_resident_memory_bytes": Metric(GAUGE, "The physical memory that the process uses."),
+        "process_resident_memory_bytes": Metric(
+            GAUGE,
+            "The physical memory that the process uses. rusd keeps all keys and their history in memory.",
+        ),
         "process_virtual_memory_bytes": Metric(GAUGE, "The size of the address space of the process."),
-        "process_virtual_memory_max_bytes": Metric(GAUGE, "The limit on the address space of the process."),
+        "process_virtual_memory_max_bytes": Metric(
+            GAUGE, "The limit on the address space of the process, or about 1.8e19 if there is none."
+        ),
         "process_start_time_seconds": Metric(GAUGE, "When the process started, in seconds since 1970."),
         "process_open_fds": Metric(GAUGE, "How many files and sockets the process has open."),
         "process_max_fds": Metric(GAUGE, "How many files and sockets the process may open."),
@@ -320,17 +442,21 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "os_fd_limit": Metric(GAUGE, "How many files and sockets may be open, as in process_max_fds."),
         "process_network_receive_bytes_total": Metric(
             COUNTER,
-            "Bytes that all processes in the server's network namespace have received.",
+            "Bytes that all processes in the server's network namespace have received over IPv4.",
             only="on Linux",
         ),
         "process_network_transmit_bytes_total": Metric(
-            COUNTER, "Bytes that all processes in the server's network namespace have sent.", only="on Linux"
+            COUNTER,
+            "Bytes that all processes in the server's network namespace have sent over IPv4.",
+            only="on Linux",
         ),
         "promhttp_metric_handler_requests_in_flight": Metric(
             GAUGE, "Requests for /metrics that are being answered, which is always 1."
         ),
         "promhttp_metric_handler_requests_total": Metric(
-            COUNTER, "Requests for /metrics that were answered.", "code"
+            COUNTER,
+            "Requests for /metrics that were answered before this one. Only the status 200 is counted.",
+            "code",
         ),
     },
 }
