@@ -58,7 +58,9 @@ class Elections(Reads):
 
     @property
     def ticks_left(self) -> int:
-        """The number of ticks until the election timeout runs out, unless a message restarts it."""
+        """The number of ticks until the election timeout runs out, unless a message restarts it.  It has no
+        meaning on a leader.
+        """
         return self._timeout - self._elapsed
 
     # -- the rules ----------------------------------------------------------------
@@ -95,8 +97,8 @@ class Elections(Reads):
     def disregards(self, message: Message) -> bool:
         """Return whether to ignore a vote request, because a leader is active (thesis 4.2.3).
 
-        A request is never ignored if the leader itself asked the candidate to take over
-        (thesis 3.10).
+        A request is never ignored without ``check_quorum``, or if the leader itself asked the candidate to
+        take over (thesis 3.10).
         """
         return (
             self.options.check_quorum
@@ -130,6 +132,9 @@ class Elections(Reads):
     def disk_is_hung(self) -> bool:
         """Return whether this leader should step down because its disk hangs.
 
+        The disk hangs if one ``Ready`` has waited for ``persisted()`` for three to four times
+        ``election_ticks``.  The leader steps down for this reason only with ``check_quorum``.
+
         The followers do not notice that the leader's disk hangs.  They still get new entries,
         because the leader sends entries before it has written them (thesis 10.2.1).  If
         enough followers have an entry, it is even committed.  But the leader cannot apply
@@ -142,7 +147,11 @@ class Elections(Reads):
     # -- time -----------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Count one tick.  Start an election or send heartbeats if they are due."""
+        """Count one tick.  Start an election or send heartbeats if they are due.
+
+        The caller calls this at regular intervals.  With ``check_quorum``, a leader also steps down here if
+        it no longer hears from a majority, or if its disk hangs.
+        """
         self._elapsed += 1
         if self.role is Role.LEADER:
             self._tick_leader()
@@ -197,7 +206,8 @@ class Elections(Reads):
     def resign(self, ticks: int) -> None:
         """Step down if this replica leads, forget the leader, and start no election for ``ticks``.
 
-        Tests of programs that use the cluster call this, to see what they do without a leader.
+        The replica enters the next term.  Tests of programs that use the cluster call this, to see what they
+        do without a leader.
         """
         # In a new term, because late messages of the old leader would make this replica follow it again.
         self.become_follower(self.term + 1, NOBODY)
@@ -205,7 +215,8 @@ class Elections(Reads):
         self._timeout = ticks
 
     def campaign(self) -> None:
-        """Start an election if this replica may do so (:meth:`may_campaign`).
+        """Start an election if this replica may do so (:meth:`may_campaign`).  With ``pre_vote``, the replica
+        first asks the voters whether it could win.
 
         Usually :meth:`tick` calls this method after the election timeout.  The caller should
         call it once at the start if this replica is the only voter, because then there is no
@@ -424,7 +435,8 @@ class Elections(Reads):
 
         The leader accepts no more proposals, sends ``target`` all missing entries, and tells
         ``target`` to start an election at once.  If ``target`` is not elected within
-        ``election_ticks``, the leader accepts proposals again.
+        ``election_ticks``, the leader accepts proposals again.  If ``target`` is the leader itself, nothing
+        happens.
 
         Raises :class:`NotLeader` if this replica is not the leader, and
         :class:`ChangeRefused` if ``target`` is not a voter.

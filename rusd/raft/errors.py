@@ -17,7 +17,10 @@ class RaftError(Exception):
 
 
 class ProposalDropped(RaftError):  # noqa: N818 - an answer, not an error
-    """The request was refused.  It did not change the log, and it will not do so later."""
+    """The request was refused.  It did not change the log, and it will not do so later.
+
+    The caller may repeat the request later, or send it to another replica.
+    """
 
 
 class NotLeader(ProposalDropped):
@@ -60,7 +63,11 @@ class TooManyUncommitted(ProposalDropped):
 
 
 class ChangeRefused(ProposalDropped):
-    """The change of the configuration is impossible, or an earlier change must be committed first."""
+    """The change of the configuration is impossible, or an earlier change must be committed first.
+
+    A new leader also refuses changes until it has committed an entry of its own term.  A transfer of the
+    leadership is refused if its target is no voter.
+    """
 
 
 class NoLeader(ProposalDropped):
@@ -73,10 +80,10 @@ class NoLeader(ProposalDropped):
 class InvariantViolation(RaftError):  # noqa: N818 - the usual name for it
     """This replica has found a state that is impossible in Raft.
 
-    Either the replica has lost data, or it was started with another replica's files, or
-    there is a bug.
+    Either the replica has lost data, or it was started with another replica's files, or there is a bug.  The
+    caller must stop the replica, so that the damage does not spread to its peers.
     """
 
 
 class ContractError(RaftError):
-    """The caller has used ``persisted()``, ``applied()`` or ``step()`` wrongly."""
+    """The caller has used ``persisted()``, ``applied()`` or ``step()`` wrongly.  It must stop the replica."""

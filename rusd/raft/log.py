@@ -41,7 +41,7 @@ MOST_TRIMMED = 5_000
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Log:
-    """The entries from ``base_index + 1`` to ``last_index``.
+    """The part of a replica's log that is in memory: the entries from ``base_index + 1`` to ``last_index``.
 
     ``entries`` are the entries that the caller has read from disk after a restart.
     ``base_index`` and ``base_term`` are the index and the term of the entry just before
@@ -52,7 +52,7 @@ class Log:
 
     Attributes:
         base_index: The index of the entry just before the first one in memory.
-        base_term: The term of that entry.
+        base_term: The term of the entry at ``base_index``.
         last_index: The index of the last entry.
         persisted_index: All entries up to and including this one are durable.
         handed_index: The last entry that was handed to the caller for writing.
@@ -104,7 +104,7 @@ class Log:
 
     @property
     def last_term(self) -> int:
-        """The term of the last entry."""
+        """The term of the last entry, or ``base_term`` if no entry is in memory."""
         return self._entries[-1].term if self._entries else self.base_term
 
     def term(self, index: int) -> int | None:
@@ -167,9 +167,9 @@ class Log:
     def last_at_or_below_term(self, index: int, term: int) -> int:
         """Search backwards from ``index`` for an entry whose term is at most ``term``; return its index.
 
-        A leader and a follower use this to find out quickly up to where their logs match.
-        The other replica's log has an entry of ``term`` at ``index``.  Terms never decrease
-        along a log, so the other log has no higher term before this entry.  Therefore this
+        The search ends at ``base_index``.  A leader and a follower use this to find out quickly up to where
+        their logs match.  The other replica's log has an entry of ``term`` at ``index``.  Terms never
+        decrease along a log, so the other log has no higher term before this entry.  Therefore this
         method skips the entries of this log that have a higher term.
 
         Example: the entries of this log have the terms 1, 1, 3 and 3, and the entry at

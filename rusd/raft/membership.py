@@ -68,8 +68,8 @@ class Change:
 def changed(configuration: Configuration, change: Change) -> Configuration:
     """Return the configuration that results from ``change``.
 
-    Raises :class:`ChangeRefused` if the change would have no effect, add a voter as a
-    learner, or leave no voter.
+    Raises :class:`ChangeRefused` if the change would have no effect, add a voter as a learner, demote a
+    replica that is no voter, or leave no voter.  The id 0 is refused too.
     """
     voters, learners, member = configuration.voters, configuration.learners, change.member
     if member == NOBODY:
@@ -101,12 +101,12 @@ _COUNTS = struct.Struct(">II")
 def encode_configuration(configuration: Configuration, context: bytes = b"") -> bytes:
     """Return the data of a configuration entry.
 
-    The data consists of the following parts.  All numbers are big-endian:
+    The data consists of the following parts, in this order.  All numbers are big-endian:
 
-    1. the number of voters and the number of learners, with 32 bits each
-    2. the ids of the voters in ascending order, with 64 bits each
-    3. the ids of the learners, in the same format
-    4. ``context``, which is any data of the caller
+    * the number of voters and the number of learners, with 32 bits each
+    * the ids of the voters in ascending order, with 64 bits each
+    * the ids of the learners, in the same format
+    * ``context``, which is any data of the caller
     """
     voters, learners = sorted(configuration.voters), sorted(configuration.learners)
     ids = struct.pack(f">{len(voters) + len(learners)}Q", *voters, *learners)
@@ -136,7 +136,9 @@ def decode_configuration(data: bytes) -> tuple[Configuration, bytes]:
 
 
 FOUNDING_TERM = 1
-"""The term of the entries with which a new cluster begins.  No leader has this term."""
+"""The term of the entries that :func:`bootstrap` makes, which is 1.  Their cluster has no leader in this
+term.
+"""
 
 
 def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Entry]]:
@@ -149,7 +151,18 @@ def bootstrap(members: Sequence[tuple[int, bytes]]) -> tuple[HardState, list[Ent
     on all of them.  The caller has to write the hard state and the entries to disk before
     it creates the node.
 
-    Raises :class:`ValueError` if ``members`` is empty or has an id twice.
+    Raises :class:`ValueError` if ``members`` is empty or has an id twice, and :class:`ChangeRefused` if an id
+    is 0.
+
+    Example:
+        import random
+
+        from rusd.raft import Configuration, Log, Node, bootstrap
+
+        hard_state, entries = bootstrap([(1, b"host-1"), (2, b"host-2"), (3, b"host-3")])
+        # Write hard_state and entries, and sync.
+        node = Node(1, Log(entries), hard_state, Configuration(), applied=0, random=random.Random())
+        assert node.configuration.voters == {1, 2, 3}
     """
     if not members or len({member for member, _ in members}) != len(members):
         raise ValueError("a new cluster needs at least one member, and no id may appear twice")
@@ -216,7 +229,9 @@ class Membership(State):
         raise LookupError(f"the configuration at {index} is no longer known")
 
     def configuration_changed(self) -> None:
-        """React to a new configuration.  Subclasses extend this method."""
+        """React to a new configuration.  Subclasses extend this method: in a :class:`Node` that leads, it
+        starts replicating to new members, and stops for removed ones.
+        """
 
     # -- the rules --------------------------------------------------------------
 

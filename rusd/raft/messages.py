@@ -143,9 +143,9 @@ class MessageType(IntEnum):
 
     Attributes:
         REQUEST_VOTE: A candidate asks for a vote.
-        VOTE_RESPONSE: A voter grants or refuses it.
+        VOTE_RESPONSE: A voter grants or refuses its vote.
         REQUEST_PRE_VOTE: A replica asks whether it would get a vote in the next term.
-        PRE_VOTE_RESPONSE: A voter says whether it would grant that vote.
+        PRE_VOTE_RESPONSE: A voter says whether it would grant its vote in the next term.
         APPEND_ENTRIES: The leader sends entries and its commit index.
         APPEND_RESPONSE: A follower accepts or rejects entries, or answers a snapshot.
         HEARTBEAT: The leader says that it still leads.
@@ -153,7 +153,7 @@ class MessageType(IntEnum):
         INSTALL_SNAPSHOT: The leader sends a snapshot in place of entries that it has dropped.
         TIMEOUT_NOW: The leader tells its successor to start an election at once.
         READ_INDEX: A follower asks the leader to confirm a linearizable read.
-        READ_INDEX_RESPONSE: The leader confirms that read.
+        READ_INDEX_RESPONSE: The leader confirms a follower's linearizable read.
     """
 
     REQUEST_VOTE = 1
@@ -196,7 +196,7 @@ class Message:
     REQUEST_VOTE, REQUEST_PRE_VOTE
         ``index`` and ``log_term`` describe the last entry of the candidate's log (figure 2:
         ``lastLogIndex`` and ``lastLogTerm``).
-        ``context`` is :data:`TRANSFER` if the leader told the candidate to take over.
+        ``context`` is ``b"transfer"`` if the leader told the candidate to take over.
     VOTE_RESPONSE, PRE_VOTE_RESPONSE
         ``reject`` is true if the vote is refused (the opposite of ``voteGranted``).
     APPEND_ENTRIES
@@ -334,7 +334,8 @@ class Ready:
     Attributes:
         hard_state: The term, vote and commit index to write, or None if there is nothing to write.
         entries: The entries to write.  They replace all entries on disk from their first index on.
-        snapshot: The position of a snapshot from the leader that replaces the log, or None.
+        snapshot: The position of a snapshot from the leader that replaces the log, or None.  The caller must
+            load this snapshot before it applies later entries.
     """
 
     __slots__ = _READY_FIELDS
@@ -361,10 +362,12 @@ class Ready:
         """
         self.committed = committed
         """Entries to apply, in this order.  They are durable on this replica.  Each entry is returned only
-        once.
+        once.  Blank entries and configurations are among them.  Afterwards, call :meth:`Node.applied`.
         """
         self.reads = reads
-        """Linearizable reads that have been confirmed."""
+        """Linearizable reads that have been confirmed.  Answer each one only when all entries up to its
+        ``index`` are applied.
+        """
         self.snapshot = snapshot
         self.must_sync = hard_state is not None
         """Whether there is something to write to disk.  If so, write ``snapshot``, ``hard_state`` and

@@ -96,18 +96,19 @@ class Node(Elections):
 
     Attributes:
         id: The replica's id.
-        options: The settings from the constructor.
+        options: The :class:`Options` from the arguments of the constructor.
         term: The latest term that this replica has seen.
-        vote: The id of the candidate that it has voted for in that term, or 0.
+        vote: The id of the candidate that this replica has voted for in ``term``, or 0.
         log: The part of its log that is in memory.
         commit_index: The index of the last entry that it knows to be committed.
         applied_index: The index of the last entry that the caller has applied.
         delivered_index: The index of the last entry that ``Ready.committed`` has returned.
-        role: Its :class:`Role`.
+        role: The replica's :class:`Role`.
         leader_id: The id of this term's leader, or 0 if it knows of none.
 
     Raises:
-        ValueError: The arguments contradict each other.
+        ValueError: ``id`` is 0, a number of ticks is out of range, or ``applied`` or ``hard_state`` does not
+            fit the log.
 
     Example:
         import random
@@ -182,7 +183,10 @@ class Node(Elections):
         The entry is not committed yet, and it may be lost if the leader changes.  The caller
         finds out what has happened when ``Ready.committed`` returns the entry with the same
         index.  If that entry has the same term, the proposal is committed.  If it has
-        another term, the proposal was lost.
+        another term, the proposal was lost.  If a snapshot from the leader replaces this index, the node
+        can't tell the outcome.
+
+        ``data`` should not be empty, because the entry would look like a leader's blank entry.
 
         Raises :class:`NotLeader`, :class:`TransferInProgress` or
         :class:`TooManyUncommitted`.
@@ -205,12 +209,28 @@ class Node(Elections):
     def propose_configuration(self, change: Change, data: bytes = b"") -> tuple[int, int]:
         """Append the configuration that results from ``change``.  Return the (term, index) of its entry.
 
-        The new configuration is in effect at once.  ``data`` can be any bytes.  They are
-        stored in the same entry.
+        The new configuration is in effect at once.  ``data`` can be any bytes.  They are stored in the same
+        entry, and :func:`decode_configuration` returns them.
 
         Raises the same exceptions as :meth:`propose`.  Also raises :class:`ChangeRefused`
         if ``change`` is impossible, an earlier change is not committed, or the leader has
         not committed an entry of its own term yet.
+
+        Example:
+            import random
+
+            from rusd.raft import Change, ChangeKind, Configuration, HardState, Log, Node
+
+            voters = Configuration(voters=frozenset({1}))
+            node = Node(1, Log(), HardState(), voters, applied=0, random=random.Random())
+            node.campaign()
+            while not node.may_change_configuration():
+                ready = node.ready()
+                if ready.must_sync:
+                    node.persisted(*ready.mark)
+            node.propose_configuration(Change(ChangeKind.ADD_LEARNER, 2))
+            assert node.configuration.learners == {2}
+            assert not node.may_change_configuration()  # until this change is committed
         """
         if self.role is not _LEADER:
             raise NotLeader(self.leader_id)
@@ -245,6 +265,26 @@ class Node(Elections):
         :class:`ContractError` if a snapshot message has no snapshot, and
         :class:`InvariantViolation` if the message proves that data was lost or that there
         are two leaders in one term.
+
+        Example:
+            import random
+
+            from rusd.raft import Configuration, HardState, Log, Node
+
+            voters = Configuration(voters=frozenset({1, 2, 3}))
+            nodes = {
+                number: Node(number, Log(), HardState(), voters, applied=0, random=random.Random(number))
+                for number in voters.members
+            }
+            while not all(node.leader_id for node in nodes.values()):
+                for node in nodes.values():
+                    node.tick()
+                    ready = node.ready()
+                    if ready.must_sync:
+                        node.persisted(*ready.mark)  # a real caller writes and syncs first
+                    for message in ready.messages + ready.messages_after_persist:
+                        nodes[message.to].step(message)
+            print("the leader is", nodes[1].leader_id)
         """
         if message.to != self.id:
             raise ValueError(f"a message for replica {message.to:x} has reached replica {self.id:x}")
@@ -295,7 +335,12 @@ class Node(Elections):
         return self.role is _LEADER and (self.owes_appends() or self.wants_read_round())
 
     def ready(self) -> Ready:
-        """Return the work that the caller has to do now.  Each piece of work is returned only once."""
+        """Return the work that the caller has to do now.  Each piece of work is returned only once.
+
+        The caller may write and sync in another thread, and go on calling this method.  Until it calls
+        :meth:`persisted`, the results have nothing to write.  The next one then has all entries that have
+        arrived in the meantime, so one sync is enough for many proposals.
+        """
         if self.role is _LEADER:
             if self.wants_read_round():
                 self.begin_read_round()
@@ -403,7 +448,9 @@ class Node(Elections):
 
     @property
     def is_sole_leader(self) -> bool:
-        """Whether this replica is the leader and the only voter, so that it can confirm reads by itself."""
+        """Whether this replica can confirm reads by itself: it is the leader and the only voter, and has
+        committed an entry of its own term.
+        """
         voters = self.configuration.voters  # not compared with a new set, because each read comes here
         return self.role is _LEADER and len(voters) == 1 and self.id in voters and self.may_serve_reads()
 
@@ -413,7 +460,10 @@ class Node(Elections):
         return self._snapshot
 
     def pending_reads(self) -> int:
-        """Return the number of reads that are not confirmed yet."""
+        """Return the number of reads that this leader has yet to confirm, including those of followers.
+
+        On a follower the result is 0, because a follower passes its reads on and does not remember them.
+        """
         return len(self._gathering) + len(self._confirming)
 
     def check(self) -> None:

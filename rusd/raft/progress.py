@@ -31,13 +31,16 @@ from rusd.raft.messages import Entry
 
 
 class Flow(Enum):
-    """The way in which a leader sends entries to a peer.  The docstring of :mod:`rusd.raft.progress` says
-    when it changes.
+    """The way in which a leader sends entries to a peer.
+
+    A peer begins in PROBE, and enters REPLICATE when it accepts an append.  It returns to PROBE when it
+    rejects one, or can't be reached.  It is in SNAPSHOT from when it needs entries that the leader has
+    dropped, until the transfer of a snapshot has ended.
 
     Attributes:
         PROBE: The leader sends one append at a time, to find out how far their logs match.
-        REPLICATE: It sends appends without waiting for the answers.
-        SNAPSHOT: It sends no appends, because the peer is getting a snapshot.
+        REPLICATE: The leader sends appends without waiting for the answers.
+        SNAPSHOT: The leader sends no appends, because the peer is getting a snapshot.
     """
 
     PROBE = "probe"
@@ -61,10 +64,10 @@ class Progress:
             leader assumes that the peer is down.
         paused: In the state PROBE: whether the leader waits for an answer before it sends the next append.
             An answer to the last append or to a heartbeat ends the wait.
-        awaited: The last entry that a client of the peer waits for.  The peer is told at once when it is
-            committed, even if the leader expects more entries.
-        log_kept_after: While the peer receives a snapshot, the leader keeps all entries after this index.  If
-            the peer receives no snapshot, the value is None.
+        awaited: The index of the last entry that a client of the peer waits for.  The caller sets it.  The
+            peer is told at once when this entry is committed, even if ``Node.expects_entries`` is set.
+        log_kept_after: The leader keeps the entries after this index for a peer that receives a snapshot.
+            :meth:`Node.keep_log` sets it.  It is None before that, and after :meth:`Node.release_log`.
     """
 
     __slots__ = (
@@ -169,8 +172,9 @@ class Progress:
         """Record that the peer has rejected an append, because it has no matching entry at ``index``.
         ``agreed`` is the highest index at which the two logs may still match.
 
-        The next append begins after ``agreed``.  An old rejection can arrive after the peer has already
-        accepted later entries.  It is ignored.
+        In the state PROBE, the next append begins after ``agreed``.  In REPLICATE, the state becomes PROBE,
+        and the next append begins after ``match``.  An old rejection can arrive after the peer has already
+        accepted later entries.  It is ignored, and so is any rejection in the state SNAPSHOT.
         """
         if self.flow is Flow.SNAPSHOT or index <= self.match:
             return

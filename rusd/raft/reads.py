@@ -56,6 +56,26 @@ class Reads(Replication):
         So the caller has to call this method again after a while.
 
         Raises :class:`NoLeader` if this replica knows of no leader.
+
+        Example:
+            import random
+
+            from rusd.raft import Configuration, HardState, Log, Node
+
+            voters = Configuration(voters=frozenset({1}))
+            node = Node(1, Log(), HardState(), voters, applied=0, random=random.Random())
+            node.campaign()
+            node.persisted(*node.ready().mark)  # its vote is durable, so it leads
+            node.read_index(b"read 1")
+            while node.has_ready():
+                ready = node.ready()
+                if ready.must_sync:
+                    node.persisted(*ready.mark)
+                for entry in ready.committed:
+                    node.applied(entry.index)
+                for read in ready.reads:
+                    assert node.applied_index >= read.index  # otherwise, wait until it is
+                    print("answer", read.context)
         """
         if self.role is Role.LEADER:
             self._gathering.append((self.id, context))

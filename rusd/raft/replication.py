@@ -223,6 +223,9 @@ class Replication(Membership):
     def report_snapshot(self, peer: int) -> None:
         """Record that the caller has finished sending a snapshot to ``peer``, or has failed to.
 
+        The caller must call this for each INSTALL_SNAPSHOT message.  Otherwise the leader would never try
+        again after a failure.
+
         The leader sends the next append when the peer answers a heartbeat.  The answer to
         this append shows whether the peer has installed the snapshot.
         """
@@ -238,7 +241,8 @@ class Replication(Membership):
         leader might drop later entries before the peer has loaded the snapshot.  Then the
         peer would need another snapshot, and this could happen again and again.
 
-        The leader keeps the entries until :meth:`release_log` is called.
+        The leader keeps the entries until :meth:`release_log` is called, or until it steps down.  It drops
+        them earlier if its log exceeds ``kept_entries`` or ``kept_bytes`` of :class:`ReplicationLimits`.
         """
         progress = self._progress.get(peer)
         if progress is not None:
@@ -314,7 +318,7 @@ class Replication(Membership):
         self.append_entries(message.entries[position:])
 
     def on_heartbeat(self, message: Message) -> None:
-        """Commit as far as the leader allows, and answer."""
+        """Handle a heartbeat from the leader: commit up to ``message.commit``, and answer."""
         self.commit_to(message.commit)
         self.send(
             Message(

@@ -27,7 +27,7 @@ from rusd.raft.messages import Configuration, HardState, Message, MessageType, R
 from rusd.raft.progress import Progress
 
 NOBODY: Final = 0
-"""The id that stands for "no leader" or "no vote".  No replica has this id."""
+"""The id 0, which stands for "no leader" or "no vote".  No replica has this id."""
 
 _NEVER_WAIT: Final = frozenset(
     {
@@ -49,9 +49,9 @@ class Role(Enum):
 
     Attributes:
         FOLLOWER: The replica answers leaders and candidates.
-        PRE_CANDIDATE: It asks whether it could win an election, without raising its term.
-        CANDIDATE: It has started an election, and asks for votes.
-        LEADER: It accepts proposals and replicates them.
+        PRE_CANDIDATE: The replica asks whether it could win an election, without raising its term.
+        CANDIDATE: The replica has started an election, and asks for votes.
+        LEADER: The replica accepts proposals and replicates them.
     """
 
     FOLLOWER = "follower"
@@ -69,14 +69,15 @@ class ReplicationLimits:
             larger.
         inflight_messages: The largest number of AppendEntries messages that the leader sends to a peer before
             the peer acknowledges some of them.
-        inflight_bytes: The same limit for the bytes in these messages.
+        inflight_bytes: The leader sends a peer no more entries while so many bytes are unacknowledged.  The
+            last message can exceed the limit.
         uncommitted_bytes: The largest size of all uncommitted proposals together.  The leader refuses a
             proposal that would exceed it.  A single proposal may have any size if there are no other
             uncommitted ones.
         kept_entries: While a slow peer still needs old entries, the leader keeps them in memory.  If the log
             in memory has more entries than this, the leader drops the old ones, and the peer gets a snapshot
             instead.
-        kept_bytes: The same limit for the bytes of the log in memory.
+        kept_bytes: Like ``kept_entries``, but for the bytes of the log in memory.
     """
 
     append_bytes: int = 1024 * 1024
@@ -91,6 +92,9 @@ class ReplicationLimits:
 class Options:
     """The settings of a node.  Times are in ticks; the caller decides how long a tick is.
 
+    The caller passes them to :class:`~rusd.raft.node.Node` as single arguments, and finds them in
+    ``node.options``.
+
     Attributes:
         election_ticks: The shortest election timeout, at least 2.  Each timeout is a random number from
             ``election_ticks`` up to, but not including, twice that.
@@ -98,8 +102,9 @@ class Options:
             ``election_ticks``.
         pre_vote: If true, a replica first asks the others whether it could win, and only then starts an
             election (thesis 9.6).
-        check_quorum: If true, a leader steps down when it no longer hears from a majority (thesis 6.2), and
-            followers ignore candidates while their leader is active (thesis 4.2.3).
+        check_quorum: If true, a leader steps down when it no longer hears from a majority (thesis 6.2), or
+            when its disk hangs.  Also, followers ignore candidates while their leader is active (thesis
+            4.2.3).
         limits: How much a leader sends and keeps.
 
     Raises:
@@ -200,7 +205,8 @@ class State:
         """
         self.sequel: Callable[[bytes], bytes] | None = None
         """A function that the caller sets if some entries come in pairs.  It gets the data of a normal entry,
-        and returns that of the entry that must directly follow it, or b"".  A leader never splits a pair.
+        and returns that of the entry that must directly follow it, or b"".  If the log of a new leader ends
+        with the first entry of a pair, the leader appends the second one before its blank entry.
         """
 
     def _invariants(self, configuration: Configuration) -> list[tuple[bool, str]]:
