@@ -53,6 +53,9 @@ class Logger:
     A :class:`~datetime.timedelta` is written as Go writes durations, bytes as text, and an exception as
     its message, with its traceback in ``stacktrace`` for the levels ``error`` and ``fatal``.  Convert ids
     to hex before passing them.
+
+    Repeated lines are sampled, as in etcd.  Of the lines with the same level and message in one second, the
+    first 100 are written, and then every 100th.
     """
 
     __slots__ = ("_bound", "_core", "_file")
@@ -83,7 +86,9 @@ class Logger:
             self._core.write(_ERROR, msg, self._bound, fields, self._file)
 
     def fatal(self, msg: str, /, **fields: object) -> None:
-        """Log why the process ends.  The caller ends it."""
+        """Log why the process ends.  The line is written at every level, and is never sampled.  This method
+        does not end the process.
+        """
         self._core.write(_FATAL, msg, self._bound, fields, self._file)
 
     def bind(self, **fields: object) -> Logger:

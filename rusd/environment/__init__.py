@@ -76,15 +76,41 @@ class LogSink(Protocol):
 class Hooks:
     """Points at which a test can step in.  The methods change nothing: override them in a subclass.
 
-    The arguments of type ``Any`` come from packages above this one, which it must not import.
+    Pass an object of the subclass as ``hooks`` to :func:`rusd.testing.make_environment`.  The arguments of
+    type ``Any`` are internal objects, which can change in any release.
+
+    Example:
+        import rusd.testing
+        import trio
+        from rusd.environment import Hooks
+
+
+        class Syncs(Hooks):
+            count = 0
+
+            def before_sync(self, batch_number):
+                self.count += 1
+
+        async def main():
+            syncs = Syncs()
+            environment = rusd.testing.make_environment(hooks=syncs)
+            async with rusd.serve(rusd.testing.local_config(data_dir="/data"), environment):
+                assert syncs.count > 0
+
+        trio.run(main)
     """
 
     async def before_apply(self, first_index: int, last_index: int) -> None:
-        """Called before the committed entries ``first_index`` to ``last_index`` are applied."""
+        """Called before the committed entries ``first_index`` to ``last_index``, inclusive, are applied.  The
+        server waits for this method, so a test can delay applying.  If it applies the entries in several
+        steps, it calls the method again for the rest.
+        """
 
     def before_sync(self, batch_number: int) -> None:
-        """Called before batch number ``batch_number`` of the write-ahead log is synced.  Raise an
-        :class:`OSError` to make the sync fail.
+        """Called before batch number ``batch_number`` of the write-ahead log is synced.  The numbers begin
+        with 1 at each start.  The call can come from a worker thread.
+
+        Raise an :class:`OSError` to make the sync fail, which ends the server.
         """
 
     def wrap_handler(self, method: Any) -> Callable[..., Any]:
@@ -92,7 +118,8 @@ class Hooks:
         this returns ``method.handler``, the server's normal implementation.
 
         ``method`` is a :class:`rusd.rpc.grpc.Method`.  Called once for each method when a server is built.
-        A wrapper can act before and after each call.
+        A wrapper can act before and after each call.  It must take the same arguments as ``method.handler``,
+        and be async only if that is.
         """
         handler: Callable[..., Any] = method.handler
         return handler
@@ -110,7 +137,8 @@ class Hooks:
 
     def observe_leases(self) -> Callable[[int, int], None] | None:
         """Return a function that the server calls whenever a lease has ended, or None.  The function gets the
-        id of the lease and the revision.
+        id of the lease, and the revision after its keys were deleted.  It is called both for revoked and for
+        expired leases.
         """
         return None
 
@@ -123,7 +151,8 @@ class Hooks:
 
     def choose_sizes(self, sizes: Any) -> Any:
         """Return the limits for each slice of long work, such as the number of records in a slice.  ``sizes``
-        has the usual limits, and this method returns them unchanged.
+        has the usual limits, and this method returns them unchanged.  To change some, return a copy such as
+        ``attrs.evolve(sizes, page=10)``.
         """
         return sizes
 

@@ -9,7 +9,30 @@ import trio
 
 
 class Clock(Protocol):
-    """A clock that can be read and waited for.  All times are in seconds."""
+    """A clock that can be read and waited for.  All times are in seconds.
+
+    Any object with these methods can be a server's clock.  :class:`rusd.testing.ManualClock` is one that a
+    test moves by hand.
+
+    Example:
+        import time
+
+        import rusd.testing
+        import trio
+        from rusd.environment import RealClock
+
+
+        class DayAhead(RealClock):
+            def time(self):
+                return time.time() + 24 * 3600
+
+        async def main():
+            environment = rusd.testing.make_environment(clock=DayAhead())
+            async with rusd.serve(rusd.testing.local_config(), environment):
+                print(environment.log_sink.lines[0])  # has tomorrow's date
+
+        trio.run(main)
+    """
 
     def monotonic(self) -> float:
         """Return the seconds since an arbitrary start.  This time never goes back."""

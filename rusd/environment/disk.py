@@ -33,7 +33,27 @@ class DiskFile(Protocol):
 
 
 class Disk(Protocol):
-    """A file system.  Paths are strings, either absolute or relative.  The methods raise :class:`OSError`."""
+    """A file system.  Paths are strings, either absolute or relative.  The methods raise :class:`OSError`.
+
+    The server calls the methods both in its event loop and in worker threads.
+
+    Example:
+        import rusd.testing
+        import trio
+
+
+        class NoisyDisk(rusd.testing.MemoryDisk):
+            def open(self, path, *, create=False):
+                print("open", path)
+                return super().open(path, create=create)
+
+        async def main():
+            environment = rusd.testing.make_environment(disk=NoisyDisk())
+            async with rusd.serve(rusd.testing.local_config(data_dir="/data"), environment):
+                pass
+
+        trio.run(main)
+    """
 
     @property
     def wants_space_prepared(self) -> bool:
@@ -42,7 +62,9 @@ class Disk(Protocol):
         """
 
     def make_directory(self, path: str) -> None:
-        """Create ``path`` and missing parents with mode 0700, unless it exists."""
+        """Create the directory ``path`` with mode 0700, unless it exists.  Missing parents are created too,
+        with the system's default mode.
+        """
 
     def list_directory(self, path: str) -> list[str]:
         """Return the names in ``path``, sorted."""
@@ -51,10 +73,14 @@ class Disk(Protocol):
         """Whether ``path`` names a file or a directory."""
 
     def open(self, path: str, *, create: bool = False) -> DiskFile:
-        """Open a file for reading and writing.  With ``create``, it must not exist yet."""
+        """Open a file for reading and writing.  Without ``create``, it must exist.  With ``create``, it must
+        not exist yet, and is created with mode 0600.
+        """
 
     def rename(self, source: str, target: str) -> None:
-        """Move ``source`` to ``target``, atomically.  It is durable after :meth:`sync_directory`."""
+        """Move ``source`` to ``target``, atomically.  A file at ``target`` is replaced.  The move is durable
+        after :meth:`sync_directory`.
+        """
 
     def remove(self, path: str) -> None:
         """Delete the file ``path``."""
@@ -112,7 +138,10 @@ def _failed_sync(error: OSError, name: str) -> OSError:
 
 
 class RealFile:
-    """A file of the operating system.  ``name`` is for the text of an error."""
+    """A file of the operating system, which owns and closes the descriptor ``fd``.
+
+    With ``fsync=False``, syncs do nothing.  ``name`` is for the text of an error.
+    """
 
     def __init__(self, fd: int, *, fsync: bool, name: str = "a file") -> None:
         self._fd = fd

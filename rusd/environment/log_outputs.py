@@ -117,7 +117,9 @@ class LogOutputs:
         return self._pipes[descriptor]
 
     def take_dropped(self) -> int:
-        """Return how many lines were dropped for readers that have caught up since the last call."""
+        """Return how many lines were dropped because the reader of a pipe was too slow.  Each line is
+        reported once, when that reader has caught up.
+        """
         return sum(pipe.take_dropped() for pipe in list(self._pipes.values()))
 
     def close(self) -> None:

@@ -29,8 +29,8 @@ class Channel(Protocol):
 
     A channel is not meant to be shared: one object owns it, and uses it alone.
 
-    The two ``try_`` methods never wait, and the two ``wait_`` methods never transfer a byte.  All of them
-    raise :class:`OSError` once the connection is broken.
+    The two ``try_`` methods never wait, and the two ``wait_`` methods never transfer a byte.  If the
+    connection breaks, the ``wait_`` methods return, and the ``try_`` methods raise :class:`OSError`.
     """
 
     @property
@@ -43,7 +43,9 @@ class Channel(Protocol):
         """Return a descriptor to poll for readability, or a negative number if there is none."""
 
     def try_receive(self, limit: int) -> bytes | None:
-        """Return up to ``limit`` bytes, ``b""`` at the end of the stream, or ``None`` if there are none."""
+        """Return up to ``limit`` bytes, ``b""`` at the end of the stream, or ``None`` if no bytes have
+        arrived yet.
+        """
 
     def try_send(self, data: bytes) -> int:
         """Send the first bytes of ``data`` and return their number, which is 0 if the buffer is full."""
@@ -55,8 +57,8 @@ class Channel(Protocol):
         """Wait until :meth:`try_send` may send something.  It may also wake too early."""
 
     def stop_receiving(self) -> None:
-        """Stop receiving.  From now on, every reader sees the end of the stream, even one that is already
-        waiting or polling.
+        """Stop receiving.  A reader still gets the bytes that have arrived, and then the end of the stream.
+        A reader that is already waiting or polling wakes up.
         """
 
     def close(self) -> None:
@@ -78,7 +80,7 @@ class Listener(Protocol):
         """Wait for the next connection.  Raises :class:`OSError` if the system can't take another."""
 
     def try_accept(self) -> Channel | None:
-        """Return the next connection if there is one already.  Raises the same errors."""
+        """Return the next connection, or None if none is waiting.  Raises the errors of :meth:`accept`."""
 
     def close(self) -> None:
         """Stop listening.  A task in :meth:`accept` gets :class:`trio.ClosedResourceError`."""
@@ -138,7 +140,9 @@ class SystemResolver:
 
 
 class SocketChannel:
-    """A connected, non-blocking socket.  ``peer`` is the address of its other end."""
+    """A connected, non-blocking socket.  ``peer`` is the address of its other end, as ``socket.accept()``
+    returns it.  The channel owns ``sock``, and closes it.
+    """
 
     def __init__(self, sock: socket.socket, peer: Any) -> None:
         sock.setblocking(False)

@@ -14,7 +14,9 @@ class ServiceRecords(Protocol):
     """Finds the servers of a service."""
 
     async def servers(self, name: str) -> Sequence[tuple[str, int]]:
-        """Return the host and the port of each SRV record of ``name``.  Raises :class:`OSError`."""
+        """Return the host and the port of each SRV record of ``name``, such as
+        ``_etcd-server._tcp.example.com``.  Raises :class:`OSError`.
+        """
 
 
 class DnsServiceRecords:

@@ -26,7 +26,7 @@ class Threads(Protocol):
 
 
 class WorkerThreads:
-    """Runs calls in Trio's worker threads.  It has its own limit on the number of threads, so other code that
+    """Runs calls in Trio's worker threads.  It has its own limit of 16 threads, so other code that
     uses many threads can't make these calls wait.
     """
 
@@ -38,7 +38,7 @@ class WorkerThreads:
 
 
 class LimitedThreads:
-    """Makes at most ``limit`` calls at once in other threads.  More calls wait for their turn.
+    """Passes at most ``limit`` calls at once on to ``threads``.  More calls wait for their turn.
 
     So the calls of clients, such as comparing passwords, can't keep files from being written.
     """

@@ -50,8 +50,9 @@ class Answer:
 
     Attributes:
         payload: The encoded message.
-        headers: The metadata at the start of the server's response.
-        trailers: The metadata at its end.
+        headers: The metadata at the start of the server's response.  ``get(name)`` returns the first value of
+            a name as bytes, or None.  ``pairs()`` yields all names and values.
+        trailers: The metadata at the end of the server's response, with the same methods as ``headers``.
     """
 
     payload: bytes
@@ -92,7 +93,7 @@ class ClientStream:
         self._call.send(payload)
 
     def end(self) -> None:
-        """Tell the server that there are no more messages."""
+        """Tell the server that the client sends no more messages.  The client can still receive."""
         self._call.end()
 
     async def receive(self) -> bytes | None:
@@ -121,8 +122,8 @@ class ClientStream:
 
     @property
     def headers(self) -> Metadata:
-        """The metadata at the start of the server's response.  It is empty until the first message has
-        arrived.
+        """The metadata at the start of the server's response.  It is empty until the server has sent it,
+        which is at the latest with the first message.
         """
         return self._call.headers
 
@@ -132,7 +133,9 @@ class ClientStream:
         return self._call.trailers
 
     def cancel(self) -> None:
-        """End the call, because its answer is no longer wanted."""
+        """End the call, because its answer is no longer wanted.  If the call was still open, :meth:`receive`
+        then raises an error with the code CANCELLED.
+        """
         self._call.cancel()
 
     async def __aenter__(self) -> ClientStream:
@@ -193,7 +196,8 @@ class Client:
             path: The method, such as ``"/etcdserverpb.KV/Put"``.
             payload: The encoded request.
             metadata: The headers to send, as pairs of name and value.
-            timeout: How many seconds the call may take.  None sets no limit.
+            timeout: How many seconds the call may take.  After that, it fails with the code
+                DEADLINE_EXCEEDED.  None sets no limit.
 
         Returns:
             The encoded answer.
@@ -230,7 +234,7 @@ class Client:
         :meth:`unary`.
 
         Raises:
-            rusd.rpc.grpc.StatusError: The call can't begin.
+            rusd.rpc.grpc.StatusError: The connection accepts no new calls.  The code is UNAVAILABLE.
         """
         stream = ClientStream(self.engine.start(path, metadata, timeout))
         self.wrote()
