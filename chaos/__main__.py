@@ -88,6 +88,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         settings = _settings(options, replay_command(given, options.seed))
         scenarios, has_random_faults = _parts(options)
         impossible = obstacles([fault.name for fault in settings.faults], settings.server, tls=settings.tls)
+        impossible |= _named_in_vain(options)
         left_out = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
         possible = [fault for fault in settings.faults if fault.name not in impossible]
         settings = attrs.evolve(settings, faults=possible)
@@ -200,17 +201,12 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         raise ValueError("--shrink needs at least 1 run")
     if options.shrink and serve_clients and not options.command:
         raise ValueError("--shrink must start your application again and again, so give it as --command")
-    faults = [
-        FAULTS[name]
-        for name in choose("all" if options.faults is None else options.faults, FAULTS)
-        if (options.tls or name not in TLS_FAULTS) and (serve_clients or name not in APPLICATION_FAULTS)
-    ]
-    wanted = "none" if serve_clients else options.workloads or "all"
-    workloads = [
-        workload
-        for workload in (WORKLOADS[name] for name in choose(wanted, WORKLOADS, "workload"))
-        if options.auth or not workload.needs_users
-    ]
+    chosen = choose("all" if options.faults is None else options.faults, FAULTS)
+    faults = [FAULTS[name] for name in chosen if not _lacking_flag(name, options)]
+    wanted = choose("none" if serve_clients else options.workloads or "all", WORKLOADS, "workload")
+    workloads = [WORKLOADS[name] for name in wanted if options.auth or not WORKLOADS[name].needs_users]
+    if wanted and not workloads:
+        raise ValueError(f"--workloads {options.workloads} needs --auth")
     return Settings(
         server=find_server(_which_server(options)),
         nodes=options.members,
@@ -232,6 +228,30 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         command=command,
         only=None if options.only is None else parse_selection(options.only),
     )
+
+
+def _lacking_flag(fault: str, options: argparse.Namespace) -> str:
+    """Return the flag that ``fault`` needs and the command line lacks, or an empty text."""
+    if fault in TLS_FAULTS and not options.tls:
+        return "--tls"
+    if fault in APPLICATION_FAULTS and not (options.serve_clients or options.command):
+        return "--command or --serve-clients"
+    return ""
+
+
+def _named_in_vain(options: argparse.Namespace) -> dict[str, str]:
+    """Return the faults that ``--faults`` names although other flags rule them out, each with the reason.
+
+    A fault that comes only with ``all`` is not among them, because nearly every run would list it.
+    """
+    words = [word.strip() for word in (options.faults or "").split(",")]
+    reasons = {}
+    for name in choose(",".join(word for word in words if word != "all"), FAULTS):
+        if flag := _lacking_flag(name, options):
+            reasons[name] = f"it needs {flag}"
+        elif FAULTS[name].nodes > options.members:
+            reasons[name] = f"it needs at least {FAULTS[name].nodes} members"
+    return reasons
 
 
 def _which_server(options: argparse.Namespace) -> str:

@@ -248,7 +248,8 @@ def _add_fault_flags(parser: Parser) -> None:
         metavar="NAMES",
         help="the random faults to play: names with commas between them, or all, or none; all,-kill is "
         "all except kill; a fault is left out if it needs another flag, more members, or another "
-        "system or server; with --endpoints, the names are those of --name (default: all)",
+        "system or server; if all are left out, the exit status is 2; "
+        "with --endpoints, the names are those of --name (default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
     add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")

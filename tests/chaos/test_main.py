@@ -111,10 +111,32 @@ def test_the_same_finding_is_told_once_and_cannot_forge_a_line(
 def test_a_fault_that_needs_an_option_is_left_out_without_it(
     fault: str, option: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main([f"--faults={fault}", "--show-schedule"]) == PASSED
-    assert fault not in capsys.readouterr().out
+    assert main([f"--faults={fault},kill", "--show-schedule"]) == PASSED
+    said = capsys.readouterr()
+    assert fault not in said.out
+    assert re.search(f"{fault} is left out: it needs .*{option}", said.err)
     assert main([f"--faults={fault}", "--show-schedule", option]) == PASSED
     assert fault in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("flags", "reason"),
+    [
+        ("--faults=impostor", "impostor is left out: it needs --tls"),
+        ("--faults=clients", "clients is left out: it needs --command or --serve-clients"),
+        ("--faults=partition --members=1", "partition is left out: it needs at least 2 members"),
+    ],
+)
+def test_a_run_whose_faults_are_all_left_out_does_not_pass(
+    flags: str, reason: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(flags.split()) == NOTHING
+    assert reason in capsys.readouterr().err
+
+
+def test_a_fault_that_is_not_named_is_left_out_silently(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--faults=all,-kill", "--members=1", "--show-schedule"]) == PASSED
+    assert not re.search("(impostor|clients|partition) is left out", capsys.readouterr().err)
 
 
 def test_without_a_run_no_folder_is_left(
@@ -133,6 +155,7 @@ def test_without_a_run_no_folder_is_left(
     [
         ["--faults=nonsense"],
         ["--workloads=nonsense"],
+        ["--workloads=intruder"],
         ["--members=0"],
         ["--duration=-1"],
         ["--server=/nowhere"],
