@@ -82,6 +82,11 @@ async def _serve(
 ) -> None:
     """Serve for ever.  Raises :class:`StartError`, which may be in a group."""
     environment: Environment = control.environment
+    if any(upstream.is_tls for upstream in upstreams):
+        try:
+            await dialer.load()
+        except OSError as error:  # not fatal, because a script may write the files later
+            log.warn("calls will fail; check --cacert, --cert and --key", error=str(error))
     listener = await open_listener(listen, environment)
     url = str(attrs.evolve(listen, port=listener.address[1]))
     async with trio.open_nursery() as nursery:

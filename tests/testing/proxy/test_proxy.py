@@ -241,6 +241,14 @@ def test_certificates_for_an_etcd_without_tls_get_a_warning(etcd: Etcd, tmp_path
     assert proxy.log("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
 
 
+def test_a_missing_certificate_is_named_at_the_start(etcd: Etcd, tmp_path: Path) -> None:
+    flags = (f"--upstream=https://{etcd.endpoint}", "--listen=http://127.0.0.1:0", "--cacert=missing.pem")
+    proxy = Running(tmp_path, "fault-proxy", *flags)
+    proxy.kill()
+    (warning,) = proxy.log("calls will fail; check --cacert, --cert and --key")
+    assert "missing.pem" in warning["error"]
+
+
 def test_a_port_that_is_taken_ends_the_start() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
