@@ -67,9 +67,10 @@ class ApplyGate(Hooks):
         """
 
     def close(self) -> None:
-        """Hold back all entries from now on."""
-        self._open = trio.Event()
-        self.waiting = trio.Event()
+        """Hold back all entries from now on.  If the gate is closed already, nothing changes."""
+        if self._open.is_set():
+            self._open = trio.Event()
+            self.waiting = trio.Event()
 
     def open(self) -> None:
         """Let the entries through."""
