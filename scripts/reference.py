@@ -169,7 +169,8 @@ def test_five_members(etcd_cluster):
 The marker configures the servers of a test, a class or a module. It takes the arguments of
 [`Etcd`](testing.md#class-etcd), and for `etcd_cluster` those of [`Cluster`](testing.md#class-cluster),
 where `members` is another name for `size`. It wins over `--etcd-option`, which wins over `etcd_options`. It
-has no effect on `etcd_session`."""
+has no effect on `etcd_session`. The markers of a test, its class and its module add up, and the closest one
+wins. `size` with the fixture `etcd` is an error."""
 
 _CODE_BLOCK = re.compile(r"\n\n((?: {4}.*\n+)+)")
 _AROUND_FUNCTION = re.compile(r"(?:^ .*\n|(?<=\n)(?=\n(?:@|def |async def )))\n(?=\S)", re.MULTILINE)

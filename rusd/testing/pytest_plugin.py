@@ -199,7 +199,8 @@ def etcd(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
 
     The test fails if it plans an error that no call triggers.  When it fails, pytest shows the server's
     timeline and log.  With ``--etcd-binary``, the server is a real etcd behind a proxy, and tests that use
-    ``advance``, ``lose_leader``, ``frozen_time`` or ``tls`` are skipped.
+    ``advance``, ``lose_leader``, ``frozen_time`` or ``tls`` are skipped.  The object then lacks what only
+    a member of rusd has, such as ``is_leader`` and ``configure``.
 
     Example:
         def test_the_server_is_empty(etcd):
@@ -215,6 +216,7 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
     worker.
 
     Planned faults end with each test.  Keys and leases stay, unless you run pytest with ``--etcd-restore``.
+    So do a lost leader, a full quota and the list of ``calls``.  ``explore`` refuses this fixture.
 
     Example:
         def test_with_a_shared_server(etcd_session):
