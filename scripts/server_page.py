@@ -24,7 +24,8 @@ The server takes the flags of etcd {ETCD_VERSION}, with the same defaults. `rusd
 
 - A duration needs a unit, as in `100ms`, `5s` or `1h30m`, unless its default is a plain number.
 - A switch alone means true. For false, you need an equals sign: `--pre-vote=false`.
-- A list has commas between its items. A URL can name a unix socket: `unix:///run/etcd.sock`.
+- A list has commas between its items.
+- A URL needs a port, and has no path. It can also name a unix socket: `unix:///run/etcd.sock`.
 - rusd accepts a flag that has no effect, and logs a warning.
   [Some others work differently](compatibility.md#flags) than in etcd.
 
@@ -38,7 +39,11 @@ GENERAL = (
         "read all settings from [this YAML or JSON file](configuration-file.md), and ignore the other flags "
         "and their variables",
     ),
-    ("`--version`, `-V`", "`false`", "print the versions of etcd's API and of rusd, and exit"),
+    (
+        "`--version`, `-V`",
+        "`false`",
+        "print the versions of etcd's API and of rusd, and exit; `-V` works only alone",
+    ),
     ("`--help`, `-h`", "`false`", "list all flags and commands, and exit"),
 )
 """The flags that are no settings, and so have no definition."""
@@ -60,7 +65,8 @@ VARIABLES = (
     ),
     (
         "`RUSD_DEFAULT_DATA_DIR` and so on",
-        "changes only the default of a flag, so the flag or its variable `ETCD_…` may be given too",
+        "sets a flag unless the flag or its variable `ETCD_…` is given too; it is ignored with a "
+        "configuration file",
     ),
     ("`SSL_CERT_FILE`, `SSL_CERT_DIR`", "the certificate authorities to trust if no flag names one"),
     ("`NOTIFY_SOCKET`", "systemd sets this, and the server reports there that it is ready"),
@@ -139,8 +145,10 @@ def _key_rows() -> Iterator[Row]:
     """Yield the flags whose key or value is written differently in the file."""
     for name, flag in FLAGS.items():
         key = key_in_file(name)
-        if not key:
-            yield code(f"--{name}"), "no key; etcd takes it only as a flag or a variable"
+        if not key and name.endswith("-crl-file"):
+            yield code(f"--{name}"), f"{code(name)}; etcd ignores this key, and rusd obeys it with a warning"
+        elif not key:
+            yield code(f"--{name}"), "no key; it works only as a flag or a variable"
         elif flag.kind is DURATION:
             yield code(f"--{name}"), f"{code(key)}, in nanoseconds"
         elif flag.kind.go_type == "[]string":

@@ -68,7 +68,16 @@ class Config:
     Each field is a flag with underscores for dashes: ``data_dir`` is ``--data-dir``.  Durations are in
     seconds, except ``heartbeat_interval`` and ``election_timeout``, which are in milliseconds, and
     ``auto_compaction_retention``, which is text, as in the flags.  A field of URLs or strings takes one,
-    several with commas between them, or a sequence.
+    several with commas between them, or a sequence.  ``feature_gates`` takes only a mapping, such as
+    ``{"LeaseCheckpoint": True}``.
+
+    Some fields work differently than their flags:
+
+    * ``advertise_client_urls`` stays ``http://localhost:2379`` unless you set it.  It follows
+      ``listen_client_urls`` only if that has port 0, and then it takes only the port.
+    * ``ready_file``, ``end_with_parent`` and ``control_token`` are for the command ``rusd``, and
+      :func:`~rusd.serve` ignores them.  It refuses ``control`` and ``frozen_time``.
+    * ``snapshot_count`` counts as given only if it is neither 10000 nor 0, or if ``explicit`` names it.
 
     Raises:
         ValueError: A text isn't a URL.  Other checks run when a server starts, or in
@@ -86,7 +95,8 @@ class Config:
     data_dir: str = flag(
         STRING,
         "",
-        "the directory for the data (default: <name>.etcd); with :memory:, nothing is stored on disk",
+        "the directory for the data (default: <name>.etcd); with :memory:, the data is lost when the server "
+        "ends, and the cluster can have only one member",
     )
     wal_dir: str = flag(
         STRING, "", "a separate directory for the write-ahead log (default: inside the data directory)"
@@ -94,17 +104,19 @@ class Config:
     snapshot_count: int = flag(
         UINT64,
         10000,
-        "take a snapshot after this many writes, so that the log can be shortened; if the flag is not given, "
-        "rusd also waits until the log has grown by 16 MiB and by half the size of the data; if it is given, "
-        "even as 10000 or 0, only the count decides",
+        "take a snapshot after this many writes, so that the log on the disk can be shortened; if the flag "
+        "is not given, rusd also waits until the log has grown by 16 MiB and by half the size of the data; "
+        "if it is given, even as 10000 or 0, only the count decides",
         zero_is_default=True,
     )
     heartbeat_interval: int = flag(UINT, 100, "the time between the leader's heartbeats, in milliseconds")
     election_timeout: int = flag(
         UINT,
         1000,
-        "start an election after this many milliseconds without a heartbeat from the leader; it must "
-        "be at least 5 times --heartbeat-interval, and at most 50000",
+        "how many milliseconds a member waits without a heartbeat before it starts an election; each wait "
+        "is random, from this time to twice as long; it must be at least 5 times --heartbeat-interval, and "
+        "at most 50000; a request times out after 5s plus twice this time; the shortest TTL of a lease is "
+        "1.5 times this time, rounded up to seconds",
     )
     initial_election_tick_advance: bool = flag(
         BOOL, True, "after a start, hold the first election without waiting for a whole election timeout"
@@ -112,7 +124,11 @@ class Config:
     listen_peer_urls: tuple[Url, ...] = attrs.field(
         default=_PEER_URLS,
         converter=as_urls,
-        metadata=describe(URLS, "the URLs on which this member listens for the other members (its peers)"),
+        metadata=describe(
+            URLS,
+            "the URLs on which this member listens for the other members (its peers); the host must be an "
+            "IP address or localhost; port 0 takes a free port, but only in a cluster of one member",
+        ),
     )
     listen_client_urls: tuple[Url, ...] = attrs.field(
         default=_CLIENT_URLS,
@@ -146,8 +162,9 @@ class Config:
     quota_backend_bytes: int = flag(
         INT64,
         2 << 30,
-        "refuse writes and raise the alarm NOSPACE when the data reaches this many bytes; a negative "
-        "number means no limit",
+        "when the data with its history reaches this many bytes, raise the alarm NOSPACE, and refuse puts "
+        "and new leases; to go on, compact, defragment and disarm the alarm; a negative number means no "
+        "limit",
         zero_is_default=True,
     )
     backend_bbolt_freelist_type: str = flag(
@@ -171,8 +188,18 @@ class Config:
         zero_is_default=True,
         no_effect=NO_BBOLT,
     )
-    max_txn_ops: int = flag(UINT, 128, "the largest number of operations in one transaction")
-    max_request_bytes: int = flag(UINT, 1572864, "the largest size of a request, in bytes")
+    max_txn_ops: int = flag(
+        UINT,
+        128,
+        "the largest number of comparisons in a transaction, and of operations in each of its two branches; "
+        "a nested transaction may use only what the outer ones leave of this number",
+    )
+    max_request_bytes: int = flag(
+        UINT,
+        1572864,
+        "the largest size of a request that writes, in bytes; a gRPC request that only reads may be 512 KiB "
+        "larger",
+    )
     max_concurrent_streams: int = flag(
         UINT32,
         4294967295,
@@ -182,7 +209,8 @@ class Config:
     grpc_keepalive_min_time: float = flag(
         DURATION,
         5.0,
-        "disconnect a client that keeps sending pings with less than this time between them; 0 means 5m",
+        "disconnect a client that keeps sending pings with less than this time between them; for a client "
+        "without open calls, that time is always 2h; 0 means 5m",
     )
     grpc_keepalive_interval: float = flag(
         DURATION, 7200.0, "ping a client that has been silent for this long; 0 turns the pings off"
@@ -227,7 +255,10 @@ class Config:
         default=_PEER_URLS,
         converter=as_urls,
         metadata=describe(
-            URLS, "the URLs that the other members use to reach this member", heading="Clustering"
+            URLS,
+            "the URLs that the other members use to reach this member; the cluster stores them at the first "
+            "start, so change them later with `etcdctl member update`",
+            heading="Clustering",
         ),
     )
     advertise_client_urls: tuple[Url, ...] = attrs.field(
@@ -235,26 +266,35 @@ class Config:
         converter=as_urls,
         metadata=describe(
             URLS,
-            "the URLs that clients are told to use for this member; it is required with "
-            "--listen-client-urls, unless that has port 0",
+            "the URLs of this member in the member list, where clients look them up; with "
+            "--listen-client-urls as a flag or a variable, it is required unless a port there is 0; in a "
+            "configuration file and in Python, it is optional",
         ),
     )
     initial_cluster: str = flag(
         STRING,
         f"default={_PEER_URLS[0]}",
-        "all members of a new cluster, as name=url,other=url; repeat a name if its member has several "
-        "URLs; without this flag, the cluster has only this member, under its --name",
+        "all members of the cluster, including this one, as name=url,other=url; repeat a name if its member "
+        "has several URLs; a member that has data ignores it; without this flag, the cluster has only this "
+        "member; then a member with its own --initial-advertise-peer-urls also needs a --name",
     )
     initial_cluster_state: str = flag(
-        one_of("new", "existing"), "new", '"new" creates a cluster, and "existing" joins one that is running'
+        one_of("new", "existing"),
+        "new",
+        '"new" creates a cluster; "existing" joins one that is running, after `etcdctl member add`; a '
+        "member that has data ignores it",
     )
     initial_cluster_token: str = flag(
         STRING,
         "etcd-cluster",
-        "any text, the same for all members; it tells apart clusters that have the same URLs",
+        "any text, the same for all members; it tells apart clusters that have the same URLs; only the "
+        "members that found a cluster use it, at their first start",
     )
     force_new_cluster: bool = flag(
-        BOOL, False, "keep the data, but remove all other members from the cluster (unsafe)"
+        BOOL,
+        False,
+        "keep the data, but remove all other members from the cluster (unsafe); this happens at every start "
+        "with the flag, so remove it afterwards",
     )
     strict_reconfig_check: bool = flag(
         BOOL, True, "refuse to add or remove a member if too few working members would be left for a majority"
@@ -262,11 +302,18 @@ class Config:
     pre_vote: bool = flag(
         BOOL, True, "before starting an election, ask the other members whether they would vote for this one"
     )
-    max_learners: int = flag(INT, 1, "how many learners (members without a vote) the cluster may have")
+    max_learners: int = flag(
+        INT,
+        1,
+        "how many learners (members without a vote) the cluster may have; the leader's value decides "
+        "whether one can be added; a new member refuses to join a cluster that has more than its own value",
+    )
     auto_compaction_mode: str = flag(
         STRING,
         "periodic",
-        'with "periodic", --auto-compaction-retention is a time; with "revision", it counts revisions',
+        'with "periodic", --auto-compaction-retention is a time, and the leader compacts once in that time, '
+        'but at least every hour; with "revision", it counts revisions, and the leader compacts every 5 '
+        "minutes",
     )
     auto_compaction_retention: str = flag(
         STRING,
@@ -291,10 +338,18 @@ class Config:
     )
 
     discovery_srv: str = flag(
-        STRING, "", "find the other members in the DNS SRV records of this domain", heading="Discovery"
+        STRING,
+        "",
+        "at the first start, find the members in the DNS SRV records `_etcd-server-ssl._tcp` (https) and "
+        "`_etcd-server._tcp` (http) of this domain; it can't be used with --initial-cluster or "
+        "--discovery-endpoints",
+        heading="Discovery",
     )
     discovery_srv_name: str = flag(
-        STRING, "", "a suffix for the names of the SRV records, so that one domain can have several clusters"
+        STRING,
+        "",
+        "a suffix for the names of the SRV records, so that one domain can have several clusters; with `a`, "
+        "they are `_etcd-server-ssl-a._tcp` and `_etcd-server-a._tcp`",
     )
     discovery_token: str = flag(
         STRING,
@@ -304,7 +359,12 @@ class Config:
     discovery_endpoints: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(UNIQUE_STRINGS, "the addresses of the discovery service, which is another etcd"),
+        metadata=describe(
+            UNIQUE_STRINGS,
+            "the addresses of the discovery service, which is another etcd, as host:port or as URLs; a "
+            "member uses it only at its first start; it can't be used with --initial-cluster or "
+            "--discovery-srv",
+        ),
     )
     discovery_dial_timeout: float = flag(
         DURATION, 2.0, "how long to wait for a connection to the discovery service", zero_is_default=True
@@ -319,7 +379,7 @@ class Config:
         "as 10s; 0 turns the pings off",
     )
     discovery_keepalive_timeout: float = flag(
-        DURATION, 6.0, "how long to wait for the discovery service's answer to a ping"
+        DURATION, 6.0, "how long to wait for the discovery service's answer to a ping; 0 turns the pings off"
     )
     discovery_insecure_transport: bool = flag(
         BOOL,
@@ -335,7 +395,8 @@ class Config:
     discovery_cacert: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that has signed the certificate of the discovery service",
+        "the certificate of the authority (CA) that has signed the certificate of the discovery service "
+        "(default: the system's authorities)",
     )
     discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
     discovery_password: str = flag(STRING, "", "the password of --discovery-user")
@@ -349,18 +410,23 @@ class Config:
     cert_file: str = flag(
         STRING,
         "",
-        "the certificate that this member shows to clients on https URLs, as a PEM file",
+        "the certificate that this member shows to clients on https URLs, as a PEM file; it is also used "
+        "for --listen-metrics-urls; new connections get a changed file without a restart",
         heading="Security",
     )
     key_file: str = flag(STRING, "", "the private key of --cert-file")
     client_cert_auth: bool = flag(
-        BOOL, False, "require every client to show a certificate that --trusted-ca-file has signed"
+        BOOL,
+        False,
+        "require every client on an https URL to show a certificate that --trusted-ca-file has signed, or "
+        "without that flag one of the system's authorities; with access control, the certificate's common "
+        "name is the user of a gRPC call that has no token",
     )
     trusted_ca_file: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that signs the certificates of clients; with this "
-        "flag, every client must show one, even without --client-cert-auth",
+        "the certificate of the authority (CA) that signs the certificates of clients; with this flag, "
+        "every client on an https URL must show one, even without --client-cert-auth",
     )
     client_cert_file: str = flag(
         STRING,
@@ -370,24 +436,42 @@ class Config:
     )
     client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
     client_crl_file: str = flag(
-        STRING, "", "a file with a list of revoked client certificates (CRL), which are refused"
+        STRING,
+        "",
+        "a file with a list of revoked client certificates (CRL), which are refused; it needs "
+        "--trusted-ca-file or --client-cert-auth, because otherwise no certificate is checked",
     )
     client_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "accept only client certificates for one of these host names"),
+        metadata=describe(
+            STRINGS,
+            "accept only client certificates for one of these host names; it needs --trusted-ca-file or "
+            "--client-cert-auth, because otherwise every client is accepted; it can't be used with "
+            "--client-cert-allowed-cn",
+        ),
     )
-    auto_tls: bool = flag(BOOL, False, "generate a self-signed certificate to show to clients")
+    auto_tls: bool = flag(
+        BOOL,
+        False,
+        "generate a self-signed certificate for the https URLs of clients, unless --cert-file is given; it "
+        "is kept in `fixtures/client` in the data directory; certificates of clients are then not checked, "
+        "even with --client-cert-auth or --trusted-ca-file",
+    )
     peer_cert_file: str = flag(STRING, "", "the certificate that this member shows to the other members")
     peer_key_file: str = flag(STRING, "", "the private key of --peer-cert-file")
     peer_client_cert_auth: bool = flag(
-        BOOL, False, "require every other member to show a certificate that --peer-trusted-ca-file has signed"
+        BOOL,
+        False,
+        "require every member that connects to an https URL to show a certificate that "
+        "--peer-trusted-ca-file has signed, or without that flag one of the system's authorities",
     )
     peer_trusted_ca_file: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that signs the certificates of members; with this "
-        "flag, every member must show one, even without --peer-client-cert-auth",
+        "the certificate of the authority (CA) that signs the certificates of members; with this flag, "
+        "every member that connects to an https URL must show one, even without --peer-client-cert-auth; it "
+        "also verifies the members that this one connects to",
     )
     peer_client_cert_file: str = flag(
         STRING,
@@ -397,19 +481,37 @@ class Config:
     )
     peer_client_key_file: str = flag(STRING, "", "the private key of --peer-client-cert-file")
     peer_crl_file: str = flag(
-        STRING, "", "a file with a list of revoked certificates of members (CRL), which are refused"
+        STRING,
+        "",
+        "a file with a list of revoked certificates of members (CRL); a member that connects with one is "
+        "refused; it needs --peer-trusted-ca-file or --peer-client-cert-auth",
     )
     peer_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "accept only members whose certificate has one of these common names"),
+        metadata=describe(
+            STRINGS,
+            "accept only members whose certificate has one of these common names; members that connect to "
+            "this one are checked only with --peer-trusted-ca-file or --peer-client-cert-auth; it can't be "
+            "used with --peer-cert-allowed-hostname",
+        ),
     )
     peer_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
-        metadata=describe(STRINGS, "accept only members whose certificate is for one of these host names"),
+        metadata=describe(
+            STRINGS,
+            "accept only members whose certificate is for one of these host names; members that connect to "
+            "this one are checked only with --peer-trusted-ca-file or --peer-client-cert-auth",
+        ),
     )
-    peer_auto_tls: bool = flag(BOOL, False, "generate a self-signed certificate to show to the other members")
+    peer_auto_tls: bool = flag(
+        BOOL,
+        False,
+        "generate a self-signed certificate for the https URLs of members, unless --peer-cert-file is "
+        "given; it is kept in `fixtures/peer` in the data directory; certificates of other members are then "
+        "not checked, even with --peer-client-cert-auth or --peer-trusted-ca-file",
+    )
     peer_skip_client_san_verification: bool = flag(
         BOOL,
         False,
@@ -417,15 +519,19 @@ class Config:
         was_experimental=True,
     )
     self_signed_cert_validity: int = flag(
-        UINT, 1, "how many years a certificate of --auto-tls or --peer-auto-tls is valid; at least 1"
+        UINT,
+        1,
+        "how many years a certificate of --auto-tls or --peer-auto-tls is valid; at least 1; a certificate "
+        "is never renewed, so delete its files to get a new one at the next start",
     )
     cipher_suites: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
         metadata=describe(
             STRINGS,
-            "the allowed cipher suites of TLS 1.2, by the names that they have in Go, such as "
-            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256; it can't be used with --tls-min-version=TLS1.3",
+            "the allowed cipher suites of TLS 1.2, for clients and members, by the names that they have in "
+            "Go; with an https URL for clients, they must include TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or "
+            "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; it can't be used with --tls-min-version=TLS1.3",
         ),
     )
     tls_min_version: str = flag(STRING, "TLS1.2", "the oldest allowed version of TLS: TLS1.2 or TLS1.3")
@@ -437,8 +543,8 @@ class Config:
         converter=as_strings,
         metadata=describe(
             ORIGINS,
-            "the origins of the web pages that may use the HTTP API, such as https://example.com; * "
-            "allows all",
+            "the origins of the web pages that may read answers of the HTTP API and open WebSockets; as a "
+            "flag, each needs a port, as in http://localhost:3000; * allows all",
         ),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
@@ -446,7 +552,9 @@ class Config:
         converter=as_strings,
         metadata=describe(
             HOSTS,
-            "answer an HTTP request without TLS only if its URL has one of these host names; * allows all",
+            "on the URLs for clients, answer an HTTP request without TLS only if its Host header has one of "
+            "these names; write them without a port; * allows all; gRPC calls are not checked; --control "
+            "accepts these names too, besides localhost and IP addresses",
         ),
     )
 
@@ -454,8 +562,9 @@ class Config:
         STRING,
         "simple",
         'the kind of token that a client gets when it logs in: "simple", or "jwt" with options, as in '
-        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; with pub-key=FILE in place of priv-key, the "
-        "member verifies tokens but issues none",
+        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; with pub-key=FILE in place of priv-key, the member "
+        "verifies tokens but issues none; the default ttl is 5m; with an empty value, no client can log in "
+        "with a password",
         heading="Access control",
     )
     bcrypt_cost: int = flag(
@@ -473,11 +582,15 @@ class Config:
     enable_pprof: bool = flag(
         BOOL,
         False,
-        "show the server's running tasks at /debug/tasks; unlike etcd, rusd serves no profiles",
+        "show the server's running tasks at /debug/tasks on the URLs for clients; --control turns this on "
+        "too; unlike etcd, rusd serves no profiles",
         heading="Monitoring and logging",
     )
     metrics: str = flag(
-        STRING, "basic", '"basic" or "extensive", which adds histograms of how long calls take'
+        STRING,
+        "basic",
+        '"basic" or "extensive", which adds histograms of how long calls take, except for streams such as '
+        'watches; any other value counts as "basic"',
     )
     listen_metrics_urls: tuple[Url, ...] = attrs.field(
         default=(),
@@ -491,7 +604,7 @@ class Config:
         metadata=describe(
             UNIQUE_STRINGS,
             'where to write the log: "stderr", "stdout", paths of files or file: URLs; "default" means '
-            '"stderr"',
+            '"stderr", and must be the only item; systemd/journal is refused',
         ),
     )
     log_level: str = flag(
@@ -514,12 +627,16 @@ class Config:
         '"compress" packs them with gzip',
     )
     warning_apply_duration: float = flag(
-        DURATION, 0.1, "log a warning if applying a request takes longer than this", was_experimental=True
+        DURATION,
+        0.1,
+        "log a warning if applying a write, or answering a read of keys, takes longer than this; with 0, "
+        "each of them is logged",
+        was_experimental=True,
     )
     warning_unary_request_duration: float = flag(
         DURATION,
         0.3,
-        "log a warning if a whole call takes longer than this",
+        "log a warning if a whole call takes longer than this; streams such as watches don't count",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -546,15 +663,16 @@ class Config:
     corrupt_check_time: float = flag(
         DURATION,
         0.0,
-        "how often the members compare their data to detect corruption; 0 means never",
+        "how often the leader compares the data of all members; it raises the alarm CORRUPT if they differ; "
+        "0 means never",
         was_experimental=True,
         heading="Integrity and tuning",
     )
     compact_hash_check_time: float = flag(
         DURATION,
         60.0,
-        "how often the members compare the hashes from their last compactions; this needs the feature gate "
-        "CompactHashCheck",
+        "how often the leader compares the hashes from the members' last compactions; it raises the alarm "
+        "CORRUPT if they differ; this needs the feature gate CompactHashCheck; it must be more than 0",
         was_experimental=True,
     )
     compaction_batch_limit: int = flag(
@@ -574,8 +692,8 @@ class Config:
     watch_progress_notify_interval: float = flag(
         DURATION,
         600.0,
-        "the time between progress notifications, for watchers that ask for them; a value below 100ms "
-        "counts as 100ms",
+        "the time between progress notifications, for watchers that ask for them and have had no events; up "
+        "to a tenth is added at random; a value below 100ms counts as 100ms",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -589,8 +707,9 @@ class Config:
     snapshot_catchup_entries: int = flag(
         UINT64,
         5000,
-        "how many log entries to keep after a snapshot, so that a slow member can catch up without the "
-        "snapshot",
+        "how many entries of the Raft log to keep in memory, so that a slow member can catch up without a "
+        "snapshot; above this number or above 16 MiB, rusd drops old entries until three quarters of the "
+        "limit are left; unlike in etcd, this doesn't depend on when snapshots are taken",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -621,7 +740,10 @@ class Config:
         "serve an HTTP API through which tests inject faults, at an address such as 127.0.0.1:0 (unsafe)",
     )
     control_token: str = flag(
-        STRING, "", "the token that requests to --control must have (default: a random one, which is logged)"
+        STRING,
+        "",
+        'the token that requests to --control must send, in the header "Authorization: Bearer TOKEN" '
+        "(default: a random one, which is in the log and the ready file)",
     )
     frozen_time: bool = flag(
         BOOL,
@@ -648,7 +770,8 @@ class Config:
         converter=as_strings,
         metadata=describe(
             STRINGS,
-            "accept only client certificates with one of these common names; etcd has this only in its "
+            "accept only client certificates with one of these common names; it needs --trusted-ca-file or "
+            "--client-cert-auth, because otherwise every client is accepted; etcd has this only in its "
             "configuration file",
         ),
     )
@@ -661,8 +784,8 @@ class Config:
     discovery_auth_token: str = flag(
         STRING,
         "",
-        "a token for the discovery service, in place of --discovery-user; etcd has this only in its "
-        "configuration file",
+        "a token for the discovery service; it is ignored if --discovery-user and a password are given; "
+        "etcd has this only in its configuration file",
     )
 
     discovery: str = ""
@@ -671,7 +794,8 @@ class Config:
     """Must be empty, like ``discovery``."""
 
     explicit: frozenset[str] = frozenset()
-    """The names of the flags that were given, rather than left at their default."""
+    """The names of the flags that were given, such as ``"snapshot-count"``.  :func:`~rusd.config.parse` fills
+    it in.  ``Config(...)`` doesn't add its arguments to it."""
 
     @property
     def directory(self) -> str:
@@ -680,12 +804,15 @@ class Config:
 
     @property
     def log_rotation(self) -> LogRotation | None:
-        """When to start a new log file, or None for never.  Raises :class:`ValueError`."""
+        """The parsed ``log_rotation_config_json``, or None without ``enable_log_rotation``.
+
+        Raises :class:`ValueError` if that text is malformed.
+        """
         return LogRotation.from_json(self.log_rotation_config_json) if self.enable_log_rotation else None
 
     @property
     def in_memory(self) -> bool:
-        """Whether nothing is written to disk."""
+        """Whether ``data_dir`` is ``:memory:``, so that the data is not written to disk."""
         return self.data_dir == IN_MEMORY
 
     @property

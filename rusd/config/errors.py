@@ -49,10 +49,10 @@ class UsageError(Exception):
     """The configuration can't be used, so the process must end.
 
     Attributes:
-        exit_code: The status with which etcd would exit: 2 for a malformed command line, and 1 for settings
-            that are refused or an unknown command.
+        exit_code: The status with which etcd would exit: 2 for a malformed command line or an unknown log
+            level, and 1 for other settings that are refused or an unknown command.
         message: The reason, which ``str()`` gives too.
-        stderr: The text to print, for a malformed command line or an unknown command.
+        stderr: The text to print, for exit code 2 or an unknown command.  Otherwise it is empty.
         notices: The lines to log, for settings that are refused.  The last one has the message.
     """
 
@@ -72,7 +72,7 @@ class ExitRequest(Exception):  # noqa: N818  (not an error: the user asked for i
 
     Attributes:
         output: The text for standard output.
-        stderr: The text for standard error.
+        stderr: The text for standard error.  :func:`parse` leaves it empty.
     """
 
     def __init__(self, output: str, *, stderr: str = "") -> None:

@@ -35,7 +35,8 @@ GATES: Mapping[str, Gate] = MappingProxyType(
         "InitialCorruptCheck": Gate(
             False,
             "ALPHA",
-            about="a member that restarts compares its data with the others before it serves clients",
+            about="a member that restarts compares its data with the others before it serves clients, and "
+            "exits if it differs",
         ),
         "LeaseCheckpoint": Gate(
             False,

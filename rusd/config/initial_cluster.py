@@ -36,11 +36,14 @@ def with_name(config: Config) -> Config:
 
 
 def with_default_host(config: Config, host: str) -> Config:
-    """Return a configuration that advertises ``host``, the address of this machine.  If the server listens on
-    0.0.0.0, it then advertises that URL with ``host`` in place of 0.0.0.0.  Advertised URLs that you have
-    chosen stay as they are.
+    """Return a configuration that advertises ``host``, the address of this machine, in place of 0.0.0.0.
 
-    etcd does the same, because listening on 0.0.0.0 means that other machines should reach the server.
+    If the first URL to listen on has the host 0.0.0.0, only that URL is advertised, with ``host`` in it.
+    This holds for clients and for peers.  Advertised URLs stay as they are only if ``config.explicit`` names
+    their flag and they differ from the default.  So URLs that were passed to ``Config(...)`` are replaced.
+
+    The command ``rusd`` calls this, because listening on 0.0.0.0 means that other machines should reach the
+    server.  :func:`rusd.serve` doesn't.
     """
     changes: dict[str, Any] = {}
     for advertise, listen in _PAIRS:
@@ -86,6 +89,8 @@ def with_ports(config: Config, *, client_ports: Sequence[int], peer_ports: Seque
 
 def listed_members(config: Config) -> Mapping[str, tuple[Url, ...]]:
     """Return the peer URLs of each member of the initial cluster, by name.
+
+    Call :func:`validate` or :func:`with_name` first, because the default lists only a member named "default".
 
     Raises :class:`UsageError` if the text can't be read, or this member isn't in it.
     """

@@ -107,7 +107,9 @@ def parse(
         environ: The environment variables, such as ``os.environ``.
         read_file: A function that returns the content of a file, or raises :class:`OSError`.  It is called
             only for the configuration file.
-        exists: A function that says whether there is a file or a directory at a path.
+        exists: A function that says whether a path exists, such as ``os.path.exists``.  It shows whether the
+            member has data already.  That matters only for ``--proxy``, ``--discovery`` and
+            ``RUSD_DEFAULT_DATA_DIR``.
 
     Returns:
         A :class:`Parsed`, with the configuration and the lines to log.
@@ -211,7 +213,11 @@ def read_arguments(words: Sequence[str]) -> tuple[dict[str, Any], Sequence[str]]
 
 
 def without_secrets(words: Sequence[str]) -> list[str]:
-    """Return the command line ``words`` with ``***`` in place of secret values, so that it can be shown."""
+    """Return the command line ``words`` with ``***`` in place of secret values, so that it can be shown.
+
+    These are the values of ``--control-token``, ``--discovery-auth-token``, ``--discovery-password`` and
+    ``--discovery-user``.  A password inside a URL stays.
+    """
     flags = {dashes + name for name in SECRETS for dashes in ("-", "--")}
     shown = []
     for previous, word in zip(["", *words], words, strict=False):

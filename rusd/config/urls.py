@@ -66,10 +66,11 @@ class Url:
 
 
 def parse_url(text: str) -> Url:
-    """Read one URL, which has a scheme and an address, but no path.
+    """Read one URL, such as ``http://host:2379``, ``https://host:2379`` or ``unix:///run/etcd.sock``.
 
     Raises:
-        ValueError: etcd would refuse the text.  The message is etcd's.
+        ValueError: The scheme is not http, https, unix or unixs.  Or a unix URL has no path.  Or another URL
+            has a path, or has no valid ``:port``.
 
     Example:
         from rusd.config import parse_url

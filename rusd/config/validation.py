@@ -31,16 +31,20 @@ TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 def validate(config: Config, notices: list[Notice]) -> Config:
     """Check that the settings make sense together, as a server does when it starts.
 
+    It reads no files and opens no ports, so a server can still fail to start.  The server also checks most
+    settings for TLS, ``auth_token`` and the members in ``initial_cluster`` only then.
+
     Args:
         config: The settings to check.
         notices: A list to which the lines to log are added.
 
     Returns:
-        The configuration with harmless mistakes corrected.  If ``initial_cluster`` has its default, the
-        member's own name is filled in.  A second call changes nothing.
+        The configuration with harmless mistakes corrected.  For example, a 0 that means the default becomes
+        that default.  If ``initial_cluster`` has its default, the member's own name is filled in.  A second
+        call changes nothing.
 
     Raises:
-        UsageError: etcd would refuse these settings.  The message is etcd's.
+        UsageError: rusd refuses these settings.  If etcd refuses them too, the message begins like etcd's.
 
     Example:
         from rusd.config import Config, validate

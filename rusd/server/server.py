@@ -72,21 +72,24 @@ class Server:
         self.peer_urls = [str(url) for url in config.listen_peer_urls]
         """The URLs on which it listens for other members."""
         self.advertised_client_urls = [str(url) for url in config.advertise_client_urls]
-        """The URLs that clients are told."""
+        """The client URLs of this member in the member list.  They can differ from ``client_urls``."""
         self.advertised_peer_urls = [str(url) for url in config.initial_advertise_peer_urls]
         """The URLs that other members are told."""
         self.request_timeout = components.inputs.request_timeout
-        """How long the server works on one request, in seconds."""
+        """The time after which a request times out, in seconds: 5 plus twice the election timeout."""
         self.components = components
         """The parts of the server, for tests.  They are not part of the stable interface."""
         self._lifecycle = lifecycle
 
     async def drain(self, grace: float | None = None) -> None:
-        """Accept no more connections, and give open calls time to finish.  Then close the remaining
+        """Accept no more clients, and give open calls time to finish.  Then close the clients' remaining
         connections, and if this member is the leader, let another one take over.
 
         Watches and other calls that may last for ever are not waited for.  They end at once with UNAVAILABLE,
         and etcd's clients open them again on another member.
+
+        The member stays in touch with its cluster until the block of :func:`serve` ends, but it never serves
+        clients again.
 
         Args:
             grace: How many seconds open calls may still take.  None means :attr:`request_timeout`.
@@ -115,16 +118,23 @@ async def serve(
     waits until a majority is running.  At the end of the block, all connections are closed at once.  Call
     :meth:`Server.drain` before, if clients should be able to finish.  No acknowledged write is lost.
 
+    An exception that your block raises comes out inside an ``ExceptionGroup``, so catch it with ``except*``.
+
     Args:
         config: The settings.  :func:`rusd.config.parse` makes them from flags, variables or a file.
+            ``ready_file`` and ``end_with_parent`` are ignored.
         environment: The clock, disk and network.  None means those of :func:`real_environment`, with the
-            log going to ``config.log_outputs``.
-        log: The logger.  None makes one that writes to the ``log_sink`` of the environment.
+            log going to ``config.log_outputs``.  With your own environment, ``config.log_outputs`` and
+            ``config.unsafe_no_fsync`` are ignored.
+        log: The logger.  None makes one that writes to the ``log_sink`` of the environment, with
+            ``config.log_level`` and ``config.log_format``.
         memory: The disk for the data if ``config.data_dir`` is ``:memory:``.  None is a new
             :class:`~rusd.testing.MemoryDisk`.
 
     Raises:
         StartError: The settings are invalid, or the server can't start, for example because a port is in use.
+            ``control`` and ``frozen_time`` are refused too; :class:`rusd.testing.Etcd` has their features.
+        RuntimeError: The caller doesn't run under Trio.
         ExceptionGroup: The server has ended during the block.  The group has a ``WalFailedError`` if the
             write-ahead log can't be written any more, or a ``RemovedError`` if this member was removed from
             its cluster.
