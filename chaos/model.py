@@ -76,7 +76,8 @@ class Delete:
 
     Attributes:
         key: The key, or the start of the range.
-        end: The end of the range (exclusive), or "" for one key.
+        end: The end of the range (exclusive), or "" for one key.  ``Delete("a/", "a0")`` deletes the prefix
+            ``a/``.
     """
 
     key: str
@@ -154,7 +155,7 @@ class Grant:
 
 @attrs.frozen
 class Revoke:
-    """A request that ends a lease and deletes its keys.
+    """A request that ends a lease and deletes its keys.  It fails if the lease does not exist.
 
     Attributes:
         lease: The id of the lease.
@@ -178,6 +179,9 @@ class KeepAlive:
 class Lock:
     """A request that waits for a lock.  The client holds it as long as the ``key`` in the answer exists.
 
+    It waits only until the ``timeout`` of :meth:`Scene.do`.  :class:`Unlock` or the end of the lease releases
+    the lock.
+
     Attributes:
         name: The name of the lock.
         lease: The id of the lease that the key gets.
@@ -186,11 +190,11 @@ class Lock:
     name: str
     lease: int
     is_campaign: bool = False
-    """Whether it calls ``Campaign``, because the leadership of an election is a lock too."""
+    """Whether it calls ``Campaign`` in place of ``Lock``.  ``name`` is then that of an election."""
 
     @property
     def key(self) -> str:
-        """The key that the call creates."""
+        """The key that the call creates: the name, a slash, and the lease's id in hexadecimal."""
         return f"{self.name}/{self.lease:x}"
 
 

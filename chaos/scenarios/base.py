@@ -69,13 +69,14 @@ def scenario(
         title: The situation, as a short sentence.
         members: The size of its cluster.  The scenario is left out if this is more than ``--members``.
         patient: The places in ``scene.members`` of the *patient* members, which start with an election
-            timeout of 20 s.  With ``patient=[0]``, the first leader goes on leading when it is cut off.
+            timeout of 20 s.  For that long, such a member does not run for leader by itself.  With
+            ``patient=[0]``, the first leader goes on leading for about that long when it is cut off.
         needs: The faults that it needs: "power-loss" for :meth:`Scene.lose_power`, "slow-disk" for
             :meth:`Scene.hang_disk`, and "bad-disk" for :meth:`Scene.break_disk`.  The scenario is left out
             where one of them is impossible.
         flags: Flags for every member, such as "--snapshot-count=10".  The scenario is left out if ``--flag``
-            gives one of them another value.
-        readers: Whether clients keep reading from every member in the background.
+            gives one of them another value, or if the server is an etcd that lacks one.
+        readers: Whether clients keep reading the prefix ``key/`` from every member in the background.
 
     Raises:
         TypeError: The title is missing, ``needs`` or ``flags`` is one string, or the function is not an async

@@ -11,9 +11,14 @@ PATIENT_FLAGS = ("--election-timeout=20000", "--initial-election-tick-advance=fa
 class NotReached(Exception):  # noqa: N818 - an outcome's name
     """The scenario could not bring about its situation.
 
-    Its result is then ``?``, which does not fail the run.  But if a run has only scenarios and reaches none,
-    it ends with ``NOT TESTED`` and status 2.  A scenario can raise this itself, with a text that completes
-    the sentence "not reached, because".
+    This ends the scenario, and the checks still judge its history.  If they find nothing, the result is
+    ``?``, unless the scenario has called :meth:`Scene.reached` before.  In the first 100 seconds of a run, a
+    scenario with the result ``?`` is played once more, on a new cluster.
+
+    ``?`` does not fail the run.  But if a run has only scenarios and reaches none, it ends with
+    ``NOT TESTED`` and status 2.
+
+    A scenario can raise this itself, with a text that completes the sentence "not reached, because".
     """
 
 

@@ -53,9 +53,12 @@ Response = TypeVar("Response", bound=Message)
 class Scene:
     """The argument of a scenario, with which it controls its cluster.
 
-    All requests except those of :meth:`call` go into the history, which the checks judge afterwards.  A
-    method that waits raises :class:`NotReached` if that takes too long, which is after 15 seconds unless it
-    says otherwise.  When the scenario returns, all of its faults are ended for it.
+    The cluster is new, except that ``key/1`` and ``key/2`` have been written.  Requests for keys, leases and
+    locks go into the history, which the checks judge afterwards.  Those of :meth:`call` don't.
+
+    A method that waits raises :class:`NotReached` after 15 seconds, unless it says otherwise.  The whole
+    scenario is ended in the same way after 90 seconds.  When the scenario ends, all of its faults are ended
+    for it.
 
     Attributes:
         members: The numbers of all members, in an order that the seed chooses.  The first one leads at the
@@ -103,7 +106,10 @@ class Scene:
         """The faults that have begun and not ended, by what ends them, and by member."""
 
     def reached(self, count: int = 1, noun: str = "time") -> None:
-        """Say that the situation has been brought about.  A scenario that never says so does not pass.
+        """Say that the situation has been brought about.  The scenario goes on.
+
+        A scenario that never calls this is not reached, and its result is ``?``.  After this call, a
+        :class:`NotReached` still ends the scenario, but no longer changes its result.
 
         Args:
             count: How often it came about.  0 counts as not reached.  The counts of several calls are added.
@@ -113,7 +119,7 @@ class Scene:
             self.hits[noun] = self.hits.get(noun, 0) + count
 
     def require(self, condition: object, otherwise: str) -> None:
-        """End the scenario as not reached, unless ``condition`` is true.
+        """End the scenario unless ``condition`` is true.  This does not fail it, as :meth:`expect` does.
 
         Args:
             condition: Any value, such as the result of :meth:`do`.
@@ -136,7 +142,7 @@ class Scene:
             right: The value that it should have given.
             rule: The name of the broken rule, for the report.
             etcd_bug: The name of the known bug that explains a difference on etcd.  On etcd, the scenario
-                then goes on.
+                then goes on.  It still fails, unless ``--allow`` accepts that bug.
 
         Raises:
             NotReached: The values differ.  This only ends the scenario, whose result is a failure.
@@ -188,7 +194,8 @@ class Scene:
         """Run an async function in the background, until it returns or the scenario ends.
 
         Args:
-            work: The function.  If it raises :class:`NotReached`, it ends and the scenario goes on.
+            work: The function.  If it raises :class:`NotReached`, it ends and the scenario goes on.  Any
+                other exception ends the whole run.
             *arguments: Its arguments.
 
         Returns:
@@ -255,7 +262,9 @@ class Scene:
             timeout: How many seconds to wait for the answer.
 
         Returns:
-            The :class:`Answer`, or None if the request has failed or its result is unknown.
+            The :class:`Answer`, or None if the request has failed or its result is unknown.  After a timeout,
+            the cluster may still execute the request.  None comes after a pause of 0.2 seconds, so a loop
+            needs no pause of its own.
 
         Raises:
             ValueError: There is no such member.
@@ -310,6 +319,9 @@ class Scene:
     async def insist(self, member: int, make: Callable[[], Request]) -> Answer:
         """Send requests until one succeeds.
 
+        The first try waits 1 second for its answer, and later ones up to 3.  A try that got no answer may
+        have been executed too.
+
         Args:
             member: The member that gets them.
             make: A function that returns the request for each try, such as ``scene.put``.
@@ -329,6 +341,8 @@ class Scene:
     async def write(self, member: int, count: int = 1, size: int = 0) -> int:
         """Send puts from :meth:`put`, one after the other, until enough have succeeded.
 
+        More than ``count`` may be executed, because a put that got no answer is followed by another one.
+
         Args:
             member: The member that gets them.
             count: How many must succeed.
@@ -346,7 +360,10 @@ class Scene:
         return revision
 
     async def keep_writing(self, member: int) -> None:
-        """Send puts to ``member`` until cancelled, also if they fail.  This is for :meth:`soon`."""
+        """Send puts to ``member`` until cancelled, also if they fail.  This is for :meth:`soon`.
+
+        The puts are from :meth:`put`.  It sends one at a time, with a pause of 80 ms after each.
+        """
         while True:
             await self.do(member, self.put())
             await trio.sleep(ASK_SECONDS)
@@ -355,6 +372,7 @@ class Scene:
         """Read the prefix ``key/`` from each of ``members``, until it answers.
 
         The member has then applied all acknowledged writes, so this also waits for one that is catching up.
+        Without arguments, this reads nothing.  ``read(*scene.members)`` waits for all members.
 
         Raises:
             NotReached: A member has not answered within 15 seconds.
@@ -365,7 +383,8 @@ class Scene:
     async def look_back(self, member: int, *revisions: int) -> None:
         """Ask ``member`` once for the prefix ``key/`` as it was at each of ``revisions``.
 
-        The reads need not succeed, because a revision may be compacted.  The checks judge the answers.
+        The reads are sent at the same time, and each waits up to 3 seconds.  They need not succeed, because a
+        revision may be compacted.  The checks judge the answers.
         """
         await self.ask(
             member, [OldRange(EVERY_KEY.key, EVERY_KEY.end, one) for one in revisions], CALL_SECONDS
@@ -419,7 +438,8 @@ class Scene:
         This first waits until the checks have got all changes up to that revision.
 
         Raises:
-            NotReached: The checks did not get the changes, or the request has failed.
+            NotReached: The checks did not get the changes within 15 seconds.  Or the request got no answer
+                within 3 seconds, or has failed, as for a revision that is compacted already.
         """
         await self.until(
             lambda: self._stage.seen_revision() >= revision, f"no watcher got revision {revision}"
@@ -430,7 +450,7 @@ class Scene:
         """Defragment a member.  rusd takes a snapshot for that, and drops the log before it.
 
         Raises:
-            NotReached: The request has failed.
+            NotReached: The request has failed, or got no answer within 3 seconds.
         """
         with self._session(member) as (_, client):
             self.require(await defragment(client), f"n{member} did not defragment")
@@ -438,17 +458,20 @@ class Scene:
     def watch(self, member: int, start: int, key: str = PREFIX, **options: Any) -> Watcher:
         """Start a watcher, whose events the checks judge.  It reconnects by itself, until the run ends.
 
+        If the revision that it asks for is compacted, it goes on at the revision of the compaction.
+
         Args:
             member: The member that it connects to.
             start: The first revision that it asks for.
-            key: The prefix to watch.
+            key: The prefix to watch.  It must not be empty.
             **options: ``previous=False`` asks for no previous values.  ``drop=("PUT",)`` or
                 ``drop=("DELETE",)`` filters those events out.  ``nap=2.0`` reads nothing in the first two
                 seconds of each stream.  ``impatient=True`` asks for a progress notification at the start of
                 each stream.  ``bookmarks=True`` resumes after the last progress notification.
 
         Returns:
-            The watcher.  Its attribute ``next`` is the first revision that it has not seen yet.
+            The watcher.  Its attribute ``next`` is the revision after the last event that it has got, and
+            ``start`` at first.  With ``bookmarks=True``, a progress notification advances it too.
 
         Raises:
             TypeError: The start is not a number, or an option is unknown.
@@ -473,13 +496,14 @@ class Scene:
 
         Args:
             member: The member that gets the call.
-            method: The service and the method, such as ``Maintenance/Alarm``.
+            method: The service and the method, such as ``Maintenance/Alarm``.  The service must be in the
+                package ``etcdserverpb``, which ``Lock`` and ``Election`` are not.
             request: A message from ``etcdpb.rpc_pb2``.
             answer: The class of the response, such as ``rpc_pb2.AlarmResponse``.
             timeout: How many seconds to wait for the response.
 
         Returns:
-            The response, or None if the call has failed.
+            The response, or None after an error or a timeout.
         """
         with self._session(member) as (_, client), contextlib.suppress(CallError):
             result: Response = await client.call(f"/etcdserverpb.{method}", request, answer, timeout)
@@ -601,8 +625,9 @@ class Scene:
         Args:
             *members: The members.  One that is running stays as it is.
             patient: Whether they get an election timeout of 20 s, as with ``patient`` of :func:`scenario`.
-            flags: Further flags for them.  The scenario is left out if ``--flag`` gives one of these another
-                value.
+                A member that was patient before does not stay so without this.
+            flags: Further flags for them, for this start only.  The ``flags`` of :func:`scenario` win over
+                these.  The scenario is left out if ``--flag`` gives one of these another value.
         """
         own = (*(PATIENT_FLAGS if patient else ()), *flags)
         require_flags(own, self._user_flags)
@@ -696,6 +721,8 @@ class Scene:
     def lose_power(self, *members: int, survival: float = 0.0) -> None:
         """Cut the power of members: kill them at the same moment, and drop what they have not synced.
 
+        The scenario is left out if the tool can't see the server's writes, as when that runs in a container.
+
         Args:
             *members: The members.  They stay down until :meth:`start`.
             survival: The probability, from 0 to 1, that an unsynced change is on the disk nevertheless.
@@ -716,32 +743,47 @@ class Scene:
             self._begin("start", member, "power-loss", text)
 
     def hang_disk(self, member: int) -> None:
-        """Let each sync of ``member`` hang, until :meth:`free_disk`.
+        """Let each sync of ``member`` hang, until :meth:`free_disk` or the member's next start.
+
+        The scenario should have ``needs=["slow-disk"]``.
 
         Raises:
-            ValueError: The scenario lacks ``needs=["slow-disk"]``.
+            ValueError: The scenario has no fault of the disk in ``needs``.
         """
         self._gate(member).is_stuck = True
         self._begin("free", member, "slow-disk", f"the disk of n{member} hung")
 
     def break_disk(self, member: int) -> None:
-        """Let each sync of ``member`` fail with EIO, until :meth:`free_disk`.  The member may then exit.
+        """Let each sync of ``member`` fail with EIO, until :meth:`free_disk` or the member's next start.
+
+        The member may exit, and then stays down until :meth:`start`.  The scenario should have
+        ``needs=["bad-disk"]``.
 
         Raises:
-            ValueError: The scenario lacks ``needs=["bad-disk"]``.
+            ValueError: The scenario has no fault of the disk in ``needs``.
         """
         self._gate(member).error = errno.EIO
         self._cluster.let_end(member)
         self._begin("free", member, "bad-disk", f"the syncs of n{member} failed with EIO")
 
     def free_disk(self, member: int) -> None:
-        """Let the disk of ``member`` work again, after :meth:`hang_disk` or :meth:`break_disk`."""
+        """Let the disk of ``member`` work again, after :meth:`hang_disk` or :meth:`break_disk`.
+
+        The syncs that hang continue.  A member that has exited needs :meth:`start`.
+
+        Raises:
+            ValueError: The scenario has no fault of the disk in ``needs``.
+        """
         self._gate(member).error = 0
         self._gate(member).release()
         self._end("free", member)
 
     def syncs_hit(self, member: int) -> int:
-        """Return how many syncs of the current process of ``member`` have hung or failed."""
+        """Return how many syncs of the current process of ``member`` have hung or failed.
+
+        Raises:
+            ValueError: The scenario has no fault of the disk in ``needs``.
+        """
         return self._gate(member).held
 
     def _gate(self, member: int) -> DiskGate:

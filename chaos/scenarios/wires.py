@@ -59,7 +59,7 @@ class Wires:
         self._changes: list[_Change] = []
 
     def isolate(self, member: int) -> None:
-        """Cut all links from and to ``member``."""
+        """Cut all links from and to ``member``, as :meth:`cut` does."""
         ways = between([member], [other for other in self._members if other != member])
         self._add("partition", f"n{member} was cut off", ways, Rule(hold=True), loses=True)
 
@@ -75,11 +75,18 @@ class Wires:
         self._add("partition", f"held {_shown(ways)}", ways, Rule(hold=True))
 
     def delay(self, seconds: float, *ways: Way) -> None:
-        """Let the data on these links take ``seconds`` longer."""
+        """Let the data on these links wait ``seconds`` before it passes.
+
+        Each connection passes its data in pieces of up to 64 KiB, and the pieces wait one after the other.
+        So data can take much longer than ``seconds`` on a busy connection.  Several delays of a link add up.
+        """
         self._add("delay", f"{seconds:g} s of delay, {_shown(ways)}", ways, Rule(delay=seconds))
 
     def throttle(self, bytes_per_second: float, *ways: Way) -> None:
-        """Limit the speed of each of these links to ``bytes_per_second``."""
+        """Limit the speed of each connection on these links to ``bytes_per_second``.  0 means no limit.
+
+        Two members have several connections, so a link as a whole can carry more.
+        """
         self._add(
             "rate", f"{bytes_per_second:.0f} bytes/s, {_shown(ways)}", ways, Rule(rate=bytes_per_second)
         )
@@ -96,7 +103,11 @@ class Wires:
         return self._proxy.network.link(*way).passed
 
     def heal(self, *ways: Way) -> None:
-        """End all changes of these links.  Without arguments, heal all links."""
+        """End all changes of these links.  Without arguments, heal all links.
+
+        Healing a link that was cut resets all connections between its two members.  That also loses the data
+        that is held in the other direction.
+        """
         for change in list(self._changes):
             healed = change.ways & set(ways or change.ways)
             if change.loses:
