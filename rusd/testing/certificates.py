@@ -39,7 +39,9 @@ class Issued:
 
 
 class Authority:
-    """A new CA.  It writes its own certificate and key at once.
+    """A new CA.  It writes its own certificate and key at once, and replaces files of the same name.
+
+    Its certificate is valid from yesterday until 365 days from now.
 
     Args:
         folder: An existing folder for all its files.
@@ -65,11 +67,11 @@ class Authority:
         days: tuple[float, float] = VALID_DAYS,
         file: str = "",
     ) -> Issued:
-        """Write a new certificate and its private key.
+        """Write a new certificate and its private key into the CA's folder.  Replace files of the same name.
 
         Args:
             name: The common name.  With an empty name, the certificate has none, and ``file`` is needed.
-            hosts: The host names and IP addresses for which it is valid.
+            hosts: The host names and IP addresses for which it is valid.  It may be empty, as for a client.
             usages: :data:`SERVER`, :data:`CLIENT` or both.  A member of a cluster needs both, because it is
                 also a client of the other members.
             days: The start and the end of its validity, in days from now.
@@ -77,6 +79,9 @@ class Authority:
 
         Returns:
             An :class:`Issued` with the paths of the files.
+
+        Raises:
+            ValueError: The name has more than 64 bytes, or a host is not ASCII.
 
         Example:
             from rusd.testing.certificates import Authority
