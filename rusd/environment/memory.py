@@ -161,7 +161,13 @@ class MemoryFile:
 class MemoryDisk:
     """A file system in memory that knows which changes a power cut could undo.
 
-    With ``can_crash=False`` it doesn't, and is faster.  Then it is for servers whose data end with them.
+    It starts empty.  A power cut can undo writes until the file is synced, and changes of a file's name until
+    its directory is synced.  New directories are durable at once.
+
+    Args:
+        can_crash: With False, the disk is faster, because it does not remember the old content of files.  It
+            still tracks their names and lengths.  So :meth:`unsynced` lists no pages, and :meth:`crash`
+            restores no old content.  :meth:`copy` works in both cases.
     """
 
     def __init__(self, *, can_crash: bool = True) -> None:
@@ -242,13 +248,27 @@ class MemoryDisk:
     # -- the power cut
 
     def allow_crash(self) -> None:
-        """Track unsynced changes from now on, as ``can_crash=True`` does, so that :meth:`crash` works."""
+        """Track unsynced changes from now on, as ``can_crash=True`` does, so that :meth:`crash` works.
+
+        Earlier writes count as synced.  Earlier changes of names and lengths still need their sync.
+        """
         self._can_crash = True
         for inode in self._files.values():
             inode.can_crash = True
 
     def unsynced(self) -> list[Unsynced]:
-        """Return every change that a power cut could undo now, in a stable order."""
+        """Return every change that a power cut could undo now, in a stable order.
+
+        Each change has the attribute ``path``, and is of one of three kinds.
+
+        An ``UnsyncedName`` says that a file got or lost a name.  Its ``operation`` is "create", "rename" or
+        "remove".  After a renaming, ``path`` is the new name.
+
+        An ``UnsyncedPage`` stands for the 512 bytes at the offset ``page * 512``.  A disk with
+        ``can_crash=False`` lists none of these.
+
+        An ``UnsyncedSize`` says that the length of the file has changed.
+        """
         items: list[Unsynced] = [change.item for change in self._changes]
         for path, inode in sorted(self._files.items()):
             items += [UnsyncedPage(path, page) for page in sorted(inode.before)]
@@ -257,11 +277,19 @@ class MemoryDisk:
         return items
 
     def crash(self, keep: Collection[Unsynced] = ()) -> MemoryDisk:
-        """Return the disk as it would be after a power cut.  Of the changes in :meth:`unsynced`, only those
-        in ``keep`` survive.
+        """Return the disk as it would be after a power cut.
 
-        The result is a new disk on which everything is durable.  This disk and its open files don't change,
-        so a test can try many outcomes.
+        This disk and its open files don't change, so a test can try many outcomes.
+
+        With ``can_crash=False``, only names and lengths go back.  Overwritten bytes keep their new content,
+        and truncated ones come back as zeros.  Call :meth:`allow_crash` before the writes to avoid that.
+
+        Args:
+            keep: The changes from :meth:`unsynced` that survive.  By default, none does.  A page that
+                survives has its latest content, and lengthens the file if it lies behind the synced end.
+
+        Returns:
+            A new disk with the same ``can_crash``.  Everything on it is durable, and no file is locked.
         """
         kept = set(keep)
         names = dict(self._durable_names)

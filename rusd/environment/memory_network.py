@@ -273,8 +273,12 @@ class MemoryListener:
 class MemoryTransport:
     """A network in memory.  It is a :class:`rusd.environment.Transport` that servers and clients share.
 
+    It opens no socket, and resolves no names: a host is any string, and ``localhost`` stands for
+    ``127.0.0.1``.  A listener on ``0.0.0.0``, ``::`` or ``""`` is reached under every host.
+
     Args:
         buffer_bytes: How many bytes each direction of a connection holds until the receiver reads them.
+            Bytes that are still on their way count too.
         latency: A function that is called after each write, and returns how many seconds the bytes take.
         bandwidth: A function that returns how many bytes per second can pass.  That limit holds for each
             connection and each direction separately.
@@ -299,6 +303,10 @@ class MemoryTransport:
     def machine(self, name: str) -> Machine:
         """Return the transport of a simulated machine called ``name``.  Connections that are made through
         this ``MemoryTransport`` itself come from a machine called ``""``.
+
+        The result is a :class:`rusd.environment.Transport`.  Its listeners and connections belong to that
+        machine, for :meth:`part` and :meth:`reset_connections`.  The name is not a host: all machines share
+        the same addresses.
         """
         return Machine(self, name)
 
@@ -306,6 +314,9 @@ class MemoryTransport:
         """Partition the network: cut the given ``links``, and restore all others.  A link is a pair of
         machine names, and has one direction.  For example, ``part([("a", "b")])`` holds back the bytes from a
         to b, but not those from b to a.
+
+        Connections stay open, and no bytes are lost.  A new connection waits if either direction is cut,
+        until both are restored.  It is still refused at once if nothing listens at the address.
         """
         self._cut = frozenset(links)
         for pipe in self._pipes:
@@ -313,11 +324,15 @@ class MemoryTransport:
         self._cut_changed.unpark_all()
 
     def heal(self) -> None:
-        """Restore all links."""
+        """Restore all links.  The bytes that were held back arrive, and waiting connections are made."""
         self.part(())
 
     def reset_connections(self, one: str, other: str) -> None:
-        """Break all connections between two machines, so that both ends get an error."""
+        """Break all connections between the machines called ``one`` and ``other``, in both directions.
+
+        Unread bytes are lost, and both ends get a ``ConnectionResetError`` when they next send or receive.
+        New connections are still possible.
+        """
         for pipe in self._pipes:
             if set(pipe.link) == {one, other}:
                 pipe.break_off()
@@ -325,7 +340,21 @@ class MemoryTransport:
     async def listen(
         self, host: str, port: int, *, reuse_port: bool = False, machine: str = ""
     ) -> MemoryListener:
-        """Listen on ``host:port``.  ``reuse_port`` is ignored: the port must be free."""
+        """Listen on ``host:port``.
+
+        Args:
+            host: Any string.  With ``0.0.0.0``, ``::`` or ``""``, the listener is reached under every host.
+            port: The port.  0 chooses a free one above 30000, which is then in the listener's ``address``.
+            reuse_port: It is ignored, so the address must be free.
+            machine: The name of the machine that the listener belongs to, as with :meth:`machine`.
+
+        Returns:
+            A :class:`rusd.environment.Listener`.  Closing it frees the address.
+
+        Raises:
+            OSError: With ``EADDRINUSE``, if another listener has that address, on any machine.  A listener
+                for every host needs its port for itself.
+        """
         await trio.lowlevel.checkpoint()
         host = _canonical(host)
         if port == 0:
