@@ -116,7 +116,8 @@ class Compare:
     Attributes:
         key: The key.
         target: The field of its :class:`KeyValue`: "value", "version", "create", "mod" or "lease".
-        relation: One of ``=``, ``!=``, ``>`` and ``<``.
+        relation: One of ``=``, ``!=``, ``>`` and ``<``.  Don't use the last two on a value of more than 8,000
+            characters, because the checks know only its beginning and its checksum.
         operand: The right side: a string for "value", and else a number.  If the key does not exist, its
             numbers are 0, and each comparison of its value is false.
     """

@@ -10,7 +10,7 @@ import attrs
 import trio
 
 from ..history import FAILED, OK, UNKNOWN, Operation, Recorder
-from ..model import WHOLE, Answer, Put, Request, shortened
+from ..model import WHOLE, Action, Answer, Compare, Put, Request, Txn, shortened
 from .client import CALL_SECONDS, AtLearner, CallError, Client, Failed, NotSent, Unclear
 from .watching import Watcher
 
@@ -121,7 +121,23 @@ class Session:
 
 
 def _shortened(request: Request) -> Request:
-    return attrs.evolve(request, value=shortened(request.value)) if isinstance(request, Put) else request
+    """Return ``request`` with its values as answers and events have them in the history."""
+    if isinstance(request, Txn):
+        return Txn(
+            tuple(map(_with_short_operand, request.compares)),
+            tuple(map(_with_short_value, request.success)),
+            tuple(map(_with_short_value, request.failure)),
+        )
+    return _with_short_value(request) if isinstance(request, Put) else request
+
+
+def _with_short_value(action: Action) -> Action:
+    return attrs.evolve(action, value=shortened(action.value)) if isinstance(action, Put) else action
+
+
+def _with_short_operand(compare: Compare) -> Compare:
+    operand = compare.operand
+    return attrs.evolve(compare, operand=shortened(operand)) if isinstance(operand, str) else compare
 
 
 def pacing(rng: random.Random, mean: float) -> Callable[[], float]:

@@ -8,6 +8,7 @@ import pytest
 
 from benchmarks.chaos_bugs import planting, state
 from chaos.checkers.judge import judge
+from chaos.model import LONG_VALUE, Compare, Range, Txn
 from chaos.scenarios import SCENARIOS, scenario
 from chaos.scenarios.stored.acknowledged import FLAGS, begin
 from chaos.scenarios.stored.contents import FILLED
@@ -71,3 +72,19 @@ def test_a_scenario_that_ends_with_access_control_and_an_alarm_does_not_fail(tmp
 
     verdict = judge(play(gives_up, 0, tmp_path))
     assert (verdict.word, verdict.troubles) == ("NOT TESTED", ())
+
+
+def test_long_values_in_a_transaction_are_no_violation(tmp_path):
+    @scenario("it writes and compares long values", members=1, readers=False)
+    async def long_values(scene):
+        first = scene.put(LONG_VALUE + 1, key="long")
+        await scene.once(0, Txn(success=(first,)))
+        is_first = Compare("long", "value", "=", first.value)
+        for _ in ("true", "false"):
+            puts = [scene.put(LONG_VALUE + 1, key="long") for _ in range(2)]
+            await scene.once(0, Txn((is_first,), (puts[0],), (puts[1],)))
+            await scene.once(0, Range("long"))
+        scene.reached()
+
+    verdict = judge(play(long_values, 0, tmp_path))
+    assert verdict.word == "PASS", verdict.line()
