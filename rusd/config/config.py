@@ -113,10 +113,10 @@ class Config:
     election_timeout: int = flag(
         UINT,
         1000,
-        "how many milliseconds a member waits without a heartbeat before it starts an election; each wait "
-        "is random, from this time to twice as long; it must be at least 5 times --heartbeat-interval, and "
-        "at most 50000; a request times out after 5s plus twice this time; the shortest TTL of a lease is "
-        "1.5 times this time, rounded up to seconds",
+        "start an election after this many milliseconds without a heartbeat, or at random up to twice as "
+        "many; it must be at least 5 times --heartbeat-interval, and at most 50000; it also sets the "
+        "timeout of requests (5s plus twice this) and the shortest TTL of leases (1.5 times this, rounded "
+        "up)",
     )
     initial_election_tick_advance: bool = flag(
         BOOL, True, "after a start, hold the first election without waiting for a whole election timeout"
@@ -163,7 +163,7 @@ class Config:
         INT64,
         2 << 30,
         "when the data with its history reaches this many bytes, raise the alarm NOSPACE, and refuse puts "
-        "and new leases; to go on, compact, defragment and disarm the alarm; a negative number means no "
+        "and new leases; to recover, compact, defragment and disarm the alarm; a negative number means no "
         "limit",
         zero_is_default=True,
     )
@@ -275,8 +275,8 @@ class Config:
         STRING,
         f"default={_PEER_URLS[0]}",
         "all members of the cluster, including this one, as name=url,other=url; repeat a name if its member "
-        "has several URLs; a member that has data ignores it; without this flag, the cluster has only this "
-        "member; then a member with its own --initial-advertise-peer-urls also needs a --name",
+        "has several URLs; a member that has data ignores it; without this flag, the member is alone, and "
+        "needs a --name if it has --initial-advertise-peer-urls",
     )
     initial_cluster_state: str = flag(
         one_of("new", "existing"),
@@ -287,8 +287,8 @@ class Config:
     initial_cluster_token: str = flag(
         STRING,
         "etcd-cluster",
-        "any text, the same for all members; it tells apart clusters that have the same URLs; only the "
-        "members that found a cluster use it, at their first start",
+        "any text, the same for all members; it tells apart clusters that have the same URLs; it is used "
+        "only when a new cluster is created",
     )
     force_new_cluster: bool = flag(
         BOOL,
@@ -418,9 +418,9 @@ class Config:
     client_cert_auth: bool = flag(
         BOOL,
         False,
-        "require every client on an https URL to show a certificate that --trusted-ca-file has signed, or "
-        "without that flag one of the system's authorities; with access control, the certificate's common "
-        "name is the user of a gRPC call that has no token",
+        "require every client on an https URL to show a certificate that --trusted-ca-file has signed; "
+        "without that file, rusd trusts the system's authorities; with access control, the certificate's "
+        "common name is the user of a gRPC call that has no token",
     )
     trusted_ca_file: str = flag(
         STRING,
@@ -455,8 +455,8 @@ class Config:
         BOOL,
         False,
         "generate a self-signed certificate for the https URLs of clients, unless --cert-file is given; it "
-        "is kept in `fixtures/client` in the data directory; certificates of clients are then not checked, "
-        "even with --client-cert-auth or --trusted-ca-file",
+        "is kept in `fixtures/client` in the data directory; a member that uses it checks no certificates "
+        "of clients, even with --client-cert-auth or --trusted-ca-file",
     )
     peer_cert_file: str = flag(STRING, "", "the certificate that this member shows to the other members")
     peer_key_file: str = flag(STRING, "", "the private key of --peer-cert-file")
@@ -464,7 +464,7 @@ class Config:
         BOOL,
         False,
         "require every member that connects to an https URL to show a certificate that "
-        "--peer-trusted-ca-file has signed, or without that flag one of the system's authorities",
+        "--peer-trusted-ca-file has signed; without that file, rusd trusts the system's authorities",
     )
     peer_trusted_ca_file: str = flag(
         STRING,
@@ -509,8 +509,8 @@ class Config:
         BOOL,
         False,
         "generate a self-signed certificate for the https URLs of members, unless --peer-cert-file is "
-        "given; it is kept in `fixtures/peer` in the data directory; certificates of other members are then "
-        "not checked, even with --peer-client-cert-auth or --peer-trusted-ca-file",
+        "given; it is kept in `fixtures/peer` in the data directory; a member that uses it checks no "
+        "certificates of other members, even with --peer-client-cert-auth or --peer-trusted-ca-file",
     )
     peer_skip_client_san_verification: bool = flag(
         BOOL,
@@ -543,8 +543,9 @@ class Config:
         converter=as_strings,
         metadata=describe(
             ORIGINS,
-            "the origins of the web pages that may read answers of the HTTP API and open WebSockets; as a "
-            "flag, each needs a port, as in http://localhost:3000; * allows all",
+            "the origins of the web pages that may read answers of the HTTP API and open WebSockets; other "
+            "pages can still write; each needs a port, as in http://localhost:3000, but pages on port 80 or "
+            "443 get only WebSockets; * allows all",
         ),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
@@ -562,8 +563,8 @@ class Config:
         STRING,
         "simple",
         'the kind of token that a client gets when it logs in: "simple", or "jwt" with options, as in '
-        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; with pub-key=FILE in place of priv-key, the member "
-        "verifies tokens but issues none; the default ttl is 5m; with an empty value, no client can log in "
+        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; the default ttl is 5m; with pub-key=FILE in place "
+        "of priv-key, the member verifies tokens but issues none; with an empty value, no client can log in "
         "with a password",
         heading="Access control",
     )
@@ -707,9 +708,9 @@ class Config:
     snapshot_catchup_entries: int = flag(
         UINT64,
         5000,
-        "how many entries of the Raft log to keep in memory, so that a slow member can catch up without a "
-        "snapshot; above this number or above 16 MiB, rusd drops old entries until three quarters of the "
-        "limit are left; unlike in etcd, this doesn't depend on when snapshots are taken",
+        "how many entries of the Raft log to keep in memory, up to 16 MiB, so that a member can catch up "
+        "without a snapshot; the leader keeps more for a slow member that still answers; unlike in etcd, "
+        "this doesn't depend on when snapshots are taken",
         zero_is_default=True,
         was_experimental=True,
     )

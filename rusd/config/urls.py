@@ -69,8 +69,8 @@ def parse_url(text: str) -> Url:
     """Read one URL, such as ``http://host:2379``, ``https://host:2379`` or ``unix:///run/etcd.sock``.
 
     Raises:
-        ValueError: The scheme is not http, https, unix or unixs.  Or a unix URL has no path.  Or another URL
-            has a path, or has no valid ``:port``.
+        ValueError: The scheme is not http, https, unix or unixs.  Or a unix URL has no path.  Or an http or
+            https URL has a path, or no valid ``:port``.
 
     Example:
         from rusd.config import parse_url

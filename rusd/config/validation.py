@@ -31,8 +31,8 @@ TLS_VERSIONS = ("TLS1.2", "TLS1.3")
 def validate(config: Config, notices: list[Notice]) -> Config:
     """Check that the settings make sense together, as a server does when it starts.
 
-    It reads no files and opens no ports, so a server can still fail to start.  The server also checks most
-    settings for TLS, ``auth_token`` and the members in ``initial_cluster`` only then.
+    A server can still fail to start, because this function reads no files and opens no ports.  It also
+    doesn't check ``auth_token``, the members in ``initial_cluster`` and most settings for TLS.
 
     Args:
         config: The settings to check.

@@ -286,7 +286,7 @@ class MemoryDisk:
 
         Args:
             keep: The changes from :meth:`unsynced` that survive.  By default, none does.  A page that
-                survives has its latest content, and lengthens the file if it lies behind the synced end.
+                survives has its latest content, and lengthens the file if it lies beyond the synced end.
 
         Returns:
             A new disk with the same ``can_crash``.  Everything on it is durable, and no file is locked.

@@ -97,8 +97,8 @@ class Elections(Reads):
     def disregards(self, message: Message) -> bool:
         """Return whether to ignore a vote request, because a leader is active (thesis 4.2.3).
 
-        A request is never ignored without ``check_quorum``, or if the leader itself asked the candidate to
-        take over (thesis 3.10).
+        This rule applies only with ``check_quorum``.  A request is never ignored if the leader
+        itself asked the candidate to take over (thesis 3.10).
         """
         return (
             self.options.check_quorum
@@ -132,13 +132,13 @@ class Elections(Reads):
     def disk_is_hung(self) -> bool:
         """Return whether this leader should step down because its disk hangs.
 
-        The disk hangs if one ``Ready`` has waited for ``persisted()`` for three to four times
-        ``election_ticks``.  The leader steps down for this reason only with ``check_quorum``.
-
         The followers do not notice that the leader's disk hangs.  They still get new entries,
         because the leader sends entries before it has written them (thesis 10.2.1).  If
         enough followers have an entry, it is even committed.  But the leader cannot apply
         entries that are not on its own disk, so its clients would wait forever.
+
+        The disk counts as hung when one write has taken three to four times ``election_ticks``.
+        This rule applies only with ``check_quorum``.
 
         The only voter of a cluster never steps down, because no other replica could lead.
         """

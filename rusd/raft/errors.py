@@ -66,7 +66,7 @@ class ChangeRefused(ProposalDropped):
     """The change of the configuration is impossible, or an earlier change must be committed first.
 
     A new leader also refuses changes until it has committed an entry of its own term.  A transfer of the
-    leadership is refused if its target is no voter.
+    leadership is refused if its target is not a voter.
     """
 
 
@@ -86,4 +86,4 @@ class InvariantViolation(RaftError):  # noqa: N818 - the usual name for it
 
 
 class ContractError(RaftError):
-    """The caller has used ``persisted()``, ``applied()`` or ``step()`` wrongly.  It must stop the replica."""
+    """The caller has used ``persisted()``, ``applied()`` or ``step()`` wrongly, and must stop the replica."""

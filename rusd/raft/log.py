@@ -167,10 +167,10 @@ class Log:
     def last_at_or_below_term(self, index: int, term: int) -> int:
         """Search backwards from ``index`` for an entry whose term is at most ``term``; return its index.
 
-        The search ends at ``base_index``.  A leader and a follower use this to find out quickly up to where
-        their logs match.  The other replica's log has an entry of ``term`` at ``index``.  Terms never
-        decrease along a log, so the other log has no higher term before this entry.  Therefore this
-        method skips the entries of this log that have a higher term.
+        A leader and a follower use this to find out quickly up to where their logs match.
+        The other replica's log has an entry of ``term`` at ``index``.  Terms never decrease
+        along a log, so the other log has no higher term before this entry.  Therefore this
+        method skips the entries of this log that have a higher term.  It stops at ``base_index``.
 
         Example: the entries of this log have the terms 1, 1, 3 and 3, and the entry at
         index 4 of the other log has term 2.  Then the entries 3 and 4 cannot match, and the

@@ -69,7 +69,7 @@ def changed(configuration: Configuration, change: Change) -> Configuration:
     """Return the configuration that results from ``change``.
 
     Raises :class:`ChangeRefused` if the change would have no effect, add a voter as a learner, demote a
-    replica that is no voter, or leave no voter.  The id 0 is refused too.
+    replica that is not a voter, or leave no voter.  The id 0 is refused too.
     """
     voters, learners, member = configuration.voters, configuration.learners, change.member
     if member == NOBODY:

@@ -338,8 +338,8 @@ class Node(Elections):
         """Return the work that the caller has to do now.  Each piece of work is returned only once.
 
         The caller may write and sync in another thread, and go on calling this method.  Until it calls
-        :meth:`persisted`, the results have nothing to write.  The next one then has all entries that have
-        arrived in the meantime, so one sync is enough for many proposals.
+        :meth:`persisted`, no ``Ready`` has anything to write.  The first one after that has all entries that
+        have arrived in the meantime, so one sync is enough for many proposals.
         """
         if self.role is _LEADER:
             if self.wants_read_round():

@@ -69,7 +69,7 @@ class ReplicationLimits:
             larger.
         inflight_messages: The largest number of AppendEntries messages that the leader sends to a peer before
             the peer acknowledges some of them.
-        inflight_bytes: The leader sends a peer no more entries while so many bytes are unacknowledged.  The
+        inflight_bytes: The leader sends a peer no more entries while this many bytes are unacknowledged.  The
             last message can exceed the limit.
         uncommitted_bytes: The largest size of all uncommitted proposals together.  The leader refuses a
             proposal that would exceed it.  A single proposal may have any size if there are no other
@@ -92,7 +92,7 @@ class ReplicationLimits:
 class Options:
     """The settings of a node.  Times are in ticks; the caller decides how long a tick is.
 
-    The caller passes them to :class:`~rusd.raft.node.Node` as single arguments, and finds them in
+    The caller passes them to :class:`~rusd.raft.node.Node` as keyword arguments, and finds them in
     ``node.options``.
 
     Attributes:

@@ -208,24 +208,24 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "etcd_mvcc_db_open_read_transactions": Metric(
             GAUGE,
             "Long reads, large writes, hashes and snapshots that are under way. A compaction waits for them "
-            "if they need the revisions to be removed.",
+            "if they need revisions that it would remove.",
         ),
         "etcd_mvcc_hash_duration_seconds": Metric(
             HISTOGRAM, "How long hashing the whole state took, for calls of Hash."
         ),
         "etcd_mvcc_hash_rev_duration_seconds": Metric(
             HISTOGRAM,
-            "How long hashing the history of the keys took, for calls of HashKV and for corruption checks "
-            "of other members.",
+            "How long hashing the history of the keys took, for calls of HashKV and for the corruption "
+            "checks that other members ask for.",
         ),
     },
     "Size and compaction": {
         "etcd_mvcc_db_total_size_in_bytes": Metric(
             GAUGE,
             "An estimate of the size that etcd's database file would have, including freed space. rusd has "
-            "no such file, so this is neither rusd's memory nor its use of the disk. The value is the "
-            "highest of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A restart "
-            "or a snapshot from the leader can lower the value too. The quota applies to this size.",
+            "no such file, so this is neither rusd's memory nor its use of the disk. The value is the peak "
+            "of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A restart or a "
+            "snapshot from the leader can lower the value too. The quota applies to this size.",
         ),
         "etcd_mvcc_db_total_size_in_use_in_bytes": Metric(
             GAUGE,
@@ -335,8 +335,8 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_debugging_snap_save_total_duration_seconds": Metric(
             HISTOGRAM,
-            "How long writing each of this member's own snapshots took. That includes the pauses that the "
-            "server makes in favour of requests.",
+            "How long writing each of this member's own snapshots took. That includes the pauses in which "
+            "the server answers requests.",
         ),
         "etcd_disk_backend_snapshot_duration_seconds": Metric(
             HISTOGRAM,
