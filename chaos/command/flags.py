@@ -49,6 +49,7 @@ The folder of --report has these files:
   members/         each member's log; its data stays only after a failure
   scenarios/       a folder like this one for each scenario
   smallest/        the smallest run of --shrink that has failed
+  certificates/    the certificates and private keys of --tls
 
 The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if the \
 run proves nothing: for example, the cluster did not start, your command met no fault, or --break failed or \
@@ -125,8 +126,8 @@ def make_parser() -> Parser:
     workloads = add(
         "--workloads",
         metavar="NAMES",
-        help="what the clients do, written like --faults; those that need --auth are left out without "
-        "it (default: all)",
+        help="what the clients do, written like --faults; `intruder` and `rights` run only with --auth "
+        "(default: all)",
     )
     offer(workloads, lambda: ["all", "none", *WORKLOADS])
     add(
@@ -134,8 +135,8 @@ def make_parser() -> Parser:
         metavar="N",
         type=float,
         default=60.0,
-        help="the pace of the workloads, in steps a second for all clients together; a step can have "
-        "several requests, so a default run sends about 90 requests a second (default: 60)",
+        help="all clients together take about N steps a second; a step has one request or a few "
+        "(default: 60)",
     )
     add(
         "--command",
@@ -195,9 +196,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         metavar="N",
         type=int,
         default=3,
-        help="the number of members for the random faults; each scenario has its own number, and is left "
-        "out if that is larger; with --endpoints, the number of voting members to expect, which is "
-        "checked only if you give it (default: 3)",
+        help="the number of members for the random faults; a scenario that needs more is left out "
+        "(default: 3)",
     )
     program = group.add_mutually_exclusive_group().add_argument
     program("--etcd-binary", metavar="PATH", type=_program, help="test this etcd program in place of rusd")
@@ -221,8 +221,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--flag",
         action="append",
         default=[],
-        help="give every member this flag, as in --flag=--snapshot-count=100; but the fault quota always "
-        "sets a quota of 32 MiB; can be repeated",
+        help="give every member this flag, as in --flag=--snapshot-count=100; it can't change the "
+        "32 MiB that the fault `quota` sets; can be repeated",
     )
 
 
@@ -247,9 +247,8 @@ def _add_fault_flags(parser: Parser) -> None:
         "--faults",
         metavar="NAMES",
         help="the random faults to play: names with commas between them, or all, or none; all,-kill is "
-        "all except kill; a fault is left out if it needs another flag, more members, or another "
-        "system or server; if all are left out, the exit status is 2; "
-        "with --endpoints, the names are those of --name (default: all)",
+        "all except kill; impossible faults are left out, and if all are, the exit status is 2 "
+        "(default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
     add("--list-faults", action="store_true", help="list all scenarios, faults and workloads")
@@ -277,9 +276,10 @@ def _add_external_flags(parser: Parser) -> None:
     about = (
         "With --endpoints, etcdctl's variables for TLS and logins count too, such as ETCDCTL_CACERT. Of the "
         "flags in the other groups, only --members, --duration, --faults, --seed, --workloads, --rate, "
-        "--report, --junit and --allow can be used. Each fault hits each member once, and then the leader. "
-        "With --duration, that is repeated until the time is up. Without --break, the run lasts 60s or "
-        "--duration."
+        "--report, --junit and --allow can be used. If you give --members, the cluster must have that many "
+        "voting members. --faults takes the names from --name.\n\n"
+        "Each fault hits each member once, and then the leader. With --duration, that is repeated until the "
+        "time is up. Without --break, the run lasts 60s or --duration."
     )
     add = parser.add_argument_group("your own cluster", about).add_argument
     add(

@@ -109,7 +109,7 @@ class ExitedError(NotStartedError):
 class Settings:
     """The settings of a run.
 
-    ``duration`` is in seconds.  ``rate`` is the approximate number of requests per second
+    ``duration`` is in seconds.  ``rate`` is the approximate number of steps per second
     of all clients together.  ``flags`` are passed to every member.  ``stale_reads`` puts
     the proxy of :mod:`chaos.clients.stale_reads` in front of the first member.  ``tls`` and ``auth``
     protect the cluster as :mod:`chaos.members.security` describes.  ``serve_clients`` is for an

@@ -119,7 +119,7 @@ class Scene:
             self.hits[noun] = self.hits.get(noun, 0) + count
 
     def require(self, condition: object, otherwise: str) -> None:
-        """End the scenario unless ``condition`` is true.  This does not fail it, as :meth:`expect` does.
+        """End the scenario unless ``condition`` is true.  Unlike :meth:`expect`, this does not fail it.
 
         Args:
             condition: Any value, such as the result of :meth:`do`.
@@ -625,7 +625,7 @@ class Scene:
         Args:
             *members: The members.  One that is running stays as it is.
             patient: Whether they get an election timeout of 20 s, as with ``patient`` of :func:`scenario`.
-                A member that was patient before does not stay so without this.
+                A member does not keep that from an earlier start.
             flags: Further flags for them, for this start only.  The ``flags`` of :func:`scenario` win over
                 these.  The scenario is left out if ``--flag`` gives one of these another value.
         """

@@ -263,7 +263,7 @@ def _parser() -> argparse.ArgumentParser:
         "--output-dir",
         metavar="FOLDER",
         required=True,
-        help="new data directory for the other server, which also gets the log; it must be empty or missing",
+        help="new data directory for the other server, including its log; it must be empty or missing",
     )
     migrate.add_argument(
         "--wal-dir",
@@ -273,8 +273,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     defrag = _command(commands, "defrag", _defragment, "give back the disk space of compacted history")
     defrag.epilog = (
-        "It changes a data directory of rusd in place. One of etcd stays as it is: the command warns, and "
-        "its exit status is 0."
+        "It changes a data directory of rusd in place. With a directory of etcd, it only warns, and the "
+        "exit status is 0."
     )
     defrag.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped member"

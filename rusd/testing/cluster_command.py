@@ -36,8 +36,8 @@ from rusd.testing.variables import MOST_MEMBERS, describe_port_error
 
 DESCRIPTION = """\
 Start a cluster for tests. All members run in this one process, keep their data in memory, and get free \
-ports. Once the cluster has a leader, the command prints one line of JSON with client_urls, control_url, \
-control_token, `members`, `pid` and `env`, which has the variables for etcdctl.
+ports. Once the cluster has a leader, the command prints one line of JSON with `client_urls`, \
+`control_url`, `control_token`, `members`, `pid`, and etcdctl's variables in `env`.
 
 Other flags of `rusd --help` are passed on to all members. For example, \
 --heartbeat-interval=20 --election-timeout=200 makes elections five times as fast. Flags for data \
@@ -49,7 +49,7 @@ A test steers the cluster with POST requests to control_url. Members are numbere
   curl -H "Authorization: Bearer $TOKEN" $CONTROL_URL/kill -d '{"member": 0}'
 
   /kill {"member": 0}              as kill -9; the member keeps its data and its port
-  /restart {"member": 0}           start it again, after a kill if it runs; without "member", all of them
+  /restart {"member": 0}           kill it if it runs, and start it; without "member", all of them
   /pause, /resume {"member": 0}    as SIGSTOP and SIGCONT
   /cut {"member": 0, "other": 1}   cut one link; without "other", all links of the member
   /heal                            restore all links

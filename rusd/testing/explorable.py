@@ -81,12 +81,12 @@ class Explorable(FaultyServer, WithData):
                 grow with it (docs/explore/details.md#waits).
             async_library: "asyncio" or "trio", if the code of a coroutine function does not show which one it
                 needs.
-            time: After how many seconds the search ends.  None sets no limit, except for services without
-                actors and without a check, which get 180 s.
+            time: After how many seconds the search ends.  None sets no limit, except that services get 180 s
+                if there is no check and no actor that calls etcd.
             first: If true, the search ends at the first failure.  Warnings don't end it.
             allow: The names of rules (docs/explore/rules.md) that only warn, instead of failing the test.
-            strict: The names of rules that fail the test, instead of only warning.  True means all rules.  A
-                rule that is in ``allow`` too only warns.
+            strict: The names of rules that fail the test, instead of only warning.  True means all rules.  If
+                a rule is in both, ``allow`` wins.
             auth: If true, each program must log in with the ``user`` and ``password`` of its address.
             endpoints: How many URLs each program gets, at most 9.  With 3, it sees the server as three
                 members.

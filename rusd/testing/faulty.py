@@ -316,8 +316,8 @@ class Faulty:
         Returns:
             A :class:`~rusd.testing.Held`, for a ``with`` block.  :meth:`Held.wait` waits until a call has
             arrived.  At the end of the block, the server carries out the held calls, even if their clients
-                have given up.  If one of them takes more than 10 s, the block raises :class:`TimeoutError`.
-                A held message of a stream is lost if the stream ends first, unless it renews a lease.
+            have given up.  If one of them takes more than 10 s, the block raises :class:`TimeoutError`.
+            A held message of a stream is lost if the stream ends first, unless it renews a lease.
 
         Raises:
             ValueError: An argument is wrong, such as an unknown method or client.  The message says what
@@ -655,9 +655,10 @@ class FaultyServer(Faulty):
     def fill_quota(self) -> None:
         """Refuse clients' writes with "database space exceeded" from now on, as a full server does.
 
-        This raises etcd's alarm NOSPACE.  ``etcdctl alarm disarm`` ends it, and so does :meth:`restore`.  A
-        restart does not.  New leases are refused too.  Reads, deletes and the test's own :meth:`put` still
-        work.
+        New leases are refused too.  Reads, deletes and the test's own :meth:`put` still work.
+
+        This raises etcd's alarm NOSPACE, which survives a restart.  ``etcdctl alarm disarm`` ends it, and so
+        does :meth:`restore`.
 
         Raises:
             ValueError: The server has no leader.

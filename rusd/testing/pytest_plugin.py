@@ -215,8 +215,8 @@ def etcd_session(request: pytest.FixtureRequest) -> Iterator[Etcd | RealEtcd]:
     """An :class:`~rusd.testing.Etcd` for the whole test run, or with pytest-xdist for all tests of one
     worker.
 
-    Planned faults end with each test.  Keys and leases stay, unless you run pytest with ``--etcd-restore``.
-    So do a lost leader, a full quota and the list of ``calls``.  ``explore`` refuses this fixture.
+    Planned faults end with each test.  Keys, leases, a lost leader, a full quota and the list of ``calls``
+    stay, unless you run pytest with ``--etcd-restore``.  ``explore`` refuses this fixture.
 
     Example:
         def test_with_a_shared_server(etcd_session):

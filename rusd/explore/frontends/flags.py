@@ -33,17 +33,18 @@ Examples:
 
 EPILOG = """\
 Commands run through sh -c, with these variables:
-  ETCDCTL_ENDPOINTS  the URL to connect to, or several with --endpoints; each actor and service has its own
+  ETCDCTL_ENDPOINTS  the URL to connect to, or several with --endpoints; each program has its own
   RUSD_ENDPOINT      the same as host:port
   ETCDCTL_USER       with --auth: the login, as user:password; --setup needs none
   ETCDCTL_CACERT     with --tls: the certificate to trust; ETCDCTL_CERT and ETCDCTL_KEY are the client's
-  RUSD_ACTOR         the name of the actor or service: a, b, and so on; the actors get the first names
+  RUSD_ACTOR         the program's name: a, b, and so on; the actors get the first names
   RUSD_GAVE_UP       for the check: the actors that were crashed or failed after a fault, separated by spaces
   RUSD_RUN_DIR       a new folder for the files of this run; it is removed after the run
 The command of --envtest gets none of these. It finds its etcd through TEST_ASSET_ETCD.
 
-The exit status is 1 for a bug. Warnings and bugs that a baseline accepts leave it at 0. It is 2 if the \
-whole search has no verdict, as when a program can't start, or if the result can't be written."""
+The exit status is 0 without a bug, and 1 with one. Warnings don't count, nor do bugs that the baseline \
+accepts. It is 2 if the whole search has no verdict, as when a program can't start, or if the result can't \
+be written."""
 
 _ON_REQUEST = [name for name in KINDS if name not in FAULTS]
 _WITHOUT_CHECK = [name for name, row in KINDS.items() if row.is_default_without_check]
@@ -211,8 +212,8 @@ def make_parser() -> Parser:
     faults = add(
         "--faults",
         metavar="NAMES",
-        help="the faults to try: names with commas between them, or all, default or none. default is "
-        f"{', '.join(FAULTS)}. all adds {names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)}, "
+        help="the faults to try: names with commas between them, or all, default or none. `default` is "
+        f"{', '.join(FAULTS)}. `all` adds {names(_ON_REQUEST)}. --envtest has {', '.join(envtest.FLAGS)}, "
         f"and needs at least one (default: default, and also {names(_WITHOUT_CHECK)} if there is no --check)",
     )
     offer(faults, lambda: ["all", "default", "none", *KINDS, *envtest.FLAGS])
@@ -317,7 +318,7 @@ def make_parser() -> Parser:
     add(
         "--no-remember",
         action="store_true",
-        help=f"don't use the folder {FOLDER} in the current folder; otherwise the first bug is saved "
-        "there, and the next search of the same programs tries it first; --envtest saves nothing",
+        help=f"don't read or write the folder {FOLDER}; by default, a search without --envtest saves its "
+        "first bug there, and the next search of the same programs tries it first",
     )
     return parser
