@@ -87,6 +87,8 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
             )
         settings = _settings(options, replay_command(given, options.seed))
         scenarios, has_random_faults = _parts(options)
+        if has_random_faults and not settings.workloads and choose(options.workloads or "", WORKLOADS):
+            raise ValueError(f"--workloads {options.workloads} needs --auth")
         impossible = obstacles([fault.name for fault in settings.faults], settings.server, tls=settings.tls)
         impossible |= _named_in_vain(options)
         left_out = [f"{name} is left out: {reason}" for name, reason in impossible.items()]
@@ -205,8 +207,6 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
     faults = [FAULTS[name] for name in chosen if not _lacking_flag(name, options)]
     wanted = choose("none" if serve_clients else options.workloads or "all", WORKLOADS, "workload")
     workloads = [WORKLOADS[name] for name in wanted if options.auth or not WORKLOADS[name].needs_users]
-    if wanted and not workloads:
-        raise ValueError(f"--workloads {options.workloads} needs --auth")
     return Settings(
         server=find_server(_which_server(options)),
         nodes=options.members,

@@ -206,8 +206,8 @@ def _add_cluster_flags(parser: Parser) -> None:
         "--server",
         metavar="NAME",
         type=_program,
-        help="the server to test: rusd, or etcd, which comes from the variable ETCD_BIN, a build in a "
-        "checkout, or PATH (default: rusd)",
+        help="the server to test: rusd, etcd, or the path of an etcd program; etcd comes from the variable "
+        "ETCD_BIN, a build in a checkout, or PATH (default: rusd)",
     )
     offer(server, lambda: ["rusd", "etcd"])
     add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
