@@ -563,13 +563,18 @@ class Faulty:
             self._faults.close_addresses()
 
 
-def check_names(settings: Iterable[str], *, also_suggest: Iterable[str] = ()) -> None:
+FIXED_SETTINGS = ("frozen_time", "tls", "auth")
+"""The arguments of a server's constructor that can't be changed afterwards."""
+
+
+def check_names(settings: Iterable[str]) -> None:
     """Raise :class:`TypeError`, with similar names, if a setting is no field of :class:`rusd.Config`."""
     known = [field.name for field in attrs.fields(Config)]
     for name in settings:
         if name not in known:
-            similar = get_close_matches(name, [*known, *also_suggest], n=3, cutoff=0.3)
-            raise TypeError(f"etcd has no setting {name!r}; similar ones are: {', '.join(similar)}")
+            similar = get_close_matches(name, [*known, *FIXED_SETTINGS], n=3, cutoff=0.3)
+            hint = f"; similar ones are: {', '.join(similar)}" if similar else ""
+            raise TypeError(f"etcd has no setting {name!r}{hint}")
 
 
 class FaultyServer(Faulty):
@@ -583,7 +588,7 @@ class FaultyServer(Faulty):
     ) -> None:
         has_peers = shared_faults is not None and "," in settings.get("initial_cluster", "")
         super().__init__(loop, shared_faults, settings["name"] if has_peers else "")
-        check_names(settings, also_suggest=("frozen_time", "tls", "auth"))
+        check_names(settings)
         self._settings = dict(settings)
 
     @property

@@ -19,7 +19,7 @@ from rusd.store.state import members
 from rusd.testing.crashes import Crashes
 from rusd.testing.credentials import Credentials, WithCredentials
 from rusd.testing.event_loop import EventLoop
-from rusd.testing.faulty import FaultyServer, UnmetFaultError, check_names
+from rusd.testing.faulty import FIXED_SETTINGS, FaultyServer, UnmetFaultError, check_names
 from rusd.testing.kit import local_config
 from rusd.testing.machine import Machine
 from rusd.testing.member_environment import PausableClock, Pause, PeerResolver
@@ -309,14 +309,14 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Change settings of the server.  They take effect at its next start.
 
         Call :meth:`restart` for that.  A single server keeps its URLs for clients and metrics, even if you
-        change them here.  The arguments ``frozen_time``, ``tls`` and ``auth`` of the constructor can't be
-        changed.
+        change them here.
 
         Args:
             **settings: Fields of :class:`rusd.Config`.  Their values are checked at that start.
 
         Raises:
-            TypeError: There is no such field.
+            TypeError: There is no such field, or the setting is ``frozen_time``, ``tls`` or ``auth``, which
+                only the constructor takes.
 
         Example:
             import pytest
@@ -328,6 +328,9 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 with pytest.raises(Etcd3Exception):
                     client.put("large", "x" * 2000)
         """
+        for name in FIXED_SETTINGS:
+            if name in settings:
+                raise TypeError(f"{name} can't be changed; give it to Etcd, Cluster or the marker etcd")
         check_names(settings)
         self._settings = self._settings | settings
 
