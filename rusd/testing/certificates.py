@@ -20,7 +20,7 @@ SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 """The usage that lets a certificate identify a server, for :meth:`Authority.issue`."""
 CLIENT = ExtendedKeyUsageOID.CLIENT_AUTH
 """The usage that lets a certificate identify a client, for :meth:`Authority.issue`."""
-VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
+_VALID_DAYS = (-1, 365)  # from yesterday, because the clocks of other machines may be behind
 
 
 @attrs.frozen
@@ -56,7 +56,7 @@ class Authority:
         self._folder = folder
         self._identity = Identity.generate(NameOID.COMMON_NAME, name)
         usage = key_usage("key_cert_sign", "crl_sign")  # Python 3.13 and later refuse a CA without one
-        self.cert = self._certify(self._identity, VALID_DAYS, [usage], file or name).cert
+        self.cert = self._certify(self._identity, _VALID_DAYS, [usage], file or name).cert
 
     def issue(
         self,
@@ -64,7 +64,7 @@ class Authority:
         *,
         hosts: Sequence[str] = ("localhost", "127.0.0.1"),
         usages: Sequence[x509.ObjectIdentifier] = (SERVER, CLIENT),
-        days: tuple[float, float] = VALID_DAYS,
+        days: tuple[float, float] = _VALID_DAYS,
         file: str = "",
     ) -> Issued:
         """Write a new certificate and its private key into the CA's folder.  Replace files of the same name.
@@ -74,7 +74,7 @@ class Authority:
             hosts: The host names and IP addresses for which it is valid.  It may be empty, as for a client.
             usages: :data:`SERVER`, :data:`CLIENT` or both.  A member of a cluster needs both, because it is
                 also a client of the other members.
-            days: The start and the end of its validity, in days from now.
+            days: The start and the end of its validity, in days from now.  The default is ``(-1, 365)``.
             file: The name of the files, without ``.crt`` and ``.key``.  By default, that is ``name``.
 
         Returns:
