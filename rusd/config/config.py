@@ -297,7 +297,9 @@ class Config:
         "with the flag, so remove it afterwards",
     )
     strict_reconfig_check: bool = flag(
-        BOOL, True, "refuse to add or remove a member if too few working members would be left for a majority"
+        BOOL,
+        True,
+        "refuse to add, promote or remove a member if too few working members would be left for a majority",
     )
     pre_vote: bool = flag(
         BOOL, True, "before starting an election, ask the other members whether they would vote for this one"
@@ -312,8 +314,8 @@ class Config:
         STRING,
         "periodic",
         'with "periodic", --auto-compaction-retention is a time, and the leader compacts once in that time, '
-        'but at least every hour; with "revision", it counts revisions, and the leader compacts every 5 '
-        "minutes",
+        'but after the first time at least every hour; with "revision", it counts revisions, and the leader '
+        "compacts every 5 minutes",
     )
     auto_compaction_retention: str = flag(
         STRING,

@@ -87,7 +87,8 @@ def flag_help() -> str:
         if flag.heading:
             parts += ["", f"{flag.heading}:"]
         parts.append(f"  --{flag.name} '{flag.kind.show(flag.default)}'")
-        parts += [f"    {line}" for line in textwrap.wrap(explain(flag), HELP_WIDTH, break_on_hyphens=False)]
+        lines = textwrap.wrap(explain(flag), HELP_WIDTH - 4, break_on_hyphens=False)
+        parts += [f"    {line}" for line in lines]
     return "\n".join([*parts[1:], ""])
 
 

@@ -40,8 +40,8 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         metavar="N",
         type=_port,
         default=0,
-        help="serve the first member on this port of 127.0.0.1, for tests with a fixed address (default: a "
-        "free port)",
+        help="serve the first member on this port of 127.0.0.1, for tests with a fixed address; the other "
+        "members get free ports (default: a free port)",
     )
     group.add_argument(
         "--env",
