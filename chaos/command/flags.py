@@ -267,8 +267,9 @@ def _add_fault_flags(parser: Parser) -> None:
     add(
         "--only",
         metavar="NUMBERS",
-        help="play only these faults of --show-schedule, or none; give the same --seed; 3,7@2.5 plays "
-        "fault 3 as planned, and fault 7 at 2.5 seconds after the start",
+        help="play only these faults of --show-schedule, or none; give the same --seed; write N or N@TIME "
+        "with commas between them, and each N once; 3,7@2.5 plays fault 3 as planned, and fault 7 at 2.5 "
+        "seconds after the start; TIME can have a unit, as in 1m30s",
     )
 
 

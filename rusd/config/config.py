@@ -104,7 +104,8 @@ class Config:
     snapshot_count: int = flag(
         UINT64,
         10000,
-        "take a snapshot after this many writes, so that the log on the disk can be shortened; if the flag "
+        "take a snapshot once more than this many entries of the Raft log, such as writes and grants of "
+        "leases, have been applied since the last one; the log on the disk is then shortened; if the flag "
         "is not given, rusd also waits until the log has grown by 16 MiB and by half the size of the data; "
         "if it is given, even as 10000 or 0, only the count decides",
         zero_is_default=True,

@@ -208,7 +208,7 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "etcd_mvcc_db_open_read_transactions": Metric(
             GAUGE,
             "Long reads, large writes, hashes and snapshots that are under way. A compaction waits for them "
-            "if they need revisions that it would remove.",
+            "if they need revisions that the compaction would remove.",
         ),
         "etcd_mvcc_hash_duration_seconds": Metric(
             HISTOGRAM, "How long hashing the whole state took, for calls of Hash."
