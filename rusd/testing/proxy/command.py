@@ -58,8 +58,6 @@ def main(arguments: Sequence[str]) -> NoReturn:
         control = ControlPort(options.control, options.control_token, hosts, environment, log)
     except ValueError as error:
         parser.error(str(error))
-    if (options.cacert or options.cert) and not any(upstream.is_tls for upstream in upstreams):
-        log.warn("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
     end_at(signal.SIGINT)
     remove_stale_ready_file(options.ready_file)
     dialer = TlsDialer(tls, environment, log)
@@ -87,6 +85,8 @@ async def _serve(
             await dialer.load()
         except OSError as error:  # not fatal, because a script may write the files later
             log.warn("calls will fail; check --cacert, --cert and --key", error=str(error))
+    elif options.cacert or options.cert:
+        log.warn("ignoring --cacert, --cert and --key, because no --upstream begins with https://")
     listener = await open_listener(listen, environment)
     url = str(attrs.evolve(listen, port=listener.address[1]))
     async with trio.open_nursery() as nursery:
