@@ -219,5 +219,11 @@ def _is_command() -> bool:
 
 
 def _read_file(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()
+    """Return the content of a file.  It may be a pipe whose writer never comes."""
+    from rusd.base.interruptible import call_interruptibly
+
+    def read() -> bytes:
+        with open(path, "rb") as file:
+            return file.read()
+
+    return call_interruptibly(read)

@@ -28,6 +28,7 @@ import trio
 
 from rusd.base.collector import Collector, release_memory
 from rusd.base.default_signals import GO_STATUS, end_at, use_default_actions
+from rusd.base.interruptible import call_interruptibly
 from rusd.base.logs import Logger, make_logger
 from rusd.config import Config, Parsed, parse_url, with_default_host, without_secrets
 from rusd.environment import Environment, Hooks, LogOutputs, RealClock, SocketTransport, real_environment
@@ -82,7 +83,8 @@ def run(
     """
     config = parsed.config
     try:
-        log_outputs = LogOutputs(config.log_outputs, config.log_rotation)
+        # Opening a pipe waits for its reader.
+        log_outputs = call_interruptibly(partial(LogOutputs, config.log_outputs, config.log_rotation))
     except OSError as error:
         path, reason = error.filename, (error.strerror or str(error)).lower()
         log = make_logger(LogOutputs(), RealClock())

@@ -19,6 +19,7 @@ from tests.support.tools import program
 
 pytestmark = pytest.mark.full  # /proc and namespaces
 
+IMPORT_PATH = {"PYTHONPATH": str(Path(__file__).parents[2])}
 ANY = "http://127.0.0.1:0"
 SERVER = ["rusd", "--unsafe-no-fsync", f"--listen-client-urls={ANY}", "--listen-peer-urls=unix://a:1"]
 STAGES = {
@@ -62,7 +63,7 @@ def at_stage(stage: str, folder: Path, wrapper: list[str]) -> Iterator[subproces
         process = subprocess.Popen(
             [*wrapper, sys.executable, "-m", *(word.format(port=port) for word in command)],
             cwd=folder,
-            env=os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])},
+            env=os.environ | IMPORT_PATH,
             stderr=stack.enter_context((folder / "log").open("wb")),
             preexec_fn=reset_signals,  # noqa: PLW1509 - the run may be a job in the background
         )
@@ -110,3 +111,32 @@ def test_a_server_that_has_not_started_yet_ends_as_etcd_does(
     with at_stage("reads its settings", tmp_path, []) as process:
         process.send_signal(number)
         assert process.wait(60) == status
+
+
+NOT_INTERRUPTED = """
+import signal, sys, threading, rusd.cli
+
+opening = threading.Event()
+
+def send_signal():
+    opening.wait()  # the GIL is free only when the server waits for the pipe
+    signal.raise_signal(signal.SIGQUIT)
+
+sys.setswitchinterval(1000)
+sys.addaudithook(lambda event, details: event == "open" and str(details[0]) == "pipe" and opening.set())
+threading.Thread(target=send_signal, daemon=True).start()
+rusd.cli.main()
+"""
+"""A server whose other thread gets the signal.  So the wait goes on, as after a signal just before it."""
+
+
+@pytest.mark.parametrize("flag", ["--config-file=pipe", "--log-outputs=pipe"])
+def test_a_signal_just_before_the_wait_for_a_pipe_is_not_lost(flag: str, tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "rusd").write_text(NOT_INTERRUPTED)
+    command, variables = [sys.executable, "rusd", flag], os.environ | IMPORT_PATH
+    done = subprocess.run(
+        command, cwd=tmp_path, env=variables, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert done.returncode == 2
+    assert "most recent call first" in done.stderr

@@ -1,0 +1,36 @@
+"""Wait for a call that may block for ever, without missing a signal.
+
+Python runs a signal's handler between two instructions, or when the signal interrupts a system call.  If the
+signal comes just before the system call, the handler has to wait until that call returns.  Trio prevents
+this with a wakeup descriptor.  This module is for the time before Trio runs.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+_Result = TypeVar("_Result")
+
+_CHECK_SECONDS = 0.1
+
+
+def call_interruptibly(function: Callable[[], _Result]) -> _Result:
+    """Call ``function`` in a thread, and return its result or raise its error.  Handlers run meanwhile."""
+    results: list[_Result] = []
+    errors: list[BaseException] = []
+
+    def call() -> None:
+        try:
+            results.append(function())
+        except BaseException as error:
+            errors.append(error)
+
+    thread = threading.Thread(target=call, daemon=True)  # a daemon, because a handler may end the process
+    thread.start()
+    while thread.is_alive():
+        thread.join(_CHECK_SECONDS)
+    if errors:
+        raise errors[0]
+    return results[0]
