@@ -219,7 +219,7 @@ def _is_command() -> bool:
 
 
 def _read_file(path: str) -> bytes:
-    """Return the content of a file.  It may be a pipe whose writer never comes."""
+    """Return the content of a file.  A thread reads it, because a pipe can block for ever."""
     from rusd.base.interruptible import call_interruptibly
 
     def read() -> bytes:

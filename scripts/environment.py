@@ -22,6 +22,7 @@ import re
 import shutil
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
@@ -151,7 +152,8 @@ def run(*command: str | Path) -> None:
     with subprocess.Popen(command, stdout=sys.stderr, start_new_session=True) as process:
         try:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, INTERRUPTIONS)
-            status = process.wait()
+            while (status := process.poll()) is None:  # wait() would miss a signal that came just before it
+                time.sleep(0.02)
         except BaseException:
             with suppress(ProcessLookupError):  # it has just ended
                 os.killpg(process.pid, signal.SIGKILL)

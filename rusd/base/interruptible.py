@@ -17,7 +17,10 @@ _CHECK_SECONDS = 0.1
 
 
 def call_interruptibly(function: Callable[[], _Result]) -> _Result:
-    """Call ``function`` in a thread, and return its result or raise its error.  Handlers run meanwhile."""
+    """Call ``function`` in a thread, and return its result or raise its error.
+
+    Signal handlers run meanwhile.  If one of them raises an exception, the call goes on in its thread.
+    """
     results: list[_Result] = []
     errors: list[BaseException] = []
 
@@ -30,7 +33,7 @@ def call_interruptibly(function: Callable[[], _Result]) -> _Result:
     thread = threading.Thread(target=call, daemon=True)  # a daemon, because a handler may end the process
     thread.start()
     while thread.is_alive():
-        thread.join(_CHECK_SECONDS)
+        thread.join(_CHECK_SECONDS)  # without a timeout, this wait could miss a signal too
     if errors:
         raise errors[0]
     return results[0]

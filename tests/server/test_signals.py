@@ -127,7 +127,10 @@ sys.addaudithook(lambda event, details: event == "open" and str(details[0]) == "
 threading.Thread(target=send_signal, daemon=True).start()
 rusd.cli.main()
 """
-"""A server whose other thread gets the signal.  So the wait goes on, as after a signal just before it."""
+"""A server in which another thread receives the signal.
+
+The system call is then not interrupted, just as if the signal had come right before it.
+"""
 
 
 @pytest.mark.parametrize("flag", ["--config-file=pipe", "--log-outputs=pipe"])

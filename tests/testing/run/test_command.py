@@ -437,12 +437,16 @@ class Terminal:
 
 def test_job_control_works_and_the_server_outlives_ctrl_c(variables, tmp_path) -> None:
     code = """
-import signal
+import select, signal
+def read():
+    while not select.select([0], [], [], 0.1)[0]:  # a plain read would miss a signal that came just before it
+        pass
+    return os.read(0, 100)
 put = lambda: call("kv/put", key="YQ==")["header"]["revision"]
 signal.signal(signal.SIGINT, lambda *_: os.write(1, f"revision {put()}!".encode()))
 signal.signal(signal.SIGCONT, lambda *_: os.write(1, b"goes on"))
 os.write(1, b"waits")
-while line := os.read(0, 100).strip():
+while line := read().strip():
     os.write(1, line.upper())
 raise SystemExit(5)
 """
