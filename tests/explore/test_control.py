@@ -126,10 +126,11 @@ def test_random_names_are_masked_in_schedules_and_tokens():
 
 
 @pytest.mark.full
-def test_a_lease_counts_down_for_a_program_that_looks_at_it():
+@pytest.mark.parametrize(("wait", "seconds"), [(time.sleep, 1.1), (pause, 2.5)], ids=["sleep", "like a hang"])
+def test_a_lease_counts_down_for_a_program_that_looks_at_it(wait, seconds):
     def work(address):
         lease = post(address, "lease/grant", TTL=600)["ID"]
-        time.sleep(1.1)
+        wait(seconds)
         assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 599
 
     assert verdicts(result_of(work, faults=[], patience=12)) == []

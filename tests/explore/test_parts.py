@@ -40,10 +40,14 @@ def actor(**changes):
     return SimpleNamespace(**usual | changes)
 
 
+def never():
+    return False
+
+
 def asleep_for(seconds, **changes):
     times = dict.fromkeys(("silence", "stall", "slept", "elapsed", "since_progress"), seconds)
     return SimpleNamespace(
-        **times | {"is_still": True, "is_served": True, "sleeps_on": lambda: False} | changes
+        **times | {"is_still": True, "is_served": True, "sleeps_on": never, "has_woken": never} | changes
     )
 
 
@@ -122,6 +126,7 @@ def test_a_wait_that_was_in_vain_is_not_repeated():
         ([actor()], asleep_for(11), [], State.BLOCKED),
         ([actor()], asleep_for(12), [], State.STUCK),
         ([actor()], asleep_for(12, sleeps_on=lambda: True), [], State.BLOCKED),
+        ([actor()], asleep_for(12, has_woken=lambda: True), [], State.BLOCKED),
         ([actor()], awake_for(59), [], State.BLOCKED),
         ([actor()], awake_for(61), [], State.STALLED),
         ([actor(awaited=["k"]), actor(is_live=False, orphans=[7])], asleep_for(0), [], State.ORPHANED),

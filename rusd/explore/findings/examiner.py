@@ -352,6 +352,12 @@ class Examiner:
         if not careful.outcome.fails:
             return _verdict_without_failure(outcome, suspected, careful.outcome, is_founded=is_founded)
 
+        # The full wait may show another failure.  For example, an actor that seemed to hang goes on, and
+        # finds that its lease has not aged.
+        is_other = not fails_alike(careful.outcome, suspected)
+        if is_other and (passing := (yield from confirmation.with_leases_by_clock(careful))) is not None:
+            return _Verdict(passing)
+
         # Shrink it, repeat it, and report it.
         smallest = yield from self._shrink(careful)
         failure = smallest.outcome.failure

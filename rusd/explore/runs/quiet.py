@@ -70,6 +70,10 @@ class Quiet:
         pairs = zip(self._actors, self._sleeps or (), strict=False)
         return any(then is not None and then == actor.timed_sleep() for actor, then in pairs)
 
+    def has_woken(self) -> bool:
+        """Return whether a thread has run since the last look."""
+        return self._look_at_all() != self._look
+
     async def look(self, *, is_lazy: bool = False) -> None:
         """Look once more, after a pause unless the last look has only to be confirmed.
 

@@ -112,6 +112,8 @@ class ThreadFacts(Protocol):
 
     def sleeps_on(self) -> bool: ...
 
+    def has_woken(self) -> bool: ...
+
 
 class ClientFacts(Protocol):
     """The known state of an actor.  :class:`~rusd.explore.runs.client.Client` explains it."""
@@ -444,7 +446,10 @@ class Waiting:
         sleeping = [
             client for client in self.actors if not client.awaited and client.name not in self._pollers
         ]
-        return not any(client.is_in_sleep() for client in sleeping)
+        if any(client.is_in_sleep() for client in sleeping):
+            return False
+        # This comes last, because an actor whose sleep has ended since the last look is in no sleep either.
+        return not threads.has_woken()
 
     def _all_poll(self) -> bool:
         return bool(self.actors) and all(client.offers for client in self.actors)
