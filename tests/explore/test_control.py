@@ -137,6 +137,29 @@ def test_a_lease_counts_down_for_a_program_that_looks_at_it(wait, seconds):
 
 
 @pytest.mark.full
+def test_a_run_with_leases_by_the_clock_does_not_excuse_another_failure():
+    lives = itertools.count()
+
+    def work(address):
+        lease = post(address, "lease/grant", TTL=600)["ID"]
+        assert next(lives) > 1, "it comes by chance"
+        assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 600
+
+    with pytest.raises(ExploreError, match="it comes by chance"):
+        result_of(work, faults=[], patience=12)
+
+
+@pytest.mark.full
+def test_a_failure_after_a_pause_that_looks_like_a_hang_is_a_finding():
+    def work(address):
+        put(address, "k", 1)
+        pause(1.5)
+        assert get(address, "k") is None
+
+    assert verdicts(result_of(work, faults=[], patience=12)) == [("assertion", False)]
+
+
+@pytest.mark.full
 def test_a_lease_runs_out_without_a_fault():
     def work(address):
         put(address, "k", 1, post(address, "lease/grant", TTL=2)["ID"])

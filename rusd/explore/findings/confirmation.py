@@ -256,7 +256,11 @@ class Confirmation:
         self._note("repeating")
         mode, repeats = attrs.evolve(self.mode, waits_for_actors=False, deadline=math.inf), 0
         for _ in range(REPEATS):
-            repeats += fails_alike((yield Run(case.pinned, mode)), failure)
+            outcome = yield Run(case.pinned, mode)
+            seems_to_hang = outcome.failure is not None and outcome.failure.rule.evidence is Evidence.HANG
+            if seems_to_hang and not fails_alike(outcome, failure):  # the failure may come after a pause
+                outcome = yield Run(case.pinned, attrs.evolve(mode, waits_for_actors=True))
+            repeats += fails_alike(outcome, failure)
         return repeats
 
     def try_on_etcd(self, case: Case, failure: Failure) -> Work[tuple[bool | None, str]]:

@@ -356,7 +356,7 @@ class Examiner:
         # finds that its lease has not aged.
         is_other = not fails_alike(careful.outcome, suspected)
         if is_other and (passing := (yield from confirmation.with_leases_by_clock(careful))) is not None:
-            return _Verdict(passing)
+            return _verdict_without_failure(outcome, suspected, passing, is_founded=is_founded)
 
         # Shrink it, repeat it, and report it.
         smallest = yield from self._shrink(careful)

@@ -71,7 +71,7 @@ class Quiet:
         return any(then is not None and then == actor.timed_sleep() for actor, then in pairs)
 
     def has_woken(self) -> bool:
-        """Return whether a thread has run since the last look."""
+        """Return whether a thread that slept at the last look is awake now, or has run meanwhile."""
         return self._look_at_all() != self._look
 
     async def look(self, *, is_lazy: bool = False) -> None:

@@ -448,7 +448,7 @@ class Waiting:
         ]
         if any(client.is_in_sleep() for client in sleeping):
             return False
-        # This comes last, because an actor whose sleep has ended since the last look is in no sleep either.
+        # Check this last, because an actor may have left sleep() since the last look.
         return not threads.has_woken()
 
     def _all_poll(self) -> bool:
