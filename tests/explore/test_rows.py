@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.rules.failure import RULES
 
@@ -49,7 +49,7 @@ def test_a_rule_is_named_by_its_row_and_by_the_one_file_that_applies_it(files_wi
 def test_a_fault_is_named_only_by_its_row_and_by_the_files_that_cause_it(files_with):
     own = {"fault_kinds.py", "runs/faults.py", "runs/lasting.py"}
     others = {name: files_with[name] - own for name in FORMS}
-    others |= {fault.value: files_with[fault] - {"envtest/plan.py"} for fault in Fault if fault}
+    others |= {fault.value: files_with[fault] - {"envtest/plan.py"} for fault in KubeFault if fault}
     assert {name: files for name, files in others.items() if files} == {}
 
 

@@ -4,10 +4,10 @@ See docs/kubernetes.md, and docs/internals/architecture.md for the method.
 
 * :mod:`.search`: which runs are made, in rounds.  Start reading here
 * :mod:`.subject`: the plans and the rounds that follow from a run without a fault
-* :mod:`.examiner`: how a finding is confirmed, with the runs of the :mod:`.runner`
+* :mod:`.review`: how a finding is confirmed, with the runs of the :mod:`.runner`
 * :mod:`.suite`: finds the test programs of the user's command, and runs one with a :mod:`.plan` and the
   :mod:`.arguments` that choose its tests.  :mod:`.sources` warns of obstacles before that
-* :mod:`.etcd`: the program that envtest starts.  Its :mod:`.director` causes the faults, with :mod:`.lags`
+* :mod:`.etcd`: the program that envtest starts.  Its :mod:`.interceptor` causes the faults, with :mod:`.lags`
   and :mod:`.races`
 * :mod:`.history`: what each test has done, with its name, verdict and message from the :mod:`.output`
 * :mod:`.rules`: what the controller has done wrong, compared with the :mod:`.states` of runs without a fault,

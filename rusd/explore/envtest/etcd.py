@@ -29,9 +29,9 @@ from rusd.control import Control, ControlHooks, Faults, LeaseClock
 from rusd.control.kubernetes import ROOT
 from rusd.environment import real_environment
 from rusd.environment.system import sleep
-from rusd.explore.envtest.director import Director
 from rusd.explore.envtest.history import KubeStep
-from rusd.explore.envtest.output import Output
+from rusd.explore.envtest.interceptor import WriteInterceptor
+from rusd.explore.envtest.output import GoOutputParser
 from rusd.server.listeners import StartError
 from rusd.server.server import serve
 
@@ -53,7 +53,7 @@ def main(folder: Path, flags: Sequence[str]) -> None:
 
 async def _serve(folder: Path, config: Config, steps: IO[str], times: IO[str], printed: IO[bytes]) -> None:
     environment = real_environment(fsync=False)
-    faults, output = Faults(environment.clock), Output()
+    faults, parser = Faults(environment.clock), GoOutputParser()
 
     programs = [os.getppid()]
 
@@ -62,9 +62,9 @@ async def _serve(folder: Path, config: Config, steps: IO[str], times: IO[str], p
 
     def running_test() -> str:
         if data := printed.read():  # a test prints its name before it writes, so this is never behind
-            output.feed(data)
+            parser.feed(data)
             times.write(json.dumps([printed.tell(), time.time()]) + "\n")
-        return output.current
+        return parser.current
 
     def dump_goroutines() -> None:
         os.kill(programs[0], signal.SIGQUIT)
@@ -78,7 +78,7 @@ async def _serve(folder: Path, config: Config, steps: IO[str], times: IO[str], p
             with suppress(FileNotFoundError):
                 plan = pickle.loads((folder / "plan").read_bytes())  # noqa: S301 - the search has written it
                 control = Control(server, faults, LeaseClock(environment.clock))
-                director = Director(
+                interceptor = WriteInterceptor(
                     control,
                     plan,
                     running_test,
@@ -86,7 +86,7 @@ async def _serve(folder: Path, config: Config, steps: IO[str], times: IO[str], p
                     is_awake=is_awake,
                     dump_goroutines=dump_goroutines,
                 )
-                nursery.start_soon(director.run)
+                nursery.start_soon(interceptor.run)
             await anext(signals)
             nursery.cancel_scope.cancel()
 

@@ -6,7 +6,7 @@ import re
 
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb, Writer
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.rules import KubeSuspicion
 from rusd.explore.rules.failure import Advice, Failure
 
@@ -15,9 +15,9 @@ _CONFLICT = "the object has been modified"
 _AT_ONCE_SECONDS = 0.3  # the output is read every 0.06 s, and the machine may be busy
 
 
-def flaky(history: KubeHistory, plain: KubeHistory, fault: Fault) -> KubeSuspicion | None:
+def flaky(history: KubeHistory, plain: KubeHistory, fault: KubeFault) -> KubeSuspicion | None:
     """Return the race that has failed a test.  A test that has waited in a loop was only impatient."""
-    return _meets_lag(history, plain) if fault is Fault.LAG else meets_write(history)
+    return _meets_lag(history, plain) if fault is KubeFault.LAG else meets_write(history)
 
 
 def meets_write(history: KubeHistory) -> KubeSuspicion | None:
@@ -34,7 +34,7 @@ def meets_write(history: KubeHistory) -> KubeSuspicion | None:
     for number, refusal, rival in conflicts[-1:]:
         # Without its own word for it, the test must have failed at once, and before any retry.
         is_final = report.failed_at - refusal.time < _AT_ONCE_SECONDS and latest[rival.key] is rival
-        if _CONFLICT in report.text or (is_final and rival.fault is Fault.RACE):
+        if _CONFLICT in report.text or (is_final and rival.fault is KubeFault.RACE):
             part = "the status" if rival.place.endswith(" status") else rival.place.rpartition(" ")[2]
             text = f"its update of {rival.name} meets the controller's write of {part}, and gets 409"
             return _suspicion(history, number, text, Advice.RETRY_UPDATE)

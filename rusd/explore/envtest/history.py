@@ -17,7 +17,7 @@ import attrs
 
 from rusd.control.kubernetes import BOOKKEEPING, Object, changes, name_of
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 
 Path = tuple[str, ...]
 
@@ -62,7 +62,7 @@ class KubeStep:
     new: Object | None = None
     writer: Writer = attrs.field(default=Writer.UNKNOWN, converter=Writer)
     place: str = ""
-    fault: Fault = attrs.field(default=Fault.NONE, converter=Fault)
+    fault: KubeFault = attrs.field(default=KubeFault.NONE, converter=KubeFault)
     is_idle: bool = False
     """Whether the object was like this before in this phase, apart from times and the order of lists."""
     is_stale: bool = False
@@ -152,8 +152,8 @@ class KubeHistory:
     def own_failed_write(self) -> KubeStep | None:
         """Return the write of the test that a fault has failed by mistake, if the test has failed for it.
 
-        A controller's timer can write just when the test is due to.  The director then holds the controller
-        in place of the test, which shows when the test fails although it should be standing still.
+        A controller's timer can write just when the test is due to.  The controller is then held in place of
+        the test, which shows when the test fails although it should be standing still.
         """
         if not self.report.has_failed:
             return None

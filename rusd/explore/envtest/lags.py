@@ -1,6 +1,6 @@
 """Keeps the events of a resource from its caches, and delivers them late.
 
-The director says which write begins a lag.  All later writes of that resource wait behind it.
+The interceptor says which write begins a lag.  All later writes of that resource wait behind it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from rusd.control.kubernetes import ROOT
 from rusd.control.methods import WATCH
 from rusd.control.selection import select
 from rusd.explore.envtest.history import KubeStep, Verb, Writer
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 
 _PASS_SECONDS = 0.1  # for a controller to begin a pass with the events that it has got so far
 _MOST_PARTS = 2
@@ -25,7 +25,7 @@ _RELIST_SECONDS = 15.0  # an informer waits about 1 s before it lists again, and
 
 
 @attrs.frozen
-class _Late:
+class _LateEvent:
     """A ``write`` whose event waits behind ``position`` responses, and until the test ``has_looked``."""
 
     write: KubeStep
@@ -36,7 +36,7 @@ class _Late:
 @attrs.define
 class _Lag:
     events: EventHold
-    writes: list[_Late] = attrs.Factory(list)
+    writes: list[_LateEvent] = attrs.Factory(list)
     delivered: int = 0  # responses
 
 
@@ -49,7 +49,7 @@ class Lags:
     def __init__(
         self,
         faults: Faults,
-        fault: Fault,
+        fault: KubeFault,
         note: Callable[[Verb, str, int], None],
         revision: Callable[[], int],
     ) -> None:
@@ -69,12 +69,12 @@ class Lags:
     def add(self, write: KubeStep, has_looked: trio.Event | None = None) -> None:
         """Take note of a write of a resource that lags, before it is applied."""
         lag = self._lags[write.resource]
-        lag.writes.append(_Late(write, lag.delivered + lag.events.pending, has_looked))
+        lag.writes.append(_LateEvent(write, lag.delivered + lag.events.pending, has_looked))
 
     async def _deliver(self, resource: str, seconds: float) -> None:
         lag = self._lags[resource]
         await trio.sleep(seconds)
-        if self._fault is Fault.RELIST:
+        if self._fault is KubeFault.RELIST:
             await self._relist(lag.events, resource)
         else:
             await self._show_half_done_work(lag)

@@ -66,7 +66,7 @@ class Report:
         return " ".join(self.message)
 
 
-class Output:
+class GoOutputParser:
     """The ``tests`` so far.  ``current`` is the one that runs, or "" while the suite is set up."""
 
     def __init__(self) -> None:

@@ -26,7 +26,7 @@ NEVER = sys.maxsize
 _FIRST_STEP = "STEP: bootstrapping test environment"  # of kubebuilder's scaffold
 
 
-class Fault(enum.StrEnum):
+class KubeFault(enum.StrEnum):
     """The fault of a run, as a row: its name, its heading in the table, what it hits, and its outcome.
 
     The part of the name before the dot is for ``--faults``.  The outcome is what a story says about a write
@@ -59,7 +59,7 @@ class Fault(enum.StrEnum):
         self.fails_writes = bool(outcome) and not upsets_tests
 
 
-FLAGS = {fault.flag: fault for fault in Fault if fault}
+FLAGS = {fault.flag: fault for fault in KubeFault if fault}
 """The names for ``--faults``, each with one of its faults."""
 
 
@@ -75,9 +75,9 @@ class Race:
 
 @attrs.frozen
 class SuitePlan:
-    """The director's actions in one run.  A *place* is a sort of write, see :func:`.history.place_of`."""
+    """The interceptor's actions in one run.  A *place* is a sort of write, see :func:`.history.place_of`."""
 
-    fault: Fault = Fault.NONE
+    fault: KubeFault = KubeFault.NONE
     targets: frozenset[str] = frozenset()
     """The resources whose events are late, or the places that fail."""
     tests: Mapping[str, int] = attrs.Factory(dict)
@@ -106,7 +106,7 @@ class Replay:
     With ``lag+`` in place of ``lag``, the test ``needs_others``, because a later test checks its work.
     """
 
-    fault: Fault
+    fault: KubeFault
     resource: str
     package: str
     test: str
@@ -119,7 +119,9 @@ class Replay:
             fault, resource, package, test = token.split(":", 3)
             # In tokens of 0.4.0, a line of Ginkgo's set-up can stand before the name.
             test = re.sub(f"^({_FIRST_STEP} )+", "", test)
-            return cls(Fault(fault.removesuffix("+") or "?"), resource, package, test, fault.endswith("+"))
+            return cls(
+                KubeFault(fault.removesuffix("+") or "?"), resource, package, test, fault.endswith("+")
+            )
         except ValueError:
             raise ValueError(f"--replay needs the token of a finding of --envtest, not {token!r}") from None
 

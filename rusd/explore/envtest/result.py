@@ -9,7 +9,7 @@ import attrs
 from rusd.base.printable import printable
 from rusd.explore.envtest.history import KubeHistory, Verb
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import FLAGS, Fault, Replay, SuitePlan, TestKey
+from rusd.explore.envtest.plan import FLAGS, KubeFault, Replay, SuitePlan, TestKey
 from rusd.explore.envtest.rules import AFTER_ERROR, AFTER_LAG
 from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.failed_tests import FailedTests, Listing
@@ -31,7 +31,7 @@ class Doubt:
 
 
 @attrs.define(eq=False)
-class Tally:
+class RowState:
     """How one row has gone.  Its fault has the name ``flag``, and has had ``hits`` in tests that passed."""
 
     flag: str
@@ -62,7 +62,7 @@ class SuiteCoverage(Coverage):
 
 
 class SuiteResult(Result):
-    """A result whose rows come from ``tallies``.  A key is a resource that lags, or a fault's flag.
+    """A result whose rows come from ``row_states``.  A key is a resource that lags, or a fault's flag.
 
     ``say`` gets each line of the table as soon as it is known.  Each round has a table of its own.
     """
@@ -73,20 +73,20 @@ class SuiteResult(Result):
         super().__init__(baseline)
         self.coverage = SuiteCoverage(1)
         self.failed_tests = FailedTests(heading="Each ? has a story. Decide whether it shows a bug:")
-        self.tallies: dict[str, Tally] = {}
+        self.row_states: dict[str, RowState] = {}
         self.flaky: dict[TestKey, Finding] = {}
         """The finding about each flaky test."""
         self.aside: dict[TestKey, Row] = {}
         """The row of each test that fails without a fault."""
         self._say = say
         self._tests_so_far = 0
-        self._unshown: list[Tally] = []
+        self._unshown: list[RowState] = []
         self._shown: set[Row] = set()
         self._heading = ""  # of a round that has no row yet
 
     @property
     def has_judged_no_fault(self) -> bool:
-        return not (self.coverage.judged or (self.flaky and self.tallies))  # a flaky test counts no hits
+        return not (self.coverage.judged or (self.flaky and self.row_states))  # a flaky test counts no hits
 
     def faults_of(self, finding: Finding) -> set[str]:
         return {Replay.from_token(finding.replay).fault.flag}
@@ -95,23 +95,23 @@ class SuiteResult(Result):
         """Return whether the line ``one`` of a baseline accepts ``other``.  In 0.4.0, a line had no cause."""
         return one in (other, other.removesuffix(AFTER_ERROR).removesuffix(AFTER_LAG))
 
-    def tallies_of(self, plan: SuitePlan) -> list[Tally]:
+    def row_states_of(self, plan: SuitePlan) -> list[RowState]:
         """Return the rows to which a plan contributes."""
-        keys = plan.targets if plan.fault.flag == Fault.LAG else [plan.fault.flag]
-        return [tally for key, tally in self.tallies.items() if key in keys]
+        keys = plan.targets if plan.fault.flag == KubeFault.LAG else [plan.fault.flag]
+        return [state for key, state in self.row_states.items() if key in keys]
 
-    def has_bug(self, tally: Tally) -> bool:
+    def has_bug(self, state: RowState) -> bool:
         """Return whether a row fails the search."""
-        return any(finding in self.failures for finding in tally.findings)
+        return any(finding in self.failures for finding in state.findings)
 
     def count_hits(self, plan: SuitePlan, passed: KubeHistory) -> None:
         """Count the faults that a test has passed."""
         for step in passed.steps:
-            if plan.fault.flag != Fault.LAG:
-                self.tallies[plan.fault.flag].hits += bool(step.fault) and step.verb is not Verb.HOLD
-            elif step.resource in plan.targets and (tally := self.tallies.get(step.resource)):
-                is_late_too = step.is_write and step.is_stale and plan.fault is Fault.LAG
-                tally.hits += step.verb is Verb.HOLD or is_late_too
+            if plan.fault.flag != KubeFault.LAG:
+                self.row_states[plan.fault.flag].hits += bool(step.fault) and step.verb is not Verb.HOLD
+            elif step.resource in plan.targets and (state := self.row_states.get(step.resource)):
+                is_late_too = step.is_write and step.is_stale and plan.fault is KubeFault.LAG
+                state.hits += step.verb is Verb.HOLD or is_late_too
 
     # -- the table, as it is printed
 
@@ -129,28 +129,28 @@ class SuiteResult(Result):
         if tests < total or gap:
             which = "all" if self._tests_so_far == total else f"{self._tests_so_far} of"
             self._heading = f"{gap}With {which} {total} tests:"
-        for tally in (tally for plan in plans for tally in self.tallies_of(plan)):
-            tally.open_plans += 1
-        self._unshown = list(self.tallies.values())
-        for tally in (tally for tally in self._unshown if not tally.open_plans):
-            tally.tests = self._tests_so_far  # these tests give its fault nothing to hit
+        for state in (state for plan in plans for state in self.row_states_of(plan)):
+            state.open_plans += 1
+        self._unshown = list(self.row_states.values())
+        for state in (state for state in self._unshown if not state.open_plans):
+            state.tests = self._tests_so_far  # these tests give its fault nothing to hit
 
     def end_plan(self, plan: SuitePlan) -> None:
         """Print the rows that have waited only for this plan."""
-        for tally in self.tallies_of(plan):
-            tally.open_plans -= 1
-            if not tally.open_plans:
-                tally.tests = self._tests_so_far
-                self._unshown.remove(tally)
-                self._show(self.rows_of(tally))
+        for state in self.row_states_of(plan):
+            state.open_plans -= 1
+            if not state.open_plans:
+                state.tests = self._tests_so_far
+                self._unshown.remove(state)
+                self._show(self.rows_of(state))
 
     def end_table(self) -> None:
         """Print the rows that the last round has not finished, and count the verdicts."""
-        for tally in self._unshown if self._tests_so_far else self.tallies.values():
-            self._show(row for row in self.rows_of(tally) if not (tally.open_plans and row in self._shown))
-        signs = [next(self.rows_of(tally)).sign for tally in self.tallies.values()]
-        for tally in self.tallies.values():
-            for story in [doubt.story for doubt in self._doubts(tally) if doubt.story][:_MOST_STORIES]:
+        for state in self._unshown if self._tests_so_far else self.row_states.values():
+            self._show(row for row in self.rows_of(state) if not (state.open_plans and row in self._shown))
+        signs = [next(self.rows_of(state)).sign for state in self.row_states.values()]
+        for state in self.row_states.values():
+            for story in [doubt.story for doubt in self._doubts(state) if doubt.story][:_MOST_STORIES]:
                 self.failed_tests.add(story)
         self.coverage.judged = sum(sign not in (Sign.UNDECIDED, Sign.UNTRIED) for sign in signs)
 
@@ -174,55 +174,55 @@ class SuiteResult(Result):
                 self._say(self._heading)
             self._heading = ""
             self._shown.add(row)
-            self._say(row_line(row, max((len(each.title) for each in self.tallies.values()), default=0)))
+            self._say(row_line(row, max((len(each.title) for each in self.row_states.values()), default=0)))
 
     # -- rows
 
     def rows(self, only: Sequence[str] = ()) -> Iterator[Row]:
         for flag in only or self.allowed_faults:
-            tallies = [tally for tally in self.tallies.values() if tally.flag == flag]
-            yield from (row for tally in tallies for row in self.rows_of(tally))
+            row_states = [state for state in self.row_states.values() if state.flag == flag]
+            yield from (row for state in row_states for row in self.rows_of(state))
             yield from (
                 self._flaky_row(key) for key, each in self.flaky.items() if flag in self.faults_of(each)
             )
-            if only and not tallies:
+            if only and not row_states:
                 yield Row(Sign.UNTRIED, flag, "not tried")
         if not only:
             yield from self.aside.values()
 
-    def rows_of(self, tally: Tally) -> Iterator[Row]:
+    def rows_of(self, state: RowState) -> Iterator[Row]:
         """Yield a row for each finding of one fault, or one that says how it went."""
-        for finding in tally.findings:
-            yield self._row(finding, tally.title, f"{finding.kind}: {finding.headline}")
-        if doubts := self._doubts(tally):
+        for finding in state.findings:
+            yield self._row(finding, state.title, f"{finding.kind}: {finding.headline}")
+        if doubts := self._doubts(state):
             more = f" (and {len(doubts) - 1} more)" if doubts[1:] else ""
-            yield Row(Sign.UNDECIDED, tally.title, printable(doubts[0].text + more))
-        elif tally.findings:
+            yield Row(Sign.UNDECIDED, state.title, printable(doubts[0].text + more))
+        elif state.findings:
             pass
-        elif tally.hits and tally.tests:
-            yield Row(Sign.PASSED, tally.title, self._describe_pass(tally))
-        elif tally.open_plans or not tally.tests:
-            yield Row(Sign.UNTRIED, tally.title, "not tried to the end, because the search ended early")
+        elif state.hits and state.tests:
+            yield Row(Sign.PASSED, state.title, self._describe_pass(state))
+        elif state.open_plans or not state.tests:
+            yield Row(Sign.UNTRIED, state.title, "not tried to the end, because the search ended early")
         else:
             where = " in the tests that pass" if self.aside else ""
-            if tally.tests < self.coverage.tests:
-                where = f" in {tally.tests} of {self.coverage.tests} tests"
-            text = f"not tried, because there was no {FLAGS[tally.flag].hits} to hit{where}"
-            yield Row(Sign.UNTRIED, tally.title, text)
+            if state.tests < self.coverage.tests:
+                where = f" in {state.tests} of {self.coverage.tests} tests"
+            text = f"not tried, because there was no {FLAGS[state.flag].hits} to hit{where}"
+            yield Row(Sign.UNTRIED, state.title, text)
 
-    def _doubts(self, tally: Tally) -> list[Doubt]:
+    def _doubts(self, state: RowState) -> list[Doubt]:
         """Return the doubts that matter.  In a row with a bug, that may well be their cause."""
         return (
             []
-            if self.has_bug(tally)
-            else [each for key, each in tally.doubts.items() if key not in self.aside]
+            if self.has_bug(state)
+            else [each for key, each in state.doubts.items() if key not in self.aside]
         )
 
-    def _describe_pass(self, tally: Tally) -> str:
-        text = count(tally.hits, FLAGS[tally.flag].hits)
-        if tally.tests < self.coverage.tests:
-            text += f", in {tally.tests} of {self.coverage.tests} tests"
-        if slow := len(tally.impatient - self.flaky.keys()):
+    def _describe_pass(self, state: RowState) -> str:
+        text = count(state.hits, FLAGS[state.flag].hits)
+        if state.tests < self.coverage.tests:
+            text += f", in {state.tests} of {self.coverage.tests} tests"
+        if slow := len(state.impatient - self.flaky.keys()):
             text += f"; {count(slow, 'test')} passed only with more time"
         return text
 

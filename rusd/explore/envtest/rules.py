@@ -23,7 +23,7 @@ from rusd.explore.envtest.history import (
     owner_of,
     reordered,
 )
-from rusd.explore.envtest.plan import PAUSE_SECONDS, Fault
+from rusd.explore.envtest.plan import PAUSE_SECONDS, KubeFault
 from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
 
@@ -52,9 +52,9 @@ class KubeSuspicion:
     """Whether the controller may still mend it, because it has not had its time."""
 
 
-def judge(history: KubeHistory, plain: Sequence[KubeHistory], fault: Fault) -> KubeSuspicion | None:
+def judge(history: KubeHistory, plain: Sequence[KubeHistory], fault: KubeFault) -> KubeSuspicion | None:
     """Return what is wrong with a test's ``history``.  Later rules often see the results of earlier ones."""
-    if fault is Fault.ECHO:
+    if fault is KubeFault.ECHO:
         loops = [*random_orders(history), *endless_writes(history), *replaced_ids(history, plain)]
         return min(loops, key=lambda each: each.failure.is_warning, default=None)
     if fault.upsets_tests or not any(step.fault for step in history.steps):

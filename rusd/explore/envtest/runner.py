@@ -30,7 +30,7 @@ class ControlRun:
     focus: Sequence[str]
 
 
-class Runner:
+class SuiteRunner:
     """Runs the tests of ``suite``, at most ``jobs`` at once.  It counts the runs in ``coverage``."""
 
     def __init__(self, suite: Suite, jobs: int, coverage: Coverage) -> None:

@@ -14,13 +14,13 @@ from collections.abc import Collection, Mapping, Sequence
 import attrs
 import trio
 
-from rusd.explore.envtest.examiner import Examiner, Trial
 from rusd.explore.envtest.flaky import flaky, meets_write
 from rusd.explore.envtest.history import KubeHistory, Writer
-from rusd.explore.envtest.plan import FLAGS, NEVER, Fault, Replay, Settings, SuitePlan
-from rusd.explore.envtest.result import Doubt, SuiteResult, Tally, quoted
+from rusd.explore.envtest.plan import FLAGS, NEVER, KubeFault, Replay, Settings, SuitePlan
+from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
+from rusd.explore.envtest.review import Experiment, RunReviewer
 from rusd.explore.envtest.rules import last_phase, plural
-from rusd.explore.envtest.runner import Runner
+from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.sources import START_A_MANAGER
 from rusd.explore.envtest.story import message_lines
 from rusd.explore.envtest.subject import SHORT_SECONDS, Subject
@@ -31,14 +31,14 @@ from rusd.explore.schedules.coverage import Stop, count
 _SHOWN_FAILURES = 3
 
 
-class Search:
+class SuiteSearch:
     """Fills ``result``, which prints each line of the table as soon as it is known."""
 
     def __init__(self, suite: Suite, settings: Settings, result: SuiteResult) -> None:
         self._suite, self._settings, self._result = suite, settings, result
         self._scope = trio.CancelScope()
-        self._runner = Runner(suite, settings.jobs, result.coverage)
-        self._examiner = Examiner(self._runner, settings, result, self._scope)
+        self._runner = SuiteRunner(suite, settings.jobs, result.coverage)
+        self._reviewer = RunReviewer(self._runner, settings, result, self._scope)
         self._deadline = math.inf
 
     async def run(self) -> None:
@@ -48,7 +48,7 @@ class Search:
         try:
             with self._scope:
                 for subject in subjects:
-                    await self._examiner.sort_out_failing(subject)
+                    await self._reviewer.sort_out_failing(subject)
                 if cached := [each for each in subjects if each.cached]:
                     self._make_table(cached)
                     await self._play_rounds(cached)
@@ -82,17 +82,17 @@ class Search:
         result, replay = self._result, self._settings.replay
         result.allowed_faults = [replay.fault.flag] if replay else self._settings.faults
         for flag in result.allowed_faults:
-            if flag != Fault.LAG:
-                result.tallies[flag] = Tally(flag, FLAGS[flag].heading)
+            if flag != KubeFault.LAG:
+                result.row_states[flag] = RowState(flag, FLAGS[flag].heading)
                 continue
             for subject in subjects:
                 for resource in subject.cached:
                     if replay is None or replay.resource == resource:
                         title = f"the cache of {plural(subject.kinds[resource])} lags"
-                        result.tallies[resource] = Tally(flag, title, resource)
-        if replay and not result.tallies:
+                        result.row_states[resource] = RowState(flag, title, resource)
+        if replay and not result.row_states:
             raise ExploreError(f"--replay names {replay.resource}, but {quoted(replay.test)} writes none now")
-        result.coverage.rows = len(result.tallies)
+        result.coverage.rows = len(result.row_states)
         result.coverage.tests = sum(len(each.tests) for each in subjects)
 
     # -- rounds
@@ -121,92 +121,98 @@ class Search:
         self._result.begin_round(sum(len(each.tests) for each in subjects), [plan for _, plan in plans])
         async with trio.open_nursery() as nursery:
             for subject, plan in plans:
-                trial = Trial(subject, plan, self._result.tallies_of(plan)[0])
+                experiment = Experiment(subject, plan, self._result.row_states_of(plan)[0])
                 if subject.plain.fixed_ports:  # runs take turns anyway, so finish one row before the next
-                    await self._try(trial)
+                    await self._try(experiment)
                 else:
-                    nursery.start_soon(self._try, trial)
+                    nursery.start_soon(self._try, experiment)
                     await trio.lowlevel.checkpoint()  # so that they begin in this order
 
     def _is_wanted(self, plan: SuitePlan) -> bool:
         replay = self._settings.replay
-        return (replay is None or plan.fault is replay.fault) and bool(self._result.tallies_of(plan))
+        return (replay is None or plan.fault is replay.fault) and bool(self._result.row_states_of(plan))
 
     # -- one plan
 
-    async def _try(self, first: Trial) -> None:
+    async def _try(self, first: Experiment) -> None:
         """Try a plan.  Tests without a verdict get two more runs, in which they wait ever more."""
-        trial, untried = first, _Untried(first.plan)
+        experiment, untried = first, _Untried(first.plan)
         failed_first: dict[str, KubeHistory] = {}
-        while trial.plan.tests:
+        while experiment.plan.tests:
             tests = None
             with trio.move_on_at(self._deadline):
-                trial = trial if trial is first else await self._narrowed(trial)
-                tests = await self._runner.play(trial.subject, trial.plan, trial.subject.focus)
+                experiment = experiment if experiment is first else await self._narrowed(experiment)
+                tests = await self._runner.play(experiment.subject, experiment.plan, experiment.subject.focus)
             if tests is None:
                 self._result.coverage.stopped_by = Stop.TIME
                 return
-            if trial is first:
+            if experiment is first:
                 failed_first = {name: test for name, test in tests.items() if test.report.has_failed}
             for test in (test for test in tests.values() if not test.report.has_failed):
-                self._result.count_hits(trial.plan, test)
-                if test.name in failed_first and not trial.plan.fault.fails_writes:
-                    trial.tally.impatient.add(trial.subject.key_of(test.name))
+                self._result.count_hits(experiment.plan, test)
+                if test.name in failed_first and not experiment.plan.fault.fails_writes:
+                    experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
             untried.note(tests)
-            plan = await self._next_plan(trial, tests)
+            plan = await self._next_plan(experiment, tests)
             # The untried places may be in tests that a narrowed run has left out.
-            trial = (
-                attrs.evolve(trial, plan=plan)
+            experiment = (
+                attrs.evolve(experiment, plan=plan)
                 if plan.tests
                 else attrs.evolve(first, plan=untried.plan_after(first.plan))
             )
-        if first.plan.fault is Fault.RACE:
-            await self._examiner.find_flaky(first, failed_first.values())
-        elif first.plan.fault is Fault.LAG:  # a test that fails even with more time may have met a bug
-            passed = [name for name in failed_first if first.subject.key_of(name) in first.tally.impatient]
-            await self._examiner.find_flaky(first, [failed_first[name] for name in passed])
+        if first.plan.fault is KubeFault.RACE:
+            await self._reviewer.find_flaky(first, failed_first.values())
+        elif first.plan.fault is KubeFault.LAG:  # a test that fails even with more time may have met a bug
+            passed = [
+                name for name in failed_first if first.subject.key_of(name) in first.row_state.impatient
+            ]
+            await self._reviewer.find_flaky(first, [failed_first[name] for name in passed])
         self._result.end_plan(first.plan)
 
-    async def _narrowed(self, trial: Trial) -> Trial:
-        """Return a trial whose runs leave out the tests that have their verdict, if that saves time."""
-        subject, plan = trial.subject, trial.plan
+    async def _narrowed(self, experiment: Experiment) -> Experiment:
+        """Return an experiment whose runs leave out the tests that have their verdict, if that saves time."""
+        subject, plan = experiment.subject, experiment.plan
         is_most = 2 * len(subject.with_needs(plan.tests)) > len(subject.plain.tests)
         if subject.seconds <= SHORT_SECONDS or is_most:
-            return trial
+            return experiment
         narrow = await self._runner.narrow(subject, plan.tests)
         if narrow.tests.keys() != plan.tests.keys():
-            return trial
-        return Trial(narrow, attrs.evolve(plan, inputs=narrow.without_fault.inputs), trial.tally)
+            return experiment
+        return Experiment(
+            narrow, attrs.evolve(plan, inputs=narrow.without_fault.inputs), experiment.row_state
+        )
 
-    async def _next_plan(self, trial: Trial, tests: Mapping[str, KubeHistory]) -> SuitePlan:
+    async def _next_plan(self, experiment: Experiment, tests: Mapping[str, KubeHistory]) -> SuitePlan:
         """Judge a run, and return the plan for the tests that it leaves without a verdict."""
         mistaken = {name: step.place for name, test in tests.items() if (step := test.own_failed_write())}
         judged = {name: test for name, test in tests.items() if name not in mistaken}
-        settled = await self._examiner.judge(trial, judged)
-        again = await self._still_open(trial, tests, {*settled, *mistaken}) | dict.fromkeys(mistaken, 0)
-        return attrs.evolve(trial.plan, targets=trial.plan.targets - {*mistaken.values()}, tests=again)
+        settled = await self._reviewer.judge(experiment, judged)
+        again = await self._still_open(experiment, tests, {*settled, *mistaken}) | dict.fromkeys(mistaken, 0)
+        return attrs.evolve(
+            experiment.plan, targets=experiment.plan.targets - {*mistaken.values()}, tests=again
+        )
 
     async def _still_open(
-        self, trial: Trial, tests: Mapping[str, KubeHistory], settled: Collection[str]
+        self, experiment: Experiment, tests: Mapping[str, KubeHistory], settled: Collection[str]
     ) -> dict[str, int]:
         """Return the tests to run again, each with the write from which on it waits for late events."""
-        result, subject, fault, again = self._result, trial.subject, trial.plan.fault, {}
-        for name, waits_from in trial.plan.tests.items():
+        result, subject, fault, again = self._result, experiment.subject, experiment.plan.fault, {}
+        for name, waits_from in experiment.plan.tests.items():
             test = tests.get(name)
             if name in settled or subject.key_of(name) in result.aside:
                 continue
             if test is None and tests:  # an earlier failure has kept it from running
                 again[name] = 0
             elif test is None:
-                for tally in result.tallies_of(trial.plan):
-                    tally.doubts[subject.key_of(name)] = Doubt(f"{quoted(name)} has not run")
+                for row_state in result.row_states_of(experiment.plan):
+                    row_state.doubts[subject.key_of(name)] = Doubt(f"{quoted(name)} has not run")
             elif not test.report.has_failed or fault.upsets_tests:
                 pass
             elif waits_from:
                 again[name] = last_phase(test, subject.tests[name]) if waits_from == NEVER else 0
             else:
-                await self._examiner.ask(trial, test)
-        if all(result.has_bug(tally) for tally in result.tallies_of(trial.plan)):
+                await self._reviewer.ask(experiment, test)
+        if all(result.has_bug(row_state) for row_state in result.row_states_of(experiment.plan)):
             # The row has its verdict, so only a flaky test is still worth a run.
             return {
                 name: 0

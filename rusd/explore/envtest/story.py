@@ -10,7 +10,7 @@ from rusd.base.printable import printable
 from rusd.control.kubernetes import ROOT, describe_changes
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb, Writer
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.rules import KubeSuspicion, plural
 from rusd.explore.envtest.subject import Subject
 from rusd.explore.findings.story import Line
@@ -70,7 +70,7 @@ def message_lines(report: Report) -> list[str]:
 
 def _delivery(step: KubeStep, lacks: Sequence[KubeStep]) -> str:
     late = sum(each.resource == step.resource for each in lacks)
-    if step.fault is Fault.RELIST:
+    if step.fault is KubeFault.RELIST:
         return f"lists again, and never gets {count(late, 'event')}"
     if step.verb is Verb.ADVANCE:
         return f"gets {step.events} of {late} late events"

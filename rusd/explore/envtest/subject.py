@@ -9,7 +9,7 @@ import attrs
 
 from rusd.control.kubernetes import ROOT
 from rusd.explore.envtest.history import KubeHistory, Verb, Writer
-from rusd.explore.envtest.plan import NEVER, QUIET_SECONDS, Fault, Race, SuitePlan, TestKey
+from rusd.explore.envtest.plan import NEVER, QUIET_SECONDS, KubeFault, Race, SuitePlan, TestKey
 from rusd.explore.envtest.suite import Package, SuiteRun
 
 SHORT_SECONDS = 40.0
@@ -77,17 +77,17 @@ class Subject:
         reactions = self.without_fault.reactions
         if races := dict(race for test in self.tests.values() for race in _races(test)):
             tests = {race.test: 0 for race in races}
-            yield attrs.evolve(self.without_fault, fault=Fault.RACE, races=races, tests=tests)
-        choices: list[tuple[Fault, Collection[str]]] = [
-            (Fault.CONFLICT, {place for place in reactions if place.startswith(Verb.UPDATE)}),
-            (Fault.LOST, reactions),
-            (Fault.APPLIED, reactions),
-            (Fault.ECHO, self.cached),
-            (Fault.RELIST, self.cached),
-            *((Fault.LAG, [resource]) for resource in self.cached),
+            yield attrs.evolve(self.without_fault, fault=KubeFault.RACE, races=races, tests=tests)
+        choices: list[tuple[KubeFault, Collection[str]]] = [
+            (KubeFault.CONFLICT, {place for place in reactions if place.startswith(Verb.UPDATE)}),
+            (KubeFault.LOST, reactions),
+            (KubeFault.APPLIED, reactions),
+            (KubeFault.ECHO, self.cached),
+            (KubeFault.RELIST, self.cached),
+            *((KubeFault.LAG, [resource]) for resource in self.cached),
         ]
         for fault, targets in choices:
-            tests = dict.fromkeys(self.tests, NEVER if fault in (Fault.LAG, Fault.RELIST) else 0)
+            tests = dict.fromkeys(self.tests, NEVER if fault in (KubeFault.LAG, KubeFault.RELIST) else 0)
             if targets:
                 yield attrs.evolve(self.without_fault, fault=fault, targets=frozenset(targets), tests=tests)
 

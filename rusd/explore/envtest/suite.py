@@ -32,7 +32,7 @@ import trio
 from rusd.control.kubernetes import ROOT, resources_for
 from rusd.explore.envtest.arguments import focused, kept_flags
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb
-from rusd.explore.envtest.output import Output, plain_text
+from rusd.explore.envtest.output import GoOutputParser, plain_text
 from rusd.explore.envtest.plan import SuitePlan
 from rusd.explore.envtest.sources import USE_OUR_ETCD
 from rusd.explore.options import ExploreError, ProgramError, output_lines
@@ -290,13 +290,13 @@ def _package(name: str, note: Mapping[str, Any]) -> Package:
 
 def read_run(folder: Path) -> SuiteRun:
     """Return the run whose output, steps and audit logs are in ``folder``."""
-    output, marks, offset = Output(), sorted(_lines(folder, "*.times")), 0
+    parser, marks, offset = GoOutputParser(), sorted(_lines(folder, "*.times")), 0
     with (folder / "output").open("rb") as file:
         for line in file:
             offset += len(line)
             index = bisect.bisect_left(marks, [offset])
-            output.feed(line, marks[index][1] if index < len(marks) else math.inf)
-    output.end()
+            parser.feed(line, marks[index][1] if index < len(marks) else math.inf)
+    parser.end()
     own = sorted(
         ((test, KubeStep(**step)) for test, step in _lines(folder, "*.steps")), key=lambda each: each[1].time
     )
@@ -307,10 +307,10 @@ def read_run(folder: Path) -> SuiteRun:
     for step in audited:  # each test has a last step, so the next step tells whose turn it was
         if (index := bisect.bisect(own, step.time, key=lambda each: each[1].time)) < len(own):
             bisect.insort(steps[own[index][0]], step, key=lambda each: each.time)
-    tests = {name: KubeHistory(name, report, steps[name]) for name, report in output.tests.items()}
+    tests = {name: KubeHistory(name, report, steps[name]) for name, report in parser.tests.items()}
     watched = {step.resource for step in audited if step.verb is Verb.WATCH}
-    last_lines = (output.set_up.has_failed and output.set_up.message) or _last_lines(folder)
-    return SuiteRun(tests, watched, last_lines=last_lines, skipped=output.skipped)
+    last_lines = (parser.set_up.has_failed and parser.set_up.message) or _last_lines(folder)
+    return SuiteRun(tests, watched, last_lines=last_lines, skipped=parser.skipped)
 
 
 def _audited(folder: Path, resources: Collection[str]) -> Iterator[KubeStep]:

@@ -17,7 +17,7 @@ import trio
 
 from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
-from rusd.explore.envtest.search import Search
+from rusd.explore.envtest.search import SuiteSearch
 from rusd.explore.envtest.sources import obstacles
 from rusd.explore.envtest.suite import Suite
 from rusd.explore.frontends.progress import Progress
@@ -54,7 +54,7 @@ def search_suite(
     for text in obstacles(Path.cwd()):
         sys.stderr.write(f"{text}\n")
     with tempfile.TemporaryDirectory(prefix="rusd-", ignore_cleanup_errors=True) as folder:
-        search = Search(Suite(flags.envtest, Path(folder).absolute()), settings, result)
+        search = SuiteSearch(Suite(flags.envtest, Path(folder).absolute()), settings, result)
         try:
             trio.run(_supervise, search, result, progress)
         except BaseExceptionGroup as group:
@@ -64,7 +64,7 @@ def search_suite(
             raise error from None
 
 
-async def _supervise(search: Search, result: SuiteResult, progress: Progress) -> None:
+async def _supervise(search: SuiteSearch, result: SuiteResult, progress: Progress) -> None:
     async def finish() -> None:
         await search.run()
         nursery.cancel_scope.cancel()
@@ -74,7 +74,7 @@ async def _supervise(search: Search, result: SuiteResult, progress: Progress) ->
         async with trio.open_nursery() as nursery:
             nursery.start_soon(finish)
             while True:
-                left = count(sum(bool(tally.open_plans) for tally in result.tallies.values()), "fault")
-                progress.show(f"{left} to go" if result.tallies else "the tests run without a fault")
+                left = count(sum(bool(state.open_plans) for state in result.row_states.values()), "fault")
+                progress.show(f"{left} to go" if result.row_states else "the tests run without a fault")
                 with trio.move_on_after(1):
                     raise KeyboardInterrupt(await anext(signals))

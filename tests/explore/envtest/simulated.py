@@ -1,4 +1,4 @@
-"""A suite in Python, with a cache and a controller, that runs on the real director and a simulated clock."""
+"""A suite in Python, with a cache and a controller, on the real interceptor and a simulated clock."""
 
 import json
 from collections import defaultdict
@@ -9,12 +9,12 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
-from rusd.explore.envtest.director import Director
 from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb
+from rusd.explore.envtest.interceptor import WriteInterceptor
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
-from rusd.explore.envtest.search import Search
+from rusd.explore.envtest.search import SuiteSearch
 from rusd.explore.envtest.suite import Package, SuiteRun
 from rusd.rpc.grpc import StatusError
 from rusd.testing import TrioClock
@@ -135,7 +135,7 @@ class Suite:
         faults = Faults(clock)
         async with running(clock=clock, hooks=ControlHooks(faults)) as etcd, trio.open_nursery() as nursery:
             control, cluster = Control(etcd.server, faults, LeaseClock(clock)), Cluster(etcd, refused)
-            director = Director(
+            interceptor = WriteInterceptor(
                 control,
                 plan,
                 lambda: name,
@@ -143,7 +143,7 @@ class Suite:
                 trio.current_time,
                 dump_goroutines=dump,
             )
-            nursery.start_soon(director.run)
+            nursery.start_soon(interceptor.run)
             nursery.start_soon(cluster.control, self.reconcile)
             for resource in self.watched:
                 nursery.start_soon(cluster.inform, resource)
@@ -186,7 +186,7 @@ async def search(reconcile, tests=None, **settings):
 
 async def search_suite(suite, **settings):
     result = SuiteResult(None, print)
-    await Search(suite, Settings(**settings), result).run()
+    await SuiteSearch(suite, Settings(**settings), result).run()
     return result
 
 

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from rusd.explore.envtest.arguments import focused, kept_flags, without
-from rusd.explore.envtest.output import Output
+from rusd.explore.envtest.output import GoOutputParser
 
 GO = """\
 === RUN   TestA
@@ -98,12 +98,12 @@ sigs.k8s.io/controller-runtime/pkg/internal/controller.(*Controller[...]).proces
 
 
 def read(text):
-    output = Output()
+    parser = GoOutputParser()
     for number, line in enumerate(text.encode().splitlines(keepends=True)):
         for byte in line:
-            output.feed(bytes([byte]), number)
-    output.end()
-    return output.tests
+            parser.feed(bytes([byte]), number)
+    parser.end()
+    return parser.tests
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import pytest
 
 from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import Fault
+from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.rules import judge
 from rusd.explore.envtest.suite import read_run
 
@@ -22,7 +22,7 @@ def verdict(run):
     runs = map(read_run, [folder, *sorted(folder.parent.glob("plain*"))])
     test, *plain = (test for each in runs for test in each.tests.values())
     assert any(step.fault for step in test.steps)
-    return judge(test, plain, Fault(folder.name))
+    return judge(test, plain, KubeFault(folder.name))
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_a_pod_for_the_next_write_of_a_test_is_no_surplus_even_if_that_write_was
     def write(writer, place, name="shop"):
         verb, resource = place.split()
         content = {"kind": resource, "metadata": {"name": name}}
-        return KubeStep(0, verb, resource, name, None, content, writer, place, Fault.LAG, is_stale=True)
+        return KubeStep(0, verb, resource, name, None, content, writer, place, KubeFault.LAG, is_stale=True)
 
     def history(updater):
         first, second = (write("controller", "create pods", f"{updater}-{number}") for number in (1, 2))
@@ -58,4 +58,4 @@ def test_a_pod_for_the_next_write_of_a_test_is_no_surplus_even_if_that_write_was
             "", Report(), [write("test", "create apps"), first, write(updater, "update apps"), second]
         )
 
-    assert judge(history("controller"), [history("test")], Fault.LAG) is None
+    assert judge(history("controller"), [history("test")], KubeFault.LAG) is None

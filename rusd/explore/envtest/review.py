@@ -14,10 +14,10 @@ import trio
 from rusd.explore.envtest.cluster import awaited
 from rusd.explore.envtest.flaky import breaks_consistently, flaky, meets_write
 from rusd.explore.envtest.history import KubeHistory
-from rusd.explore.envtest.plan import NEVER, PAUSE_SECONDS, Fault, Replay, Settings, SuitePlan
-from rusd.explore.envtest.result import Doubt, SuiteResult, Tally, quoted
+from rusd.explore.envtest.plan import NEVER, PAUSE_SECONDS, KubeFault, Replay, Settings, SuitePlan
+from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
 from rusd.explore.envtest.rules import KubeSuspicion, judge
-from rusd.explore.envtest.runner import Runner
+from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.story import message_lines, tell
 from rusd.explore.envtest.subject import Subject
 from rusd.explore.findings.failed_tests import Listing
@@ -32,39 +32,39 @@ _DUMP_SECONDS = 3.0  # after which a worker that is still in its pass counts as 
 
 
 @attrs.frozen
-class Trial:
+class Experiment:
     """A ``plan`` for a ``subject``, and the row in which its verdict goes."""
 
     subject: Subject
     plan: SuitePlan
-    tally: Tally
+    row_state: RowState
 
 
-class Examiner:
+class RunReviewer:
     """Adds findings and doubts to ``result``.  With ``--first``, it cancels ``scope`` at the first bug."""
 
     def __init__(
-        self, runner: Runner, settings: Settings, result: SuiteResult, scope: trio.CancelScope
+        self, runner: SuiteRunner, settings: Settings, result: SuiteResult, scope: trio.CancelScope
     ) -> None:
         self._runner, self._settings, self._result, self._scope = runner, settings, result, scope
         self._told: dict[Hashable, Finding] = {}
 
     # -- the rules about the controller
 
-    async def judge(self, trial: Trial, tests: Mapping[str, KubeHistory]) -> set[str]:
+    async def judge(self, experiment: Experiment, tests: Mapping[str, KubeHistory]) -> set[str]:
         """Follow up the suspicions of a run.  Return the tests that have their verdict from that."""
         alike: dict[Hashable, list[tuple[KubeHistory, KubeSuspicion]]] = {}
         for name, test in tests.items():
-            if found := judge(test, [trial.subject.tests[name]], trial.plan.fault):
+            if found := judge(test, [experiment.subject.tests[name]], experiment.plan.fault):
                 alike.setdefault(_cause(found.failure), []).append((test, found))
         settled: set[str] = set()
 
         async def follow_up(cause: Hashable, cases: Sequence[tuple[KubeHistory, KubeSuspicion]]) -> None:
             for test, found in cases[:_MOST_SUSPICIONS]:
-                own = self._in_row_of(found, trial)
-                is_known = self._told.get(cause) in own.tally.findings
+                own = self._in_row_of(found, experiment)
+                is_known = self._told.get(cause) in own.row_state.findings
                 has_verdict = is_known or await self._confirm(own, test, found)
-                is_known = self._told.get(cause) in own.tally.findings
+                is_known = self._told.get(cause) in own.row_state.findings
                 if has_verdict and not found.failure.is_warning:  # a warning does not explain a failed test
                     settled.update([each.name for each, _ in cases] if is_known else [test.name])
                 if is_known:
@@ -75,22 +75,28 @@ class Examiner:
                 nursery.start_soon(follow_up, cause, cases)
         return settled
 
-    def _in_row_of(self, found: KubeSuspicion, trial: Trial) -> Trial:
+    def _in_row_of(self, found: KubeSuspicion, experiment: Experiment) -> Experiment:
         """One run looks for loops in all resources, and each loop goes into the row of its own."""
-        if found.step and trial.plan.fault is Fault.ECHO:
-            return attrs.evolve(trial, tally=self._result.tallies.get(found.step.resource, trial.tally))
-        return trial
+        if found.step and experiment.plan.fault is KubeFault.ECHO:
+            return attrs.evolve(
+                experiment, row_state=self._result.row_states.get(found.step.resource, experiment.row_state)
+            )
+        return experiment
 
-    async def _confirm(self, trial: Trial, test: KubeHistory, first: KubeSuspicion) -> bool:
+    async def _confirm(self, experiment: Experiment, test: KubeHistory, first: KubeSuspicion) -> bool:
         """Return whether the test has its verdict: the suspicion has come again, or time has refuted it."""
-        subject, plan, name = trial.subject, trial.plan, test.name
+        subject, plan, name = experiment.subject, experiment.plan, test.name
         pause: tuple[int, float] = 0, 0
-        if first.step and plan.fault is not Fault.ECHO:  # a timer may have done it, so give it the same time
+        if (
+            first.step and plan.fault is not KubeFault.ECHO
+        ):  # a timer may have done it, so give it the same time
             pause = first.phase, min(math.ceil(first.step.time - next(test.writes()).time) + 1, PAUSE_SECONDS)
         control = await self._runner.control(subject, name, *pause)
         if control.history.report.has_failed:
             if any(pause):  # it may only have a deadline
-                self._doubt(trial, test, f"also fails without a fault if it is held for {pause[1]:.0f} s")
+                self._doubt(
+                    experiment, test, f"also fails without a fault if it is held for {pause[1]:.0f} s"
+                )
             else:
                 self._result.set_aside(subject.key_of(name), control.history.report)
             return True
@@ -108,17 +114,17 @@ class Examiner:
             again = judge(second, plain, plan.fault)
             if again and again.failure.kind == found.failure.kind and not again.needs_pause:
                 if pauses and (excuse := await self._excuse_for_standstill(subject, plan, control.focus)):
-                    self._doubt(trial, test, excuse)
+                    self._doubt(experiment, test, excuse)
                 else:
-                    finding = self._report(trial, second, again)
+                    finding = self._report(experiment, second, again)
                     self._told.setdefault(_cause(first.failure), finding)
                 return True
             if pauses and not again and not second.report.has_failed:  # the controller was only slow
-                trial.tally.impatient.add(subject.key_of(name))
+                experiment.row_state.impatient.add(subject.key_of(name))
                 self._result.count_hits(plan, second)
                 return True
         if found.step or not pauses:  # or else the test has only failed, and the search goes on with that
-            self._doubt(trial, test, f"has shown only once that {found.failure.headline}", found)
+            self._doubt(experiment, test, f"has shown only once that {found.failure.headline}", found)
         return False
 
     async def _excuse_for_standstill(self, subject: Subject, plan: SuitePlan, focus: Sequence[str]) -> str:
@@ -136,19 +142,19 @@ class Examiner:
 
     # -- failed tests that no such rule explains
 
-    async def find_flaky(self, trial: Trial, failed: Iterable[KubeHistory]) -> None:
+    async def find_flaky(self, experiment: Experiment, failed: Iterable[KubeHistory]) -> None:
         """Report those of the ``failed`` tests that have lost a race, and lose it again."""
-        subject, plan, again = trial.subject, trial.plan, {}
+        subject, plan, again = experiment.subject, experiment.plan, {}
         for test in (test for test in failed if subject.key_of(test.name) not in self._result.flaky):
             if flaky(test, subject.tests[test.name], plan.fault):
                 again[test.name] = plan.tests[test.name]
-            elif plan.fault is Fault.LAG and breaks_consistently(test):
-                self._doubt(trial, test, "sees a state that it does not allow, but only for a while")
+            elif plan.fault is KubeFault.LAG and breaks_consistently(test):
+                self._doubt(experiment, test, "sees a state that it does not allow, but only for a while")
         if again:
             tests = await self._runner.play(subject, attrs.evolve(plan, tests=again), subject.focus)
             for name, test in tests.items():
                 if found := flaky(test, subject.tests[name], plan.fault):
-                    self._report_flaky(subject, _token(trial, test), test, found)
+                    self._report_flaky(subject, _token(experiment, test), test, found)
 
     async def sort_out_failing(self, subject: Subject) -> None:
         """Name each test that has failed without a fault, as flaky or as set aside.
@@ -159,56 +165,60 @@ class Examiner:
         losers = {test.name: found for test in subject.failing if (found := meets_write(test))}
         winners: Mapping[str, KubeHistory] = {}
         if losers:
-            plan = SuitePlan(Fault.LAG, frozenset(subject.plain.watched), dict.fromkeys(losers, NEVER))
+            plan = SuitePlan(KubeFault.LAG, frozenset(subject.plain.watched), dict.fromkeys(losers, NEVER))
             winners = await self._runner.play(subject, plan, subject.with_needs(losers))
         for test in subject.failing:
             if test.name in winners and not winners[test.name].report.has_failed:
-                token = str(Replay(Fault.RACE, "", subject.package.name, test.name))
+                token = str(Replay(KubeFault.RACE, "", subject.package.name, test.name))
                 self._report_flaky(subject, token, test, losers[test.name])
             else:
                 self._result.set_aside(subject.key_of(test.name), test.report)
 
-    async def ask(self, trial: Trial, test: KubeHistory) -> None:
+    async def ask(self, experiment: Experiment, test: KubeHistory) -> None:
         """Give the row a doubt because a test has failed, unless that also happens without a fault."""
-        if not trial.tally.doubts:  # or else the row has no verdict anyway
-            control = await self._runner.control(trial.subject, test.name)
+        if not experiment.row_state.doubts:  # or else the row has no verdict anyway
+            control = await self._runner.control(experiment.subject, test.name)
             if control.history.report.has_failed:
-                self._result.set_aside(trial.subject.key_of(test.name), control.history.report)
+                self._result.set_aside(experiment.subject.key_of(test.name), control.history.report)
                 return
         if not any(step.fault for step in test.steps):
-            self._doubt(trial, test, "fails before it meets the fault, perhaps because of an earlier test")
+            self._doubt(
+                experiment, test, "fails before it meets the fault, perhaps because of an earlier test"
+            )
             return
         phase, _ = test.moment(test.report.failed_at)
-        reason = awaited(test, trial.subject.tests[test.name], phase)
-        self._doubt(trial, test, f"fails while {reason}" if reason else "fails, but no rule sees a bug")
+        reason = awaited(test, experiment.subject.tests[test.name], phase)
+        self._doubt(experiment, test, f"fails while {reason}" if reason else "fails, but no rule sees a bug")
 
     # -- reports
 
-    def _doubt(self, trial: Trial, test: KubeHistory, text: str, found: KubeSuspicion | None = None) -> None:
+    def _doubt(
+        self, experiment: Experiment, test: KubeHistory, text: str, found: KubeSuspicion | None = None
+    ) -> None:
         """Give the row a question mark, and list the story of the test.  ``text`` follows the test's name."""
         text, verbose = f"{quoted(test.name)} {text}", self._settings.verbose
-        rows = story_rows(list(tell(test, found, trial.subject, values=verbose)), verbose=verbose)
+        rows = story_rows(list(tell(test, found, experiment.subject, values=verbose)), verbose=verbose)
         story = Listing(
-            f"When {trial.tally.title}, {text}",
+            f"When {experiment.row_state.title}, {text}",
             quoted(test.name),
             [*(row.removeprefix("  ") for row in rows), *message_lines(test.report)],
             [],
-            self._settings.repeat_command(_token(trial, test)),
-            [trial.tally.flag],
+            self._settings.repeat_command(_token(experiment, test)),
+            [experiment.row_state.flag],
         )
-        trial.tally.doubts.setdefault(trial.subject.key_of(test.name), Doubt(text, story))
+        experiment.row_state.doubts.setdefault(experiment.subject.key_of(test.name), Doubt(text, story))
 
     def _report_flaky(self, subject: Subject, token: str, test: KubeHistory, found: KubeSuspicion) -> None:
         if (key := subject.key_of(test.name)) not in self._result.flaky:
             self._result.add_flaky(key, self._finding(subject, token, test, found))
             self._stop_if_first()
 
-    def _report(self, trial: Trial, test: KubeHistory, found: KubeSuspicion) -> Finding:
+    def _report(self, experiment: Experiment, test: KubeHistory, found: KubeSuspicion) -> Finding:
         if (finding := self._told.get(cause := _cause(found.failure))) is None:
-            token = _token(trial, test)
-            finding = self._told[cause] = self._finding(trial.subject, token, test, found)
-        if finding not in trial.tally.findings:
-            trial.tally.findings.append(finding)
+            token = _token(experiment, test)
+            finding = self._told[cause] = self._finding(experiment.subject, token, test, found)
+        if finding not in experiment.row_state.findings:
+            experiment.row_state.findings.append(finding)
         self._stop_if_first()
         return finding
 
@@ -241,9 +251,9 @@ class Examiner:
             self._scope.cancel()
 
 
-def _token(trial: Trial, test: KubeHistory) -> str:
-    where = trial.tally.resource, trial.subject.package.name, test.name
-    return str(Replay(trial.plan.fault, *where, needs_others=test.report.is_checked_later))
+def _token(experiment: Experiment, test: KubeHistory) -> str:
+    where = experiment.row_state.resource, experiment.subject.package.name, test.name
+    return str(Replay(experiment.plan.fault, *where, needs_others=test.report.is_checked_later))
 
 
 def _cause(failure: Failure) -> Hashable:

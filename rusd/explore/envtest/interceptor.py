@@ -1,9 +1,9 @@
 """Decides on each write that the API server sends to etcd, causes the faults, and records the steps.
 
 A test and its controller share one process and one login, so nothing in a request tells them apart.  The
-director applies a write of the test at once, but keeps its answer back until the controller has come to rest.
-All writes in this *window* are the controller's, because the test stands still.  So only these may fail, and
-the test's timeouts don't run meanwhile.
+interceptor applies a write of the test at once, but keeps its answer back until the controller has come to
+rest.  All writes in this *window* are the controller's, because the test stands still.  So only these may
+fail, and the test's timeouts don't run meanwhile.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from rusd.explore.envtest.history import (
     verb_of,
 )
 from rusd.explore.envtest.lags import Lags
-from rusd.explore.envtest.plan import QUIET_SECONDS, Fault, Race, SuitePlan
+from rusd.explore.envtest.plan import QUIET_SECONDS, KubeFault, Race, SuitePlan
 from rusd.explore.envtest.races import Races
 
 IGNORED = frozenset(
@@ -82,7 +82,7 @@ class _Phase:
     has_looked: trio.Event = attrs.Factory(trio.Event)  # and this a moment later
 
 
-class Director:
+class WriteInterceptor:
     """Carries out ``plan``.  ``running_test`` names the test, under which ``record`` gets each step.
 
     ``is_awake`` tells whether the test program or its API server is running, or waiting for a processor.
@@ -141,7 +141,7 @@ class Director:
             self._note(Verb.END)
         raise AssertionError
 
-    def _note(self, verb: Verb, resource: str = "", fault: Fault = Fault.NONE) -> None:
+    def _note(self, verb: Verb, resource: str = "", fault: KubeFault = KubeFault.NONE) -> None:
         self._record(self._test, KubeStep(self._now(), verb, resource, fault=fault))
 
     def _note_delivery(self, verb: Verb, resource: str, events: int) -> None:
@@ -195,7 +195,7 @@ class Director:
             await self._wait_for_rest(
                 self._now() + max(pause, plan.timers.get((self._test, phase.number), 0))
             )
-            if plan.fault is Fault.ECHO and self._meets_fault():
+            if plan.fault is KubeFault.ECHO and self._meets_fault():
                 await self._touch(phase)
         if pause and plan.dumps_goroutines:
             self._dump_goroutines()
@@ -279,7 +279,7 @@ class Director:
             return True
         is_of_test = write.place in inputs and write.place not in self._plan.reactions
         return (
-            self._plan.fault is Fault.RELIST
+            self._plan.fault is KubeFault.RELIST
             and is_of_test
             and bool({*self._lags.resources} - {write.resource})
         )
@@ -320,7 +320,7 @@ class Director:
         meets_fault = self._meets_fault()
         if meets_fault and self._is_to_fail(write):
             write = attrs.evolve(write, fault=self._plan.fault)
-        if write.fault in (Fault.LOST, Fault.CONFLICT):
+        if write.fault in (KubeFault.LOST, KubeFault.CONFLICT):
             await self._refuse(held, write)
         else:
             write = self._count(write)
@@ -360,7 +360,7 @@ class Director:
         return write
 
     async def _apply(self, held: HeldCall, write: KubeStep, answer: trio.Event | None = None) -> None:
-        error = find_error("request timed out") if write.fault is Fault.APPLIED else None
+        error = find_error("request timed out") if write.fault is KubeFault.APPLIED else None
         held.release(error=error, applied=bool(error), answer_after=answer)
         await held.wait_settled()
         if not write.new:
@@ -380,23 +380,23 @@ class Director:
         if write.writer is not Writer.CONTROLLER or write.place not in self._plan.targets:
             return False
         # A request must not end between the two writes of a Pod's deletion, because envtest has no kubelet.
-        if is_about_to_go(write.new if self._plan.fault is Fault.APPLIED else write.old):
+        if is_about_to_go(write.new if self._plan.fault is KubeFault.APPLIED else write.old):
             return False
         if attempt in failed[-1:]:
             self._phase.awaits_retry = False
         # If the controller has ignored the last error, the retry after another one would hide that.
         if attempt in failed or len(failed) >= most or self._phase.awaits_retry:
             return False
-        self._phase.awaits_retry = self._plan.fault is not Fault.APPLIED
+        self._phase.awaits_retry = self._plan.fault is not KubeFault.APPLIED
         failed.append(attempt)
         self._tried[write.place,] += 1
         return True
 
     async def _refuse(self, held: HeldCall, write: KubeStep) -> None:
         self._record(self._test, attrs.evolve(write, verb=Verb.REFUSE))
-        if write.fault is Fault.CONFLICT:  # a bystander writes the object again, as it is
+        if write.fault is KubeFault.CONFLICT:  # a bystander writes the object again, as it is
             await self._write_again(write.key)
-        held.release(error=find_error("request timed out") if write.fault is Fault.LOST else None)
+        held.release(error=find_error("request timed out") if write.fault is KubeFault.LOST else None)
 
     async def _write_again(self, key: str) -> None:
         _, value = self._stored[key]
@@ -429,7 +429,7 @@ class Director:
             if self._as_step(held) is None:  # an earlier write of the object was still being applied
                 held.release()
                 return
-            write = attrs.evolve(write, time=self._now(), writer=Writer.CONTROLLER, fault=Fault.RACE)
+            write = attrs.evolve(write, time=self._now(), writer=Writer.CONTROLLER, fault=KubeFault.RACE)
             self._record(self._test, write)
             await self._apply(held, write)
 
@@ -444,16 +444,16 @@ class Director:
     def _lag_for(self, write: KubeStep) -> float:
         """Long lags cost time, so they go to new sorts of write, to loops, and to each test's first write."""
         fault, phase = self._plan.fault, self._phase
-        if fault is Fault.RELIST:
+        if fault is KubeFault.RELIST:
             verb = Verb.DELETE if write.verb is Verb.REMOVE else write.verb
             self._tried[write.resource, verb] += 1
             return _SHORT_LAG_SECONDS if self._tried[write.resource, verb] == 1 else 0
         # A bystander's passes are no echoes.  And a random order needs many passes, but no lag.
-        if phase.is_touched or (fault is Fault.ECHO and reordered(write.old, write.new)):
+        if phase.is_touched or (fault is KubeFault.ECHO and reordered(write.old, write.new)):
             return 0
         reasons = [value for path, value in leaves(write.new) if path[-1] in ("reason", "phase")]
         sort = (write.place, *write.fields, *reasons)
-        if sort in self._shown_loops or (fault is Fault.ECHO and write.writer is not Writer.CONTROLLER):
+        if sort in self._shown_loops or (fault is KubeFault.ECHO and write.writer is not Writer.CONTROLLER):
             return 0
         phase.lags[write.key] += 1
         self._tried[sort] += 1
@@ -461,9 +461,9 @@ class Director:
         if is_repeat and phase.lags[write.key] > _LOOP_ROUNDS:
             self._shown_loops.add(sort)
         is_first, self._last_lagged_test = self._last_lagged_test != self._test, self._test
-        if self._tried[sort] <= _LONG_LAGS or (is_repeat if fault is Fault.ECHO else is_first):
+        if self._tried[sort] <= _LONG_LAGS or (is_repeat if fault is KubeFault.ECHO else is_first):
             return next(self._long_lags)
-        return _SHORT_LAG_SECONDS if fault is Fault.LAG else 0
+        return _SHORT_LAG_SECONDS if fault is KubeFault.LAG else 0
 
 
 def _lists_in(write: KubeStep) -> set[tuple[str, ...]]:
