@@ -16,7 +16,7 @@ EXPLORER = ROOT / "rusd/explore"
 
 OTHER_MEANINGS = {
     "error": {"envtest/etcd.py", "fault_kinds.py", "findings/junit.py", "runs/arrivals.py"},
-    "delete": {"envtest/history.py", "schedules/keys.py"},
+    "delete": {"envtest/signature.py", "schedules/keys.py"},
 }
 """The files in which a word is no rule or fault, but for example a level of the log."""
 

@@ -10,7 +10,8 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from rusd.control.kubernetes import Object, name_of
-from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb, Writer, owner_of
+from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
+from rusd.explore.envtest.signature import Verb, owner_of
 
 _FINALIZERS_OF_KUBERNETES = (
     "orphan",
@@ -78,9 +79,9 @@ def _changed_after_status(writes: Iterable[KubeStep]) -> list[Object]:
     """
     since: dict[str, list[Object]] = {}
     for write in writes:
-        if write.writer is Writer.TEST and write.place.endswith(" status"):
+        if write.writer is Writer.TEST and write.signature.changes_status:
             since[write.kind] = []
-        elif write.kind in since and (write.verb is Verb.CREATE or " spec" in write.place):
+        elif write.kind in since and (write.verb is Verb.CREATE or "spec" in write.signature.sections):
             since[write.kind] += [] if write.writer is Writer.TEST else [write.content]
     return [content for contents in since.values() for content in contents]
 

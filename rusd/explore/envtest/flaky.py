@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 
-from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb, Writer
+from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.rules import KubeSuspicion
+from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.rules.failure import Advice, Failure
 
 _GAVE_UP = re.compile(r"timed out|timeout|never satisfied|deadline exceeded", re.IGNORECASE)
@@ -35,7 +36,7 @@ def meets_write(history: KubeHistory) -> KubeSuspicion | None:
         # Without its own word for it, the test must have failed at once, and before any retry.
         is_final = report.failed_at - refusal.time < _AT_ONCE_SECONDS and latest[rival.key] is rival
         if _CONFLICT in report.text or (is_final and rival.fault is KubeFault.RACE):
-            part = "the status" if rival.place.endswith(" status") else rival.place.rpartition(" ")[2]
+            part = _changed_part(rival.signature)
             text = f"its update of {rival.name} meets the controller's write of {part}, and gets 409"
             return _suspicion(history, number, text, Advice.RETRY_UPDATE)
     return None
@@ -79,6 +80,10 @@ def _is_first_look(history: KubeHistory, plain: KubeHistory, phase: int) -> bool
     waited = history.report.failed_at - history.resumed_at(phase)
     sleep = plain.ended_at(phase) - plain.resumed_at(phase)
     return 0 <= waited <= _AT_ONCE_SECONDS or abs(waited - sleep) <= _AT_ONCE_SECONDS
+
+
+def _changed_part(signature: WriteSignature) -> str:
+    return "the status" if signature.changes_status else max(signature.sections, default=signature.resource)
 
 
 def _whose(write: KubeStep) -> str:

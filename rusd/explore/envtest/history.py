@@ -7,6 +7,7 @@ phase by phase, as long as the test has made the same writes.
 from __future__ import annotations
 
 import enum
+import functools
 import json
 import math
 import re
@@ -18,6 +19,7 @@ import attrs
 from rusd.control.kubernetes import BOOKKEEPING, Object, changes, name_of
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import KubeFault
+from rusd.explore.envtest.signature import Verb, WriteSignature, owner_of, sections_of, verb_of
 
 Path = tuple[str, ...]
 
@@ -27,30 +29,13 @@ LOOP_WRITES = 50
 _TIME = re.compile(r"\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d(\.\d+)?| m=\+[\d.]+|\b(1[7-9]|2\d)\d{8}(\d{3}){0,3}\b")
 
 
-class Verb(enum.StrEnum):
-    CREATE = "create"
-    UPDATE = "update"
-    DELETE = "delete"  # with a finalizer, the object stays until REMOVE
-    REMOVE = "remove"
-    REFUSE = "refuse"  # a write that had no effect
-    HOLD = "hold"  # the caches of a resource get no events until DELIVER
-    ADVANCE = "advance"  # they get the oldest of these events
-    DELIVER = "deliver"
-    RESUME = "resume"  # the test gets the answer to its write
-    TOUCH = "touch"  # a bystander begins to write the controller's objects again, unchanged
-    UNREADABLE = "unreadable"  # a write of an object that can't be decoded
-    WATCH = "watch"
-    UNWATCH = "unwatch"
-    END = "end"
-
-
 class Writer(enum.StrEnum):
     TEST = "test"
     CONTROLLER = "controller"
     UNKNOWN = "unknown"
 
 
-@attrs.frozen(eq=False)
+@attrs.frozen(eq=False, slots=False)
 class KubeStep:
     """One thing that has happened.  For a write, ``old`` and ``new`` are the object, or None without one."""
 
@@ -61,13 +46,14 @@ class KubeStep:
     old: Object | None = None
     new: Object | None = None
     writer: Writer = attrs.field(default=Writer.UNKNOWN, converter=Writer)
-    place: str = ""
     fault: KubeFault = attrs.field(default=KubeFault.NONE, converter=KubeFault)
     is_idle: bool = False
     """Whether the object was like this before in this phase, apart from times and the order of lists."""
     is_stale: bool = False
     """Whether a cache was behind at that moment."""
+    request: str = ""
     error: str = ""
+    """Why the API server has refused a ``request`` such as "patch", which has then not reached etcd."""
     events: int = 0
     """How many events the caches get, for ADVANCE."""
 
@@ -87,10 +73,20 @@ class KubeStep:
     def name(self) -> str:
         return name_of(self.content)
 
-    @property
+    @functools.cached_property
     def fields(self) -> tuple[str, ...]:
         """The paths that an update changes."""
         return tuple(path for path, _ in changes(self.old, self.new)) if self.old and self.new else ()
+
+    @functools.cached_property
+    def signature(self) -> WriteSignature:
+        """The signature of a write, also of one that a fault has refused."""
+        match verb := verb_of(self.old, self.new) if self.content else self.verb:
+            case Verb.CREATE:
+                return WriteSignature(verb, self.resource, creates_owned_object=bool(owner_of(self.content)))
+            case Verb.UPDATE:
+                return WriteSignature(verb, self.resource, sections_of(self.fields))
+        return WriteSignature(verb, self.resource)
 
 
 class KubeHistory:
@@ -103,7 +99,7 @@ class KubeHistory:
             if step.writer is Writer.TEST:
                 self.phases.append([])
             self.phases[-1].append(step)
-        self.inputs = [phase[0].place for phase in self.phases[1:]]
+        self.inputs = [phase[0].signature for phase in self.phases[1:]]
         self.unreadable = {step.resource for step in steps if step.verb is Verb.UNREADABLE}
 
     @classmethod
@@ -199,22 +195,6 @@ class KubeHistory:
         return 0.0 if behind else min([self.ended_at(phase), *closed.values()]) - since
 
 
-def verb_of(old: Object | None, new: Object | None) -> Verb:
-    """Return what a write does."""
-    if old is None:
-        return Verb.CREATE
-    if "deletionTimestamp" in old["metadata"]:
-        return Verb.UPDATE if new else Verb.REMOVE
-    return Verb.UPDATE if new and "deletionTimestamp" not in new["metadata"] else Verb.DELETE
-
-
-def place_of(write: KubeStep) -> str:
-    """Return what is equal for the same write in another run, as ``update pods metadata.labels spec``."""
-    parts = (re.match(r"(metadata\.)?\w*", path) for path in write.fields if write.verb is Verb.UPDATE)
-    owned = ["owned"] if write.verb is Verb.CREATE and owner_of(write.content) else []
-    return " ".join([write.verb, write.resource, *owned, *sorted({part[0] for part in parts if part})])
-
-
 def reordered(old: Any, new: Any, path: str = "") -> str:
     """Return the path of a list whose items have only changed their order, or ""."""
     if old == new or path in BOOKKEEPING:
@@ -239,11 +219,6 @@ def _canonical(value: Any) -> str:
 
 def _in_any_order(text: str) -> str:
     return " ".join(sorted(re.split(r"[\s,;]+", text)))
-
-
-def owner_of(content: Object) -> Object:
-    """Return the first reference to an owner, or nothing."""
-    return next(iter(content["metadata"].get("ownerReferences") or ()), {})
 
 
 def leaves(value: Any, path: Path = ()) -> Iterator[tuple[Path, str]]:

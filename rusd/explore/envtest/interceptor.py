@@ -21,19 +21,11 @@ from rusd.control import Control, find_error
 from rusd.control.holds import HeldCall
 from rusd.control.kubernetes import ROOT, decode, is_background, resource_of
 from rusd.explore.envtest.cluster import is_about_to_go
-from rusd.explore.envtest.history import (
-    LOOP_WRITES,
-    KubeStep,
-    Verb,
-    Writer,
-    leaves,
-    place_of,
-    reordered,
-    verb_of,
-)
+from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer, leaves, reordered
 from rusd.explore.envtest.lags import Lags
 from rusd.explore.envtest.plan import QUIET_SECONDS, KubeFault, Race, SuitePlan
 from rusd.explore.envtest.races import Races
+from rusd.explore.envtest.signature import Verb, WriteSignature, verb_of
 
 IGNORED = frozenset(
     """
@@ -68,7 +60,7 @@ class _Phase:
     """The events since the test's write of this ``number``, at this ``place``."""
 
     number: int = 0
-    place: str = ""
+    place: WriteSignature | None = None
     states: set[int] = attrs.Factory(set)
     repeats: Counter[tuple[str, ...]] = attrs.Factory(Counter)
     idle_writes: Counter[tuple[str, str]] = attrs.Factory(Counter)
@@ -226,16 +218,16 @@ class WriteInterceptor:
         inputs, number = self._plan.inputs.get(self._test, ()), self._phase.number
         is_calm = not self._is_busy(with_late_events=False)
         # No test is running, or this is a controller that writes without end, and so outlasts each window.
-        if not self._test or (write.key, write.place) in self._looping:
+        if not self._test or (write.key, write.signature) in self._looping:
             return False
         # Both may make such a write, as when a test sets the status of a Pod.  It must be the test's next.
-        if write.place in self._plan.reactions:
-            return is_calm and write.place in inputs[number : number + 1]
+        if write.signature in self._plan.reactions:
+            return is_calm and write.signature in inputs[number : number + 1]
         if self._looks_like_timer(write):
-            return write.place in inputs
+            return write.signature in inputs
         # A test can begin, as an earlier one did, while the controller still works for the last one.
-        begins_test = number == 0 and write.place in self._inputs
-        return is_calm or begins_test or write.place in inputs
+        begins_test = number == 0 and write.signature in self._inputs
+        return is_calm or begins_test or write.signature in inputs
 
     def _looks_like_timer(self, write: KubeStep) -> bool:
         """Return whether a write may come from a controller that has rested, and wakes up by a timer.
@@ -246,7 +238,7 @@ class WriteInterceptor:
         if write.fields and all((write.resource, each) in self._status_fields for each in write.fields):
             return True
         is_late = self._phase.number > 0 and self._now() > self._closed_at + _PROMPT_SECONDS
-        return is_late and write.place.endswith((" status", " owned"))
+        return is_late and (write.signature.changes_status or write.signature.creates_owned_object)
 
     # -- writes
 
@@ -275,9 +267,9 @@ class WriteInterceptor:
         cache of another kind has yet to list again, because that list would make up for a missed event.
         """
         inputs = self._plan.inputs.get(self._running_test(), ())
-        if write.place in inputs[:1] and not self._follow_tests():
+        if write.signature in inputs[:1] and not self._follow_tests():
             return True
-        is_of_test = write.place in inputs and write.place not in self._plan.reactions
+        is_of_test = write.signature in inputs and write.signature not in self._plan.reactions
         return (
             self._plan.fault is KubeFault.RELIST
             and is_of_test
@@ -301,7 +293,7 @@ class WriteInterceptor:
             return None
         verb, is_stale = verb_of(old, new), bool(self._lags.resources)
         write = KubeStep(self._now(), verb, resource_of(key), key, old, new, is_stale=is_stale)
-        return attrs.evolve(write, place=place_of(write)) if old or new else None
+        return write if old or new else None
 
     def _note_unreadable(self, resource: str) -> None:
         self._follow_tests()
@@ -312,9 +304,9 @@ class WriteInterceptor:
     async def _direct(self, held: HeldCall, write: KubeStep) -> None:
         write, answer = attrs.evolve(write, writer=self._writer_of(write)), None
         if write.writer is Writer.TEST:
-            self._phase = _Phase(self._phase.number + 1, write.place)
+            self._phase = _Phase(self._phase.number + 1, write.signature)
             self._is_window_open, answer = True, self._phase.answer
-            self._inputs[write.place] += 1
+            self._inputs[write.signature] += 1
         elif not write.is_stale:  # so the test's last write was no mere set-up
             self._answered.add(self._phase.place)
         meets_fault = self._meets_fault()
@@ -324,15 +316,17 @@ class WriteInterceptor:
             await self._refuse(held, write)
         else:
             write = self._count(write)
-            if meets_fault and write.resource in self._plan.targets:
+            if meets_fault and write.resource in self._plan.late_resources:
                 self._hold_event(write)
             await self._apply(held, write, answer)
         # Keep the window open for the next write: for a retry, or for any progress, but not for a loop.
         if write.fault:
             self._expect_reaction(QUIET_SECONDS + _FIRST_RETRY_SECONDS * 2 ** len(self._phase.failed))
-        elif write.writer is Writer.TEST and self._is_set_up(write.place):
+        elif write.writer is Writer.TEST and self._is_set_up(write.signature):
             self._expect_reaction(_BRIEF_SECONDS)
-        elif self._test and write.key in self._progressed and (write.key, write.place) not in self._looping:
+        elif (
+            self._test and write.key in self._progressed and (write.key, write.signature) not in self._looping
+        ):
             self._expect_reaction()
         if answer is not None:
             self._nursery.start_soon(self._keep_window)
@@ -347,14 +341,14 @@ class WriteInterceptor:
         if not write.is_idle:
             self._progressed.add(write.key)
         phase.repeats[sort] += 1
-        phase.idle_writes[write.key, write.place] += write.is_idle
+        phase.idle_writes[write.key, write.signature] += write.is_idle
         if write.writer is Writer.CONTROLLER:
             phase.written[write.key] = write
-            phase.updates[write.place] += write.verb is Verb.UPDATE
+            phase.updates[write.signature] += write.verb is Verb.UPDATE
             status = [each for each in write.fields if each.startswith("status")]
             self._status_fields |= {(write.resource, each) for each in status}
-        if max(phase.repeats[sort], phase.idle_writes[write.key, write.place]) >= LOOP_WRITES:
-            self._looping.add((write.key, write.place))
+        if max(phase.repeats[sort], phase.idle_writes[write.key, write.signature]) >= LOOP_WRITES:
+            self._looping.add((write.key, write.signature))
         if phase.repeats[sort] <= _MOST_RECORDED:
             self._record(self._test, write)
         return write
@@ -373,11 +367,11 @@ class WriteInterceptor:
     def _is_to_fail(self, write: KubeStep) -> bool:
         """Fail each sort of write once in a phase.  Retries get ever slower, so only a few fit."""
         failed, metadata = self._phase.failed, write.content["metadata"]
-        attempt = write.place, metadata.get("generateName") or write.key
+        attempt = write.signature, metadata.get("generateName") or write.key
         # Half of the failures are kept for the places that no fault has met yet, and for the status.
-        is_urgent = not self._tried[write.place,] or write.place.endswith(" status")
+        is_urgent = not self._tried[write.signature,] or write.signature.changes_status
         most = _MOST_FAILURES if is_urgent else _MOST_FAILURES // 2
-        if write.writer is not Writer.CONTROLLER or write.place not in self._plan.targets:
+        if write.writer is not Writer.CONTROLLER or write.signature not in self._plan.failing:
             return False
         # A request must not end between the two writes of a Pod's deletion, because envtest has no kubelet.
         if is_about_to_go(write.new if self._plan.fault is KubeFault.APPLIED else write.old):
@@ -389,7 +383,7 @@ class WriteInterceptor:
             return False
         self._phase.awaits_retry = self._plan.fault is not KubeFault.APPLIED
         failed.append(attempt)
-        self._tried[write.place,] += 1
+        self._tried[write.signature,] += 1
         return True
 
     async def _refuse(self, held: HeldCall, write: KubeStep) -> None:
@@ -420,11 +414,11 @@ class WriteInterceptor:
 
     def _race_seconds(self, write: KubeStep) -> float:
         """Return for how long a write waits for the test's update of its object, or 0."""
-        race = Race(self._test, self._phase.number, write.place, self._phase.updates[write.place])
+        race = Race(self._test, self._phase.number, write.signature, self._phase.updates[write.signature])
         return self._plan.races.get(race, 0) if self._is_window_open and self._meets_fault() else 0
 
     async def _land_late(self, held: HeldCall, write: KubeStep, seconds: float) -> None:
-        self._phase.updates[write.place] += 1
+        self._phase.updates[write.signature] += 1
         async with self._races.just_before_rival(write.key, self._phase.answer, seconds), self._one_write:
             if self._as_step(held) is None:  # an earlier write of the object was still being applied
                 held.release()
@@ -452,7 +446,7 @@ class WriteInterceptor:
         if phase.is_touched or (fault is KubeFault.ECHO and reordered(write.old, write.new)):
             return 0
         reasons = [value for path, value in leaves(write.new) if path[-1] in ("reason", "phase")]
-        sort = (write.place, *write.fields, *reasons)
+        sort = (write.signature, *write.fields, *reasons)
         if sort in self._shown_loops or (fault is KubeFault.ECHO and write.writer is not Writer.CONTROLLER):
             return 0
         phase.lags[write.key] += 1

@@ -15,8 +15,9 @@ from rusd.control.holds import EventHold
 from rusd.control.kubernetes import ROOT
 from rusd.control.methods import WATCH
 from rusd.control.selection import select
-from rusd.explore.envtest.history import KubeStep, Verb, Writer
+from rusd.explore.envtest.history import KubeStep, Writer
 from rusd.explore.envtest.plan import KubeFault
+from rusd.explore.envtest.signature import Verb
 
 _PASS_SECONDS = 0.1  # for a controller to begin a pass with the events that it has got so far
 _MOST_PARTS = 2

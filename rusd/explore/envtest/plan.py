@@ -12,6 +12,7 @@ from typing import Self
 import attrs
 
 from rusd.base.guessing import did_you_mean
+from rusd.explore.envtest.signature import WriteSignature
 
 PAUSE_SECONDS = 31.0
 """How long a controller gets to finish its work.  The API server gives a request up after 34 s."""
@@ -65,21 +66,23 @@ FLAGS = {fault.flag: fault for fault in KubeFault if fault}
 
 @attrs.frozen
 class Race:
-    """A controller's update in a ``phase`` of a ``test``, after so many ``earlier`` at its ``place``."""
+    """A controller's update in a ``phase`` of a ``test``, after so many ``earlier`` ones like it."""
 
     test: str
     phase: int
-    place: str
+    signature: WriteSignature
     earlier: int
 
 
 @attrs.frozen
 class SuitePlan:
-    """The interceptor's actions in one run.  A *place* is a sort of write, see :func:`.history.place_of`."""
+    """The interceptor's actions in one run."""
 
     fault: KubeFault = KubeFault.NONE
-    targets: frozenset[str] = frozenset()
-    """The resources whose events are late, or the places that fail."""
+    late_resources: frozenset[str] = frozenset()
+    """The resources whose events are late."""
+    failing: frozenset[WriteSignature] = frozenset()
+    """The writes of the controller that fail."""
     tests: Mapping[str, int] = attrs.Factory(dict)
     """The tests that meet the fault.  From its write of this number on, a test also waits for late events."""
     pause_after: int = 0
@@ -89,14 +92,14 @@ class SuitePlan:
     """Whether the test program is ended after that pause, so that it prints the stacks of its goroutines."""
     races: Mapping[Race, float] = attrs.Factory(dict)
     """For how many seconds these writes wait for an update of the test, once the test goes on."""
-    inputs: Mapping[str, Sequence[str]] = attrs.Factory(dict)
-    """The places that each test has written without a fault, in order."""
+    inputs: Mapping[str, Sequence[WriteSignature]] = attrs.Factory(dict)
+    """The writes that each test has made without a fault, in order."""
     timers: Mapping[tuple[str, int], float] = attrs.Factory(dict)
     """For a test and its write of this number: for how many seconds a timer has caused more writes."""
-    answered: frozenset[str] = frozenset()
+    answered: frozenset[WriteSignature] = frozenset()
     """Those inputs to which a controller has reacted."""
-    reactions: frozenset[str] = frozenset()
-    """The places that a controller has written without a fault."""
+    reactions: frozenset[WriteSignature] = frozenset()
+    """The writes that a controller has made without a fault."""
 
 
 @attrs.frozen

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 import attrs
 
 from rusd.base.printable import printable
-from rusd.explore.envtest.history import KubeHistory, Verb
+from rusd.explore.envtest.history import KubeHistory
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import FLAGS, KubeFault, Replay, SuitePlan, TestKey
 from rusd.explore.envtest.rules import AFTER_ERROR, AFTER_LAG
+from rusd.explore.envtest.signature import Verb
 from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.failed_tests import FailedTests, Listing
 from rusd.explore.findings.result import Result, Row, Sign
@@ -97,7 +98,7 @@ class SuiteResult(Result):
 
     def row_states_of(self, plan: SuitePlan) -> list[RowState]:
         """Return the rows to which a plan contributes."""
-        keys = plan.targets if plan.fault.flag == KubeFault.LAG else [plan.fault.flag]
+        keys = plan.late_resources if plan.fault.flag == KubeFault.LAG else [plan.fault.flag]
         return [state for key, state in self.row_states.items() if key in keys]
 
     def has_bug(self, state: RowState) -> bool:
@@ -109,7 +110,7 @@ class SuiteResult(Result):
         for step in passed.steps:
             if plan.fault.flag != KubeFault.LAG:
                 self.row_states[plan.fault.flag].hits += bool(step.fault) and step.verb is not Verb.HOLD
-            elif step.resource in plan.targets and (state := self.row_states.get(step.resource)):
+            elif step.resource in plan.late_resources and (state := self.row_states.get(step.resource)):
                 is_late_too = step.is_write and step.is_stale and plan.fault is KubeFault.LAG
                 state.hits += step.verb is Verb.HOLD or is_late_too
 

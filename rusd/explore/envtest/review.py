@@ -165,7 +165,9 @@ class RunReviewer:
         losers = {test.name: found for test in subject.failing if (found := meets_write(test))}
         winners: Mapping[str, KubeHistory] = {}
         if losers:
-            plan = SuitePlan(KubeFault.LAG, frozenset(subject.plain.watched), dict.fromkeys(losers, NEVER))
+            plan = SuitePlan(
+                KubeFault.LAG, frozenset(subject.plain.watched), tests=dict.fromkeys(losers, NEVER)
+            )
             winners = await self._runner.play(subject, plan, subject.with_needs(losers))
         for test in subject.failing:
             if test.name in winners and not winners[test.name].report.has_failed:

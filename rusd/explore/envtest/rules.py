@@ -12,18 +12,9 @@ import attrs
 from rusd.base.printable import printable
 from rusd.control.kubernetes import Object, name_of
 from rusd.explore.envtest.cluster import awaited
-from rusd.explore.envtest.history import (
-    LOOP_WRITES,
-    KubeHistory,
-    KubeStep,
-    Path,
-    Verb,
-    Writer,
-    leaves,
-    owner_of,
-    reordered,
-)
+from rusd.explore.envtest.history import LOOP_WRITES, KubeHistory, KubeStep, Path, Writer, leaves, reordered
 from rusd.explore.envtest.plan import PAUSE_SECONDS, KubeFault
+from rusd.explore.envtest.signature import Verb, owner_of
 from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
 
@@ -109,13 +100,13 @@ def _rounds_of_loops(phase: list[KubeStep], writes: list[KubeStep]) -> Iterable[
 
     Each comes with the share of the pause before it that lay after the event.  See :data:`_ECHO_SHARE`.
     """
-    idle = Counter((step.key, step.place) for step in writes if step.is_idle)
-    total = Counter((step.key, step.place) for step in writes)
+    idle = Counter((step.key, step.signature) for step in writes if step.is_idle)
+    total = Counter((step.key, step.signature) for step in writes)
     delivered: dict[str, float] = {}
     tried: dict[str, float] = {}
     rounds: defaultdict[str, list[tuple[float, KubeStep]]] = defaultdict(list)
     for step in phase:
-        sort = step.key, step.place
+        sort = step.key, step.signature
         if step.verb is Verb.DELETE and step.writer is Writer.UNKNOWN:
             break  # the test cleans up, which a busy loop makes hard to recognize
         if step.verb is Verb.DELIVER:
@@ -293,9 +284,9 @@ def _is_in_step(history: KubeHistory, plain: KubeHistory, phase: int) -> bool:
 
     They can't if the test has made other writes, or has gone on with one that was taken for the controller's.
     """
-    own = {*plain.inputs} - {step.place for step in plain.writes() if step.writer is not Writer.TEST}
+    own = {*plain.inputs} - {step.signature for step in plain.writes() if step.writer is not Writer.TEST}
     return history.follows(plain, phase) and not any(
-        step.place in own and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
+        step.signature in own and step.writer is not Writer.TEST and step.verb is not Verb.DELETE
         for step in history.writes(phase)
     )
 
@@ -308,7 +299,7 @@ def _is_by_controller(deletion: KubeStep, history: KubeHistory, plain: Sequence[
     """Outside a window, it may be the test's deletion.  A failed test may also clean up more than usual."""
     if deletion.writer is not Writer.UNKNOWN:
         return deletion.writer is Writer.CONTROLLER
-    usual = [step for each in plain for step in each.writes() if step.place == deletion.place]
+    usual = [step for each in plain for step in each.writes() if step.signature == deletion.signature]
     return not any(history.report.has_failed or step.writer is not Writer.CONTROLLER for step in usual)
 
 

@@ -1,6 +1,6 @@
 """Chooses the runs of an envtest suite.
 
-A run has one kind of fault, at many places of many tests.  A *round* tries all faults on some of the tests.
+A run has one kind of fault, at many writes of many tests.  A *round* tries all faults on some of the tests.
 A long suite has several rounds, so that its first rows appear early.
 """
 
@@ -21,6 +21,7 @@ from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
 from rusd.explore.envtest.review import Experiment, RunReviewer
 from rusd.explore.envtest.rules import last_phase, plural
 from rusd.explore.envtest.runner import SuiteRunner
+from rusd.explore.envtest.signature import WriteSignature
 from rusd.explore.envtest.sources import START_A_MANAGER
 from rusd.explore.envtest.story import message_lines
 from rusd.explore.envtest.subject import SHORT_SECONDS, Subject
@@ -154,7 +155,7 @@ class SuiteSearch:
                     experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
             untried.note(tests)
             plan = await self._next_plan(experiment, tests)
-            # The untried places may be in tests that a narrowed run has left out.
+            # The untried writes may be in tests that a narrowed run has left out.
             experiment = (
                 attrs.evolve(experiment, plan=plan)
                 if plan.tests
@@ -184,12 +185,12 @@ class SuiteSearch:
 
     async def _next_plan(self, experiment: Experiment, tests: Mapping[str, KubeHistory]) -> SuitePlan:
         """Judge a run, and return the plan for the tests that it leaves without a verdict."""
-        mistaken = {name: step.place for name, test in tests.items() if (step := test.own_failed_write())}
+        mistaken = {name: step.signature for name, test in tests.items() if (step := test.own_failed_write())}
         judged = {name: test for name, test in tests.items() if name not in mistaken}
         settled = await self._reviewer.judge(experiment, judged)
         again = await self._still_open(experiment, tests, {*settled, *mistaken}) | dict.fromkeys(mistaken, 0)
         return attrs.evolve(
-            experiment.plan, targets=experiment.plan.targets - {*mistaken.values()}, tests=again
+            experiment.plan, failing=experiment.plan.failing - {*mistaken.values()}, tests=again
         )
 
     async def _still_open(
@@ -223,25 +224,25 @@ class SuiteSearch:
 
 
 class _Untried:
-    """The places of a plan that no fault has met yet, because a phase has only room for a few failures."""
+    """The writes of a plan that no fault has met yet, because a phase has only room for a few failures."""
 
     def __init__(self, plan: SuitePlan) -> None:
-        self._tests: dict[str, set[str]] = {place: set() for place in plan.targets if plan.fault.fails_writes}
+        self._tests: dict[WriteSignature, set[str]] = {each: set() for each in plan.failing}
         self._has_shrunk = False
 
     def note(self, tests: Mapping[str, KubeHistory]) -> None:
         for name, step in ((name, step) for name, test in tests.items() for step in test.steps):
-            if step.place in self._tests and step.fault:
-                del self._tests[step.place]
+            if step.signature in self._tests and step.fault:
+                del self._tests[step.signature]
                 self._has_shrunk = True
-            elif step.place in self._tests and step.writer is Writer.CONTROLLER:
-                self._tests[step.place].add(name)
+            elif step.signature in self._tests and step.writer is Writer.CONTROLLER:
+                self._tests[step.signature].add(name)
 
     def plan_after(self, plan: SuitePlan) -> SuitePlan:
-        """Return a plan for these places.  It has no tests if the runs since the last such plan met none."""
+        """Return a plan for these writes.  It has no tests if the runs since the last such plan met none."""
         names = set[str]().union(*self._tests.values()) if self._has_shrunk else ()
         self._has_shrunk = False
-        return attrs.evolve(plan, targets=frozenset(self._tests), tests=dict.fromkeys(sorted(names), 0))
+        return attrs.evolve(plan, failing=frozenset(self._tests), tests=dict.fromkeys(sorted(names), 0))
 
 
 def _limits_of(subject: Subject, where: str) -> dict[str, str]:

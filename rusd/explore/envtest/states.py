@@ -13,7 +13,8 @@ from functools import partial
 
 from rusd.control.kubernetes import Object, name_of
 from rusd.explore.envtest.cluster import kinds_finalized
-from rusd.explore.envtest.history import KubeHistory, Path, Writer, leaves, owner_of
+from rusd.explore.envtest.history import KubeHistory, Path, Writer, leaves
+from rusd.explore.envtest.signature import owner_of
 
 State = Counter[tuple[Path, str]]
 """Each path begins with the kind.  The counts are relative to the start of the test."""

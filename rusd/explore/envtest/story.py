@@ -8,10 +8,11 @@ from collections.abc import Iterator, Sequence
 
 from rusd.base.printable import printable
 from rusd.control.kubernetes import ROOT, describe_changes
-from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb, Writer
+from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.envtest.rules import KubeSuspicion, plural
+from rusd.explore.envtest.signature import Verb
 from rusd.explore.envtest.subject import Subject
 from rusd.explore.findings.story import Line
 from rusd.explore.options import output_lines
@@ -38,10 +39,10 @@ def tell(
         elif step.error:
             name = step.key.removeprefix(f"{ROOT}{step.resource}/")
             if evidence is not Evidence.ECHOES:  # they would hide the loop
-                yield Line("API server", printable(f"refuses to {step.place} {kind} {name}: {step.error}"))
+                yield Line("API server", printable(f"refuses to {step.request} {kind} {name}: {step.error}"))
         elif step.content:
             may_be_test = (
-                step.writer is Writer.UNKNOWN and step.place in subject.plain.tests[history.name].inputs
+                step.writer is Writer.UNKNOWN and step.signature in subject.plain.tests[history.name].inputs
             )
             yield Line(
                 "test" if step.writer is Writer.TEST else "unknown" if may_be_test else "controller",
@@ -78,7 +79,7 @@ def _delivery(step: KubeStep, lacks: Sequence[KubeStep]) -> str:
 
 
 def _write(step: KubeStep, values: bool) -> str:
-    verb = step.place.partition(" ")[0]
+    verb = step.signature.verb
     if verb != Verb.UPDATE:
         return f"{verb} {step.name}"
     fields = describe_changes(step.old or {}, step.content, values, most=20 if values else 3)

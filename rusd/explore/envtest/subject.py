@@ -8,8 +8,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 import attrs
 
 from rusd.control.kubernetes import ROOT
-from rusd.explore.envtest.history import KubeHistory, Verb, Writer
+from rusd.explore.envtest.history import KubeHistory, Writer
 from rusd.explore.envtest.plan import NEVER, QUIET_SECONDS, KubeFault, Race, SuitePlan, TestKey
+from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 
 SHORT_SECONDS = 40.0
@@ -52,7 +53,7 @@ class Subject:
         self.without_fault = SuitePlan(
             inputs={name: test.inputs for name, test in plain.tests.items()},
             answered=frozenset(
-                phase[0].place
+                phase[0].signature
                 for test in self.tests.values()
                 for phase in test.phases[1:]
                 if any(step.is_write for step in phase[1:])
@@ -65,7 +66,7 @@ class Subject:
                 if step.is_write and step.writer is Writer.UNKNOWN and not step.is_idle
                 if step.time - phase[0].time < _TIMER_SECONDS
             },
-            reactions=frozenset(step.place for step in self.writes if step.writer is not Writer.TEST),
+            reactions=frozenset(step.signature for step in self.writes if step.writer is not Writer.TEST),
         )
 
     def key_of(self, test: str) -> TestKey:
@@ -78,18 +79,28 @@ class Subject:
         if races := dict(race for test in self.tests.values() for race in _races(test)):
             tests = {race.test: 0 for race in races}
             yield attrs.evolve(self.without_fault, fault=KubeFault.RACE, races=races, tests=tests)
-        choices: list[tuple[KubeFault, Collection[str]]] = [
-            (KubeFault.CONFLICT, {place for place in reactions if place.startswith(Verb.UPDATE)}),
+        updates = frozenset(each for each in reactions if each.verb is Verb.UPDATE)
+        for fault, failing in (
+            (KubeFault.CONFLICT, updates),
             (KubeFault.LOST, reactions),
             (KubeFault.APPLIED, reactions),
-            (KubeFault.ECHO, self.cached),
-            (KubeFault.RELIST, self.cached),
-            *((KubeFault.LAG, [resource]) for resource in self.cached),
-        ]
-        for fault, targets in choices:
-            tests = dict.fromkeys(self.tests, NEVER if fault in (KubeFault.LAG, KubeFault.RELIST) else 0)
-            if targets:
-                yield attrs.evolve(self.without_fault, fault=fault, targets=frozenset(targets), tests=tests)
+        ):
+            if failing:
+                yield self._failing_plan(fault, failing)
+        if self.cached:
+            yield self._late_plan(KubeFault.ECHO, self.cached, waits_from=0)
+            yield self._late_plan(KubeFault.RELIST, self.cached)
+        for resource in self.cached:
+            yield self._late_plan(KubeFault.LAG, [resource])
+
+    def _failing_plan(self, fault: KubeFault, failing: frozenset[WriteSignature]) -> SuitePlan:
+        return attrs.evolve(
+            self.without_fault, fault=fault, failing=failing, tests=dict.fromkeys(self.tests, 0)
+        )
+
+    def _late_plan(self, fault: KubeFault, resources: Collection[str], waits_from: int = NEVER) -> SuitePlan:
+        tests = dict.fromkeys(self.tests, waits_from)
+        return attrs.evolve(self.without_fault, fault=fault, late_resources=frozenset(resources), tests=tests)
 
     def early_rounds(self) -> Iterator[list[str]]:
         """Yield the tests for ever longer rounds, those with the most new kinds of write first.
@@ -98,7 +109,7 @@ class Subject:
         """
         if self.seconds <= SHORT_SECONDS:
             return
-        left = {name: {step.place for step in test.writes()} for name, test in self.tests.items()}
+        left = {name: {step.signature for step in test.writes()} for name, test in self.tests.items()}
         costs = {name: sum(self._seconds[each] for each in self.with_needs([name])) for name in left}
         seen: set[str] = set()
         seconds = _FIRST_ROUND_SECONDS
@@ -158,7 +169,7 @@ def _races(test: KubeHistory) -> Iterator[tuple[Race, float]]:
     """
     latest: dict[str, Race | None] = {}
     for number, phase in enumerate(test.phases):
-        places: list[str] = []
+        earlier: list[WriteSignature] = []
         for step in (step for step in phase if step.is_write):
             is_update = step.verb is Verb.UPDATE
             race = latest.get(step.key) if step.writer is not Writer.CONTROLLER and is_update else None
@@ -166,5 +177,5 @@ def _races(test: KubeHistory) -> Iterator[tuple[Race, float]]:
                 yield race, seconds + _SPARE_SECONDS
             latest[step.key] = None
             if step.writer is Writer.CONTROLLER and is_update:
-                latest[step.key] = Race(test.name, number, step.place, places.count(step.place))
-                places.append(step.place)
+                latest[step.key] = Race(test.name, number, step.signature, earlier.count(step.signature))
+                earlier.append(step.signature)

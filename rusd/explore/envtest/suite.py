@@ -31,9 +31,10 @@ import trio
 
 from rusd.control.kubernetes import ROOT, resources_for
 from rusd.explore.envtest.arguments import focused, kept_flags
-from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb
+from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.output import GoOutputParser, plain_text
 from rusd.explore.envtest.plan import SuitePlan
+from rusd.explore.envtest.signature import Verb
 from rusd.explore.envtest.sources import USE_OUR_ETCD
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.isolation import FOR_PROJECT, caller_environment, own_environment
@@ -325,7 +326,7 @@ def _audited(folder: Path, resources: Collection[str]) -> Iterator[KubeStep]:
             elif resource in resources and status.get("code") in (404, 409, 422):
                 key = ROOT + "/".join(filter(None, [resource, target.get("namespace"), target.get("name")]))
                 yield KubeStep(
-                    time, Verb.REFUSE, resource, key, place=event["verb"], error=status.get("reason", "")
+                    time, Verb.REFUSE, resource, key, request=event["verb"], error=status.get("reason", "")
                 )
 
 

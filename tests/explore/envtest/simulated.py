@@ -9,12 +9,13 @@ import trio
 
 from etcdpb import rpc_pb2
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
-from rusd.explore.envtest.history import KubeHistory, KubeStep, Verb
+from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.interceptor import WriteInterceptor
 from rusd.explore.envtest.output import Report
 from rusd.explore.envtest.plan import Settings
 from rusd.explore.envtest.result import SuiteResult
 from rusd.explore.envtest.search import SuiteSearch
+from rusd.explore.envtest.signature import Verb
 from rusd.explore.envtest.suite import Package, SuiteRun
 from rusd.rpc.grpc import StatusError
 from rusd.testing import TrioClock
@@ -126,7 +127,7 @@ class Suite:
 
         def refused(path):
             step = KubeStep(trio.current_time(), Verb.REFUSE, path.split("/")[0], f"/registry/{path}")
-            steps[name].append(attrs.evolve(step, place="update", error="Conflict"))
+            steps[name].append(attrs.evolve(step, request="update", error="Conflict"))
 
         def dump():
             reports[name].blocked_at = "suite_test.go:7" if cluster.is_in_pass else ""

@@ -47,10 +47,11 @@ def test_a_correct_controller_that_looks_like_a_bug_breaks_none(run):
 
 
 def test_a_pod_for_the_next_write_of_a_test_is_no_surplus_even_if_that_write_was_not_recognized():
-    def write(writer, place, name="shop"):
-        verb, resource = place.split()
+    def write(writer, words, name="shop"):
+        verb, resource = words.split()
         content = {"kind": resource, "metadata": {"name": name}}
-        return KubeStep(0, verb, resource, name, None, content, writer, place, KubeFault.LAG, is_stale=True)
+        old = content | {"spec": 1} if verb == "update" else None
+        return KubeStep(0, verb, resource, name, old, content, writer, KubeFault.LAG, is_stale=True)
 
     def history(updater):
         first, second = (write("controller", "create pods", f"{updater}-{number}") for number in (1, 2))

@@ -9,6 +9,7 @@ import trio
 
 from rusd.explore import ExploreError
 from rusd.explore.envtest.plan import Replay, SuitePlan
+from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 from rusd.rpc.grpc import StatusError
 from tests.explore.envtest.simulated import (
@@ -221,7 +222,7 @@ async def test_a_test_is_recognized_while_the_controller_still_works_for_the_las
 
     tests = {"TestA": creates, "TestB": lambda cluster: cluster.create("apps/other")}
     run = await Suite(counts, tests).run(Package(".", (), ".", {}, ""), SuitePlan(), (), 0)
-    assert run.tests["TestB"].inputs == ["create apps"]
+    assert run.tests["TestB"].inputs == [WriteSignature(Verb.CREATE, "apps")]
 
 
 async def test_a_suite_without_a_cache_is_refused(autojump_clock):
