@@ -1,6 +1,6 @@
 """Keeps the events of a resource from its caches, and delivers them late.
 
-The interceptor says which write begins a lag.  All later writes of that resource wait behind it.
+:mod:`.injection` says which write begins a lag.  All later writes of that resource wait behind it.
 """
 
 from __future__ import annotations

@@ -20,6 +20,9 @@ PAUSE_SECONDS = 31.0
 QUIET_SECONDS = 0.2
 """A controller is at rest after this time.  A new informer keeps it waiting for 0.1 s."""
 
+PROMPT_SECONDS = 0.06
+"""A test that waits for nothing makes its next write within this time after the answer to its last."""
+
 TestKey = tuple[str, str]
 """The package and the name of a test."""
 

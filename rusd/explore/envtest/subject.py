@@ -111,7 +111,7 @@ class Subject:
             return
         left = {name: {step.signature for step in test.writes()} for name, test in self.tests.items()}
         costs = {name: sum(self._seconds[each] for each in self.with_needs([name])) for name in left}
-        seen: set[str] = set()
+        seen: set[WriteSignature] = set()
         seconds = _FIRST_ROUND_SECONDS
         while self.seconds > _GROWTH / 2 * seconds:
             chosen: list[str] = []

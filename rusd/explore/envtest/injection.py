@@ -1,0 +1,196 @@
+"""Decides which fault a write meets, and causes it.  :mod:`.lags` and :mod:`.races` have the mechanisms."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+
+import attrs
+import trio
+
+from rusd.control import find_error
+from rusd.control.holds import HeldCall
+from rusd.explore.envtest.cluster import is_about_to_go
+from rusd.explore.envtest.history import KubeStep, Writer, leaves, reordered
+from rusd.explore.envtest.lags import Lags
+from rusd.explore.envtest.phases import CurrentTest, Phase
+from rusd.explore.envtest.plan import KubeFault, Race, SuitePlan
+from rusd.explore.envtest.signature import Verb, WriteSignature
+from rusd.explore.envtest.stored import TIMED_OUT, StoredObjects
+from rusd.explore.envtest.windows import Windows
+
+_FIRST_RETRY_SECONDS = 0.005  # of a controller, which doubles it after each error
+_MOST_FAILURES = 8  # in one phase
+_LONG_LAG_SECONDS = (1.1, 1.6)  # above 1 s, as timestamps have whole seconds; two, so that no timer fits
+_SHORT_LAG_SECONDS = 0.3  # for a sort of write that has had its long lags
+_LONG_LAGS = 2
+_LOOP_ROUNDS = 6
+_TOUCHES = 16  # a map of three entries keeps its order in about 60 % of the passes
+_TOUCH_SECONDS = 0.05
+
+
+@attrs.define
+class _FailuresInPhase:
+    phase: Phase
+    attempts: list[tuple[WriteSignature, str]] = attrs.Factory(list)
+    awaits_retry: bool = False
+
+
+class FailedWrites:
+    """Lets writes of the controller time out or meet a conflict."""
+
+    def __init__(self, plan: SuitePlan, test: CurrentTest, stored: StoredObjects) -> None:
+        self._plan, self._test, self._stored = plan, test, stored
+        self._tried: set[WriteSignature] = set()
+        self._failures = _FailuresInPhase(test.phase)
+
+    @property
+    def retry_seconds(self) -> float:
+        """How long the controller waits after the last failure."""
+        return _FIRST_RETRY_SECONDS * (1 << len(self._failures.attempts))
+
+    def choose(self, write: KubeStep) -> bool:
+        """Return whether a write is to fail.  Each does so once in a phase, and its retry succeeds."""
+        if not self._may_fail(write):
+            return False
+        if self._failures.phase is not self._test.phase:
+            self._failures = _FailuresInPhase(self._test.phase)
+        failures = self._failures
+        attempt = write.signature, write.content["metadata"].get("generateName") or write.key
+        if attempt in failures.attempts[-1:]:
+            failures.awaits_retry = False
+        if failures.awaits_retry:  # a retry after a second error would hide that the first was ignored
+            return False
+        if attempt in failures.attempts or not self._has_room_for(write):
+            return False
+        failures.awaits_retry = self._plan.fault is not KubeFault.APPLIED
+        failures.attempts.append(attempt)
+        self._tried.add(write.signature)
+        return True
+
+    def _may_fail(self, write: KubeStep) -> bool:
+        is_target = write.writer is Writer.CONTROLLER and write.signature in self._plan.failing
+        return is_target and not self._would_strand_pod(write)
+
+    def _would_strand_pod(self, write: KubeStep) -> bool:
+        """Return whether a request would end between the two writes with which the API server deletes a Pod.
+
+        Only a kubelet would then remove the Pod, and envtest has none.
+        """
+        return is_about_to_go(write.new if self._plan.fault is KubeFault.APPLIED else write.old)
+
+    def _has_room_for(self, write: KubeStep) -> bool:
+        """Return whether the phase can take another failure, although each retry is slower than the last.
+
+        Half of the room is kept for untried writes and for the status.  Example: a pass creates ten Pods, and
+        only then updates the status.
+        """
+        is_urgent = write.signature not in self._tried or write.signature.changes_status
+        return len(self._failures.attempts) < (_MOST_FAILURES if is_urgent else _MOST_FAILURES // 2)
+
+    async def refuse(self, held: HeldCall, write: KubeStep) -> None:
+        """End a call without its write."""
+        self._test.record(attrs.evolve(write, verb=Verb.REFUSE))
+        if write.fault is KubeFault.CONFLICT:
+            await self._stored.write_again(write.key)
+        held.release(error=find_error(TIMED_OUT) if write.fault is KubeFault.LOST else None)
+
+
+class LateEvents:
+    """Chooses the writes that begin a lag, and its length."""
+
+    def __init__(self, plan: SuitePlan, test: CurrentTest, windows: Windows, lags: Lags) -> None:
+        self._plan, self._test, self._windows, self._lags = plan, test, windows, lags
+        self._long_lags = itertools.cycle(_LONG_LAG_SECONDS)
+        self._tried: Counter[tuple[object, ...]] = Counter()  # how many lags each sort of write has begun
+        self._rounds: Counter[tuple[Phase, str]] = Counter()  # and each key in a phase
+        self._shown_loops: set[tuple[object, ...]] = set()
+        self._last_test = ""
+
+    def hold_event(self, write: KubeStep, nursery: trio.Nursery, *, may_begin_lag: bool) -> None:
+        """Keep the event of a write from the caches, if the plan says so."""
+        if write.resource not in self._plan.late_resources:
+            return
+        if may_begin_lag and write.resource not in self._lags.resources and (seconds := self._lag_for(write)):
+            self._test.note(Verb.HOLD, write.resource, self._plan.fault)
+            self._lags.begin(write.resource, seconds, nursery)
+        if write.resource in self._lags.resources:
+            may_look = write.writer is Writer.TEST and not self._test.waits_for_late_events
+            self._lags.add(write, self._windows.latest.has_looked if may_look else None)
+
+    def _lag_for(self, write: KubeStep) -> float:
+        """Long lags cost time, so they go to new sorts of write, to loops, and to each test's first write."""
+        fault, sort = self._plan.fault, _sort_of(write)
+        if fault is KubeFault.RELIST:
+            return _SHORT_LAG_SECONDS if self._is_first_of_its_verb(write) else 0
+        if sort in self._shown_loops or (fault is KubeFault.ECHO and not _may_cause_echo(write)):
+            return 0
+        phase = self._test.phase
+        self._tried[sort] += 1
+        self._rounds[phase, write.key] += 1
+        if phase.repeats_itself(write) and self._rounds[phase, write.key] > _LOOP_ROUNDS:
+            self._shown_loops.add(sort)
+        is_first_in_test, self._last_test = self._last_test != self._test.name, self._test.name
+        is_new = self._tried[sort] <= _LONG_LAGS
+        if fault is KubeFault.ECHO:
+            return next(self._long_lags) if is_new or phase.repeats_itself(write) else 0
+        return next(self._long_lags) if is_new or is_first_in_test else _SHORT_LAG_SECONDS
+
+    def _is_first_of_its_verb(self, write: KubeStep) -> bool:
+        """Count a write.  A watch loses only one creation, update and deletion, as each list takes longer."""
+        sort = write.resource, Verb.DELETE if write.verb is Verb.REMOVE else write.verb
+        self._tried[sort] += 1
+        return self._tried[sort] == 1
+
+
+def _may_cause_echo(write: KubeStep) -> bool:
+    """Return whether a lag could keep a loop going.  A random order needs many passes, but no lag."""
+    return write.writer is Writer.CONTROLLER and not reordered(write.old, write.new)
+
+
+def _sort_of(write: KubeStep) -> tuple[object, ...]:
+    """Return what is equal for two writes after which the controller probably runs the same code."""
+    reasons = [value for path, value in leaves(write.new) if path[-1] in ("reason", "phase")]
+    return write.signature, *write.fields, *reasons
+
+
+class ExtraPasses:
+    """Starts many passes with the same input, as a bystander does.  They show a list in a random order."""
+
+    def __init__(self, test: CurrentTest, windows: Windows, stored: StoredObjects) -> None:
+        self._test, self._windows, self._stored = test, windows, stored
+        self._seen_lists: set[tuple[str, ...]] = set()
+        self._phase: Phase | None = None
+
+    @property
+    def have_begun(self) -> bool:
+        """Whether the writes from now on in this phase follow the bystander's, and so are no echoes."""
+        return self._phase is self._test.phase
+
+    async def start(self) -> None:
+        """Write the controller's objects of this phase again and again, if one of their lists is new."""
+        written = dict(self._test.phase.written)
+        lists = {(write.resource, *path) for write in written.values() for path in _lists_in(write)}
+        if lists <= self._seen_lists:
+            return
+        self._seen_lists |= lists
+        self._phase = self._test.phase
+        self._test.note(Verb.TOUCH)
+        for _ in range(_TOUCHES):
+            async with self._stored.one_write:
+                for key in (key for key in written if key in self._stored):
+                    with trio.CancelScope(shield=True):  # or else the stored revision would be outdated
+                        await self._stored.write_again(key)
+            await self._windows.wait_for_pass(_TOUCH_SECONDS)
+
+
+def _lists_in(write: KubeStep) -> set[tuple[str, ...]]:
+    """Return the fields that have several items or words, and so an order."""
+    words = Counter(path for path, text in leaves(write.new) for _ in text.split())
+    return {path for path, number in words.items() if number > 1}
+
+
+def race_seconds(plan: SuitePlan, test: CurrentTest, write: KubeStep) -> float:
+    """Return for how long a write of the controller waits for the test's update of its object, or 0."""
+    race = Race(test.name, test.phase.number, write.signature, test.phase.updates[write.signature])
+    return plan.races.get(race, 0) if test.meets_fault else 0

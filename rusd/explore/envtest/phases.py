@@ -1,0 +1,132 @@
+"""The test and the phase that a run is in, which all parts of the :mod:`.interceptor` read.  Sans-IO."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+import attrs
+
+from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer, leaves
+from rusd.explore.envtest.plan import KubeFault, SuitePlan
+from rusd.explore.envtest.signature import Verb, WriteSignature
+
+_MOST_RECORDED = 4 * LOOP_WRITES  # writes of the same fields in one phase
+
+
+@attrs.define(eq=False)
+class Phase:
+    """The writes since the test's write of this ``number``, which has the signature ``cause``."""
+
+    number: int = 0
+    cause: WriteSignature | None = None
+    states: set[int] = attrs.Factory(set)
+    """The hashes of the objects that the controller has changed."""
+    repeats: Counter[tuple[str, ...]] = attrs.Factory(Counter)
+    idle_writes: Counter[tuple[str, WriteSignature]] = attrs.Factory(Counter)
+    updates: Counter[WriteSignature] = attrs.Factory(Counter)
+    """Those of the controller."""
+    written: dict[str, KubeStep] = attrs.Factory(dict)
+    """The controller's last write of each key."""
+
+    def repeats_itself(self, write: KubeStep) -> bool:
+        """Return whether a write that has been counted may be a round of a loop."""
+        return write.is_idle or self.repeats[_loop_of(write)] > 1
+
+
+class CurrentTest:
+    """The test to which the writes belong.  ``record`` gets each step under its ``name``.
+
+    ``running_test`` names the test that the program is in.  That can be the next one, while the controller
+    still works for this one.
+    """
+
+    def __init__(
+        self,
+        plan: SuitePlan,
+        running_test: Callable[[], str],
+        record: Callable[[str, KubeStep], None],
+        clock: Callable[[], float],
+    ) -> None:
+        self._plan, self._record = plan, record
+        self.running_test, self.now = running_test, clock
+        self.name = ""
+        self.phase = Phase()
+        self._looping: set[tuple[str, WriteSignature]] = set()  # with the key of the object
+        self._progressed: set[str] = set()  # the keys that have got further in this test
+        self._unreadable: set[tuple[str, str]] = set()  # tests and resources
+
+    @property
+    def has_ended(self) -> bool:
+        return self.running_test() != self.name
+
+    @property
+    def is_in_plan(self) -> bool:
+        return self.name in self._plan.tests
+
+    @property
+    def meets_fault(self) -> bool:
+        return self.is_in_plan and not self.has_ended
+
+    @property
+    def waits_for_late_events(self) -> bool:
+        return self.phase.number >= self._plan.tests.get(self.name, 0)
+
+    def move_on_to(self, name: str) -> None:
+        """End this test, and begin the next."""
+        self.note(Verb.END)
+        self.name, self.phase, self._progressed = name, Phase(), set()
+
+    def begin_phase(self, write: KubeStep) -> None:
+        """Take note of a write of the test."""
+        self.phase = Phase(self.phase.number + 1, write.signature)
+
+    def record(self, step: KubeStep) -> None:
+        """Add a step to the history of the test."""
+        self._record(self.name, step)
+
+    def note(
+        self, verb: Verb, resource: str = "", fault: KubeFault = KubeFault.NONE, events: int = 0
+    ) -> None:
+        """Record a step that is no write."""
+        self.record(KubeStep(self.now(), verb, resource, fault=fault, events=events))
+
+    def note_unreadable(self, resource: str) -> None:
+        """Record that an object can't be decoded.  Once is enough for a resource."""
+        if (self.name, resource) not in self._unreadable:
+            self._unreadable.add((self.name, resource))
+            self.note(Verb.UNREADABLE, resource)
+
+    def count(self, write: KubeStep) -> KubeStep:
+        """Record a write, and return it with the knowledge of whether it is idle."""
+        phase, loop = self.phase, _loop_of(write)
+        before, after = (hash((write.key, *sorted(leaves(each)))) for each in (write.old, write.new))
+        if write.writer is not Writer.TEST:
+            phase.states.add(before)
+        write = attrs.evolve(write, is_idle=after in phase.states)
+        if not write.is_idle:
+            self._progressed.add(write.key)
+        if write.writer is Writer.CONTROLLER:
+            phase.written[write.key] = write
+            phase.updates[write.signature] += write.verb is Verb.UPDATE
+        phase.repeats[loop] += 1
+        phase.idle_writes[write.key, write.signature] += write.is_idle
+        if max(phase.repeats[loop], phase.idle_writes[write.key, write.signature]) >= LOOP_WRITES:
+            self._looping.add((write.key, write.signature))
+        if phase.repeats[loop] <= _MOST_RECORDED:
+            self.record(write)
+        return write
+
+    def is_endless(self, write: KubeStep) -> bool:
+        """Return whether a controller keeps making this write."""
+        return (write.key, write.signature) in self._looping
+
+    def is_work_for_test(self, write: KubeStep) -> bool:
+        """Return whether a write is worth waiting for.  The heartbeat of an earlier test's object is not."""
+        return bool(self.name) and write.key in self._progressed and not self.is_endless(write)
+
+
+def _loop_of(write: KubeStep) -> tuple[str, ...]:
+    """Return what is equal for the writes of a loop."""
+    prefix = write.verb is Verb.CREATE and write.content["metadata"].get("generateName")
+    return prefix or write.key, write.verb, *write.fields
