@@ -27,10 +27,11 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 class EventLoop:
     """Runs Trio in a thread between :meth:`start` and :meth:`stop`, or borrows the caller's loop for
-    :meth:`serve`.
+    :meth:`serve`.  A ``clock`` takes the place of Trio's own in that thread.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, clock: trio.abc.Clock | None = None) -> None:
+        self._clock = clock
         self._thread = threading.Thread(target=self._run, name="rusd", daemon=True)
         self._ready: Future[trio.lowlevel.TrioToken] = Future()
         self._nursery: trio.Nursery | None = None  # None while no task can be started
@@ -143,7 +144,7 @@ class EventLoop:
 
     def _run(self) -> None:
         try:
-            trio.run(self.serve, trio.sleep_forever)
+            trio.run(self.serve, trio.sleep_forever, clock=self._clock)
         except BaseException as error:
             if not self._ready.done():
                 self._ready.set_exception(error)

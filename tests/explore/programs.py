@@ -2,7 +2,8 @@
 
 import json
 from base64 import b64decode, b64encode
-from http.client import HTTPConnection
+
+from tests.explore.simulated import connect
 
 
 class EtcdError(Exception):
@@ -15,7 +16,7 @@ def encode(text):
 
 def post(address, path, token="", /, **request):
     """Make one call, and return its answer."""
-    connection = HTTPConnection(address.host, address.port)
+    connection = connect(address.host, address.port)
     try:
         connection.request(
             "POST", f"/v3/{path}", json.dumps(request), {"Authorization": token} if token else {}
@@ -72,7 +73,7 @@ def lock(address, name, lease):
 
 def watch(address, key, start=0, /, **more):
     """Yield the responses of a watch after its first one.  Raises EtcdError if the stream breaks."""
-    connection = HTTPConnection(address.host, address.port)
+    connection = connect(address.host, address.port)
     try:
         request = {"create_request": {"key": encode(key), "start_revision": start, **more}}
         connection.request("POST", "/v3/watch", json.dumps(request))

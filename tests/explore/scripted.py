@@ -98,7 +98,7 @@ class World:
             has_etcd=has_etcd,
             seconds=self._options.time,
             baseline=Baseline("known", accepts_all=True) if accepts_all else None,
-            clock=lambda: self.now,
+            host=self,
         )
         self.result = exploration.result
         try:
@@ -108,6 +108,9 @@ class World:
 
     def say(self, text):
         self.log.append(f"{self.now:6.1f}  {text}")
+
+    def monotonic(self):
+        return self.now
 
     def sleep(self, seconds):
         self.now = round(self.now + seconds, 1)

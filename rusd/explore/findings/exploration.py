@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import time
 from collections.abc import Callable, Iterator
 
 import attrs
@@ -16,7 +15,7 @@ from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Confirmation
 from rusd.explore.findings.control import Control
 from rusd.explore.findings.copies import Copies
-from rusd.explore.findings.driver import Case, Clock, Driver, Run, Work, Workers
+from rusd.explore.findings.driver import Case, Driver, Run, Work, Workers
 from rusd.explore.findings.driver import Play as Play  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.examiner import Examiner, Listener, Origin, StopSearchError
 from rusd.explore.findings.memory import Memory
@@ -24,6 +23,7 @@ from rusd.explore.findings.misfit import describe_misfit
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.surveyor import NewStartError, Surveyor
 from rusd.explore.options import ExploreError
+from rusd.explore.programs.host import Host
 from rusd.explore.programs.remarks import remark
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.runs.trial import Trial
@@ -69,11 +69,12 @@ class Exploration:
         has_etcd: bool = False,
         seconds: float | None = None,
         baseline: Baseline | None = None,
-        clock: Clock = time.monotonic,
+        host: Host | None = None,
     ) -> None:
         self.result = Result(baseline)
         """The findings so far, also after an interruption."""
-        self._clock = clock
+        self.host = host or Host()
+        self._clock = self.host.monotonic
         self._memory = memory
         self._command = command
         self._listener = listener
@@ -95,7 +96,9 @@ class Exploration:
     def trial(self, plan: Plan, mode: Mode) -> Trial:
         """Return the trial for a run."""
         needs_rusd = self._has_etcd and not mode.on_etcd
-        return Trial(plan, mode, self._timings, needs_rusd=needs_rusd, note=self._listener.show)
+        return Trial(
+            plan, mode, self._timings, host=self.host, needs_rusd=needs_rusd, note=self._listener.show
+        )
 
     def finish(self, first: Outcome, play: Play, workers: Workers | None = None) -> Result:
         """Go on after the run of :attr:`beginning`.  Raises :class:`ExploreError`."""

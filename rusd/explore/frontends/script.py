@@ -26,7 +26,6 @@ from rusd.explore.programs.functions import guess_library
 from rusd.explore.runs.trial import Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.search import Coverage
-from rusd.testing.etcd import Etcd
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
@@ -109,10 +108,10 @@ def player(
     """Return a function that makes one run of ``test`` with a new server."""
 
     def play(plan: Plan, mode: Mode) -> Outcome:
-        trial = exploration.trial(plan, mode)
-        began, own_before, children_before = time.monotonic(), time.process_time(), sum(os.times()[2:4])
+        trial, host = exploration.trial(plan, mode), exploration.host
+        began, own_before, children_before = host.monotonic(), time.process_time(), sum(os.times()[2:4])
         try:
-            with _server(settings, etcd_binary if mode.on_etcd else None) as server, trial.around_test():
+            with host.server(settings, etcd_binary if mode.on_etcd else None) as server, trial.around_test():
                 _call(test, server)
         finally:
             trial.join()
@@ -120,7 +119,7 @@ def player(
             raise ExploreError("the test has not called etcd.explore")
         # A service that is killed together with its shell is missing from the times of the children.
         children = max(sum(os.times()[2:4]) - children_before, trial.outcome.cpu_seconds)
-        seconds, cpu_seconds = time.monotonic() - began, time.process_time() - own_before + children
+        seconds, cpu_seconds = host.monotonic() - began, time.process_time() - own_before + children
         return attrs.evolve(trial.outcome, seconds=seconds, cpu_seconds=cpu_seconds)
 
     return play
@@ -141,14 +140,6 @@ def conduct(
     if report:
         write_report(report, result)
     return result
-
-
-def _server(settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
-    if etcd_binary is None:
-        return Etcd(**settings)
-    from rusd.testing.real_etcd import RealEtcd
-
-    return RealEtcd(etcd_binary, **{name: value for name, value in settings.items() if name != "frozen_time"})
 
 
 def _call(test: Callable[[Any], Any], server: object) -> None:

@@ -21,6 +21,7 @@ from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from typing import IO, Any, NoReturn, Protocol
 
 import attrs
+import trio
 
 from rusd.environment import system
 from rusd.environment.system import sharing, sleep
@@ -148,6 +149,10 @@ class Actor:
     def kill(self) -> None:
         """End the program at once, if it is a process."""
 
+    async def crash(self) -> None:
+        """Do what :meth:`kill` does, for a caller in the server's event loop."""
+        await trio.to_thread.run_sync(self.kill)  # it waits until the processes are gone
+
     def has_daemons(self) -> bool:
         """Return whether processes that the program has started still run."""
         return False
@@ -188,7 +193,7 @@ class ThreadActor(Actor):
             interrupt(self._thread)  # a service that reconnects for ever would outlive the test
 
     def _live(self, address: Address) -> Ending:
-        _this_thread.output = self.output
+        print_to(self.output)
         return self._function.call(address)
 
 
@@ -434,6 +439,11 @@ def _pickled(ending: Ending) -> bytes:
 
 
 _this_thread = threading.local()
+
+
+def print_to(output: Output) -> None:
+    """Let ``output`` get what the calling thread prints, while :func:`capture_threads` is in effect."""
+    _this_thread.output = output
 
 
 class _SharedStream:

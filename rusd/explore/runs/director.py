@@ -17,6 +17,7 @@ from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.fault_kinds import FORMS
 from rusd.explore.history import End, FaultBegan, Start, Wait
 from rusd.explore.programs.functions import Ending
+from rusd.explore.programs.host import Host
 from rusd.explore.rules.hangs import names
 from rusd.explore.rules.routines import Routine
 from rusd.explore.runs import faults
@@ -73,7 +74,7 @@ class Observations:
 class Director:
     """Runs the clients of ``steps`` as ``script`` says, in the event loop of their server."""
 
-    def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals) -> None:
+    def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals, host: Host) -> None:
         self.seen = Observations(dict(script.plan.timers))
         self._steps = steps
         self._history = steps.history
@@ -87,7 +88,9 @@ class Director:
             for name in steps.history.services
         }
         self._scheduler = Scheduler(script.plan.departures, list(self._clients))
-        self._quiet = Quiet([client.actor for client in clients], steps.server.faults.timeline, self._absorb)
+        self._quiet = Quiet(
+            host, [client.actor for client in clients], steps.server.faults.timeline, self._absorb
+        )
         timers, is_real_etcd = dict(script.plan.timers), steps.server.is_real_etcd
         self._periodic = {
             f"{name}.{label}": seconds

@@ -234,7 +234,7 @@ class Crash(Fault):
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
         steps.tell(step, f"is killed before {before}")
         client.life.was_crashed = True
-        await trio.to_thread.run_sync(client.actor.kill)  # it waits until the processes are gone
+        await client.actor.crash()
         for each in list(client.offers):
             client.drop(each)
 

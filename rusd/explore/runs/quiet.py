@@ -8,8 +8,8 @@ import trio
 import trio.testing
 
 from rusd.control.timeline import Timeline
-from rusd.environment.system import sleep
 from rusd.explore.programs.actors import Actor
+from rusd.explore.programs.host import Host
 from rusd.explore.waits import LAZIEST_LOOK_SECONDS, LAZY_LOOK_SECONDS, LOOK_SECONDS, QUICK_LOOK_SECONDS
 
 _AWAKE_WEIGHT = 2
@@ -22,7 +22,9 @@ class Quiet:
     ``absorb`` deals with what has reached the server, and returns whether the server is still busy with it.
     """
 
-    def __init__(self, actors: Sequence[Actor], timeline: Timeline, absorb: Callable[[], bool]) -> None:
+    def __init__(
+        self, host: Host, actors: Sequence[Actor], timeline: Timeline, absorb: Callable[[], bool]
+    ) -> None:
         self.is_still = False
         """Whether no thread has run between the last two looks, and no bytes are on their way."""
         self.is_served = False
@@ -33,6 +35,7 @@ class Quiet:
         """The same since :meth:`note_progress`."""
         self.slept = 0.0
         """Like :attr:`stall`, but time awake is not deducted."""
+        self._host = host
         self._actors = actors
         self._timeline = timeline
         self._absorb = absorb
@@ -83,9 +86,9 @@ class Quiet:
         if is_lazy:
             age = trio.current_time() - self._created
             pause = min(max(age / 25, LAZY_LOOK_SECONDS), LAZIEST_LOOK_SECONDS)
-        elif not sleep.HAS_EXACT_EVIDENCE:
+        elif not self._host.has_exact_evidence:
             pause = LOOK_SECONDS
-        if is_lazy or not self._hurries or not sleep.HAS_EXACT_EVIDENCE:
+        if is_lazy or not self._hurries or not self._host.has_exact_evidence:
             with trio.move_on_after(pause):
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()  # the server has read all bytes, and has answered
@@ -107,7 +110,7 @@ class Quiet:
 
     def _look_at_all(self) -> Hashable | None:
         looks = []
-        for look in (*(actor.look for actor in self._actors), sleep.look_at_threads):
+        for look in (*(actor.look for actor in self._actors), self._host.look_at_threads):
             if (seen := look()) is None:
                 return None
             looks.append(seen)

@@ -7,7 +7,6 @@ import os
 import secrets
 import string
 import threading
-import time
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
@@ -22,8 +21,9 @@ from rusd.explore.fault_kinds import KINDS
 from rusd.explore.findings.narrator import narrate
 from rusd.explore.history import Call, End, History
 from rusd.explore.options import ExploreError, Options
-from rusd.explore.programs.actors import Actor, CommandActor, ForkedActor, ThreadActor, capture_threads
+from rusd.explore.programs.actors import Actor, capture_threads
 from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, guess_library
+from rusd.explore.programs.host import Host
 from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import RULES_OF_DATA, data_of
@@ -137,6 +137,7 @@ class Trial:
         mode: Mode,
         timings: LearnedTimings,
         *,
+        host: Host | None = None,
         needs_rusd: bool = False,
         note: Callable[[str], None] = lambda text: None,
     ) -> None:
@@ -151,6 +152,7 @@ class Trial:
         self.outcome: Outcome | None = None
         self.was_refused = False
         """Whether the run was stopped because of ``needs_rusd``."""
+        self._host = host or Host()
         self._note = note
         self._plan = plan
         self._mode = mode
@@ -193,11 +195,11 @@ class Trial:
         """Call a ``check``, which returns what is wrong.  Services need time, so it is tried for a while."""
         assert self.outcome is not None
         seconds = self._mode.check_seconds(self.outcome.options.patience) if self.outcome.services else 0.0
-        began = time.monotonic()
-        while (problem := check()) and (waited := time.monotonic() - began) < seconds:
-            time.sleep(min(max(0.05, waited / 2), 1.0))
+        began = self._host.monotonic()
+        while (problem := check()) and (waited := self._host.monotonic() - began) < seconds:
+            self._host.sleep(min(max(0.05, waited / 2), 1.0))
         if not problem and self._mode.confirms:
-            longest = max(self.outcome.longest_wait, time.monotonic() - began)
+            longest = max(self.outcome.longest_wait, self._host.monotonic() - began)
             self.outcome = attrs.evolve(self.outcome, longest_wait=longest)
         return problem
 
@@ -267,9 +269,11 @@ class Trial:
 
     def _actor(self, name: str, program: Program, cast: Cast, ports: set[int]) -> Actor:
         if not callable(program):
-            return CommandActor(name, program, self.variables | {"RUSD_ACTOR": name})
+            return self._host.command(name, program, self.variables | {"RUSD_ACTOR": name})
         function = Function(program, cast.async_library or guess_library(program))
-        return ForkedActor(name, function, ports) if cast.processes else ThreadActor(name, function)
+        if cast.processes:
+            return self._host.process(name, function, ports)
+        return self._host.thread(name, function)
 
     async def _add_users(self, stage: Stage, addresses: Sequence[Any]) -> None:
         password = secrets.token_hex(8)
@@ -315,10 +319,10 @@ class Trial:
         )
         arrivals = Arrivals(clients, limits, self._timings, self.surroundings, stage.read_log)
         steps = Steps(clients, server, ledger, history, keeps_output=mode.has_story)
-        director = Director(steps, judge, script, arrivals)
+        director = Director(steps, judge, script, arrivals, self._host)
         with scope, trio.CancelScope() as budget:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_end_in_time, budget, mode, judge, name="end the run in time")
+                nursery.start_soon(_end_in_time, budget, mode, judge, self._host, name="end the run in time")
                 if stage.freeze is not None and not mode.leases_by_clock:
                     stage.freeze()
                 elif not mode.leases_by_clock:
@@ -427,8 +431,8 @@ async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[
     return restore
 
 
-async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge) -> None:
-    await trio.sleep(max(0.0, mode.deadline - time.monotonic()))
+async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge, host: Host) -> None:
+    await trio.sleep(max(0.0, mode.deadline - host.monotonic()))
     while mode.settles and (judge.failure or judge.suspected):  # noqa: ASYNC110
         await trio.sleep(LAZY_LOOK_SECONDS)
     budget.cancel()

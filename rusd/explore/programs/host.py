@@ -1,0 +1,55 @@
+"""The machine on which the programs run.  The tests of the explorer put a simulation in its place."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Hashable, Mapping, Sequence
+from typing import Any
+
+from rusd.environment.system import sleep
+from rusd.explore.programs.actors import Actor, CommandActor, ForkedActor, ThreadActor
+from rusd.explore.programs.functions import Function
+from rusd.testing.etcd import Etcd
+
+
+class Host:
+    """The real machine: its clock, its threads and its processes."""
+
+    @property
+    def has_exact_evidence(self) -> bool:
+        """Whether a single look at a thread shows that it has run, however briefly."""
+        return sleep.HAS_EXACT_EVIDENCE
+
+    def monotonic(self) -> float:
+        """Return the time in seconds.  Unlike Trio's time, it is the same in all runs and workers."""
+        return time.monotonic()
+
+    def sleep(self, seconds: float) -> None:
+        """Block the test's thread, while the server and the services go on."""
+        time.sleep(seconds)
+
+    def look_at_threads(self) -> Hashable | None:
+        """Return evidence that the other threads of this process are asleep, or None if one is awake."""
+        return sleep.look_at_threads()
+
+    def server(self, settings: Mapping[str, Any], etcd_binary: str | None) -> Any:
+        """Return the server for one run, as a context manager.  With ``etcd_binary``, it is a real etcd."""
+        if etcd_binary is None:
+            return Etcd(**settings)
+        from rusd.testing.real_etcd import RealEtcd
+
+        return RealEtcd(
+            etcd_binary, **{name: each for name, each in settings.items() if name != "frozen_time"}
+        )
+
+    def command(self, name: str, command: str | Sequence[Any], variables: Mapping[str, str]) -> Actor:
+        """Return the actor for a command, which gets ``variables`` in its environment."""
+        return CommandActor(name, command, variables)
+
+    def thread(self, name: str, function: Function) -> Actor:
+        """Return an actor that calls ``function`` in a thread."""
+        return ThreadActor(name, function)
+
+    def process(self, name: str, function: Function, ports: Collection[int]) -> Actor:
+        """Return an actor that calls ``function`` in a child process, without the server's ``ports``."""
+        return ForkedActor(name, function, ports)

@@ -1,0 +1,381 @@
+"""Whole explorations on simulated time: the real explorer and the real server, with simulated programs.
+
+A program is a plain function of an address.  It talks HTTP through :func:`connect`, and waits with
+:func:`pause` or :func:`sleep`.  Its thread runs only while the event loop stands still, so no result depends on
+the speed of the machine, and a wait of 45 s takes a moment.  Outside a simulation, the same functions use real
+sockets and real time.
+"""
+
+import io
+import math
+import queue
+import sys
+import threading
+import time
+from contextlib import suppress
+from http.client import HTTPConnection
+from unittest import mock
+
+import attrs
+import trio
+import trio.testing
+
+from rusd.environment.memory_network import MemoryTransport
+from rusd.explore.findings.exploration import Exploration
+from rusd.explore.findings.memory import Memory
+from rusd.explore.frontends.progress import Progress
+from rusd.explore.frontends.script import conduct, player
+from rusd.explore.programs.actors import Actor, print_to
+from rusd.explore.programs.functions import Ending
+from rusd.explore.programs.host import Host
+from rusd.explore.schedules.schedule import Plan
+from rusd.testing import InlineThreads, TrioClock
+from rusd.testing.event_loop import EventLoop
+from rusd.testing.explorable import Explorable
+from rusd.testing.kit import member_settings
+from rusd.testing.member import Member
+from rusd.testing.with_block import WithBlock
+
+_current = threading.local()
+
+
+# -- for the programs
+
+
+def connect(host, port, timeout=None):
+    """Return an HTTP connection."""
+    if not hasattr(_current, "thread"):
+        return HTTPConnection(host, port, timeout)
+    connection = HTTPConnection(host, port)
+    connection.sock = _Socket(_current.thread, host, port, timeout)
+    return connection
+
+
+def pause(seconds):
+    """Wait for a timer, as programs in Go or Node do.  The explorer can't tell that from a deadlock."""
+    if hasattr(_current, "thread"):
+        _current.thread.call(trio.sleep, seconds)
+    else:
+        threading.Event().wait(seconds)
+
+
+def sleep(seconds):
+    """Wait in the system's ``sleep``, which the explorer recognizes."""
+    if hasattr(_current, "thread"):
+        _current.thread.call(_current.thread.life.sleep, seconds)
+    else:
+        time.sleep(seconds)
+
+
+def spawn(function):
+    """Call ``function`` in a further thread of a simulated program."""
+    _current.thread.call(_current.thread.life.spawn, function)
+
+
+def now():
+    """Return the time that a simulated program sees."""
+    return _current.thread.life.host.monotonic()
+
+
+# -- for the tests
+
+
+def explore(test, *, replay=None, memory=None, progress=None, call_seconds=0.002, **options):
+    """Call ``test(etcd)`` for each schedule, and return the whole result.
+
+    A program computes for ``call_seconds`` before each call.  ``options`` are those of :class:`Exploration`.
+    """
+    host = SimulatedHost(call_seconds)
+    exploration = Exploration(
+        memory or Memory(None, ""),
+        lambda token: token,
+        progress or Progress(None),
+        replay=replay and Plan.from_token(replay),
+        host=host,
+        **options,
+    )
+    return conduct(exploration, player(exploration, test, {}, None), None)
+
+
+def run_test(test, **options):
+    """Do what :func:`rusd.explore.run_test` does: raise the first bug, or return the coverage."""
+    result = explore(test, **options)
+    if result.failures:
+        first, *first.others = result.findings
+        raise first
+    return result.coverage
+
+
+def result_of(*actors, values=(), replay=None, call_seconds=0.002, **options):
+    """Explore programs without a check to the end.  The keys in ``values`` exist at the start."""
+
+    def test(etcd):
+        for key in values:
+            etcd.put(key, "0")
+        etcd.explore(*actors, **{"first": False, "depth": 1} | options)
+
+    return explore(test, replay=replay, call_seconds=call_seconds)
+
+
+def verdicts(result):
+    """Return the rule of each finding, and whether it is only a warning."""
+    return [(finding.kind, finding.is_warning) for finding in result.findings]
+
+
+def signs(result):
+    """Return the signs of the table as one text."""
+    return "".join(row.sign for row in result.rows())
+
+
+# -- the machine
+
+
+class SimulatedHost(Host):
+    has_exact_evidence = True
+
+    def __init__(self, call_seconds=0.002):
+        self.call_seconds = call_seconds
+        self.clock = trio.testing.MockClock()
+        self.loop = self.network = None  # of the present run
+
+    def server(self, settings, etcd_binary):
+        self.loop, self.network = _Loop(self.clock), MemoryTransport()
+        return _Etcd(self)
+
+    def monotonic(self):
+        return self.clock.current_time()
+
+    def sleep(self, seconds):
+        self.loop.run(trio.sleep, seconds)
+
+    def look_at_threads(self):
+        return ()
+
+    def thread(self, name, function):
+        return _Actor(name, function, self, can_crash=False)
+
+    def process(self, name, function, ports):
+        return _Actor(name, function, self, can_crash=True)
+
+
+class _Loop(EventLoop):
+    """An event loop whose time passes only while the test's thread waits for it."""
+
+    def __init__(self, clock):
+        super().__init__(clock)
+        self._mock_clock = clock
+
+    def run(self, function, *arguments):
+        async def with_time():
+            self._mock_clock.autojump_threshold = 0
+            try:
+                return await function(*arguments)
+            finally:
+                self._mock_clock.autojump_threshold = math.inf
+
+        return super().run(with_time)
+
+
+class _Etcd(Member, Explorable, WithBlock):
+    def __init__(self, host):
+        settings = member_settings("default", "http://127.0.0.1:0", "http://127.0.0.1:2380")
+        clock = TrioClock()
+        clock.monotonic = host.monotonic  # the test's thread reads it too
+        with (
+            mock.patch("rusd.testing.member.RealClock", lambda: clock),
+            mock.patch("rusd.testing.faulty.RealClock", lambda: clock),
+        ):
+            super().__init__(host.loop, host.network, settings | {"bcrypt_cost": 4})
+
+    async def _open(self):
+        await self.start()
+
+    def launch(self, nursery, config, environment, memory=None):
+        super().launch(nursery, config, attrs.evolve(environment, threads=InlineThreads()), memory)
+
+
+# -- the programs
+
+
+class _Actor(Actor):
+    def __init__(self, name, function, host, *, can_crash):
+        super().__init__(name, function.name)
+        self.can_crash = can_crash
+        self._function, self._host, self._life = function, host, None
+
+    def start(self, address, on_end=lambda: None):
+        async def live(life):
+            self.ending = await life.run(lambda: self._function.call(address))
+            on_end()
+
+        self.ending, self._life = None, _Life(self._host, self.output)
+        self.output.begin_life()
+        self._host.loop.nursery.start_soon(live, self._life)
+
+    def look(self):
+        return () if self._life is None or self.ending is not None else self._life.look()
+
+    def timed_sleep(self):
+        return self._life and self._life.sleep_number
+
+    async def crash(self):
+        self._life.scope.cancel()
+
+    def stop(self):
+        if self._life is not None:
+            with suppress(RuntimeError):  # the server has ended, and all programs with it
+                self._host.loop.call(self._life.scope.cancel)
+
+
+class _Life:
+    """The threads and connections of a program, from its start to its end."""
+
+    def __init__(self, host, output):
+        self.host, self.output, self.scope = host, output, trio.CancelScope()
+        self.channels, self.turns, self.sleep_number = [], 0, None
+        self._computing, self._nursery = 0, None
+
+    async def run(self, main):
+        ending = Ending(error=OSError("killed"), summary="signal 9")
+        try:
+            with self.scope:
+                async with trio.open_nursery() as self._nursery:
+                    await self.compute(10 * self.host.call_seconds)
+                    ending = await _Thread(self).run(main)
+                    self.scope.cancel()
+        finally:
+            for channel in self.channels:
+                channel.close()
+        return ending
+
+    async def spawn(self, function):
+        self._nursery.start_soon(_Thread(self).run, function)
+
+    def look(self):
+        return None if self._computing or self._nursery is None else self.turns
+
+    async def compute(self, seconds):
+        self._computing += 1
+        try:
+            await trio.sleep(seconds)
+        finally:
+            self._computing -= 1
+
+    async def sleep(self, seconds):
+        self.sleep_number = self.turns
+        await trio.sleep(seconds)
+        self.sleep_number = None
+
+
+class _Thread:
+    """A thread that takes turns with the event loop."""
+
+    def __init__(self, life):
+        self.life = life
+        self._requests, self._answers = queue.SimpleQueue(), queue.SimpleQueue()
+        self._is_killed = False
+        self._result = self._error = None
+
+    async def run(self, function):
+        """In the event loop: call ``function`` in the thread, and do what it asks for."""
+        thread = threading.Thread(target=self._main, args=(function,), daemon=True)
+        thread.start()
+        try:
+            while request := self._requests.get():
+                self.life.turns += 1
+                try:
+                    answer = await request[0](*request[1:]), None
+                except OSError as error:
+                    answer = None, error
+                self._answers.put(answer)
+        finally:
+            self._is_killed = True
+            self._answers.put((None, SystemExit()))
+            thread.join()
+        if self._error is not None:  # of a further thread, so the test's program has a mistake
+            raise self._error
+        return self._result
+
+    def call(self, function, *arguments):
+        """In the thread: await ``function`` in the event loop."""
+        if self._is_killed:
+            sys.exit()
+        self._requests.put((function, *arguments))
+        result, error = self._answers.get()
+        if error is not None:
+            raise error
+        return result
+
+    def _main(self, function):
+        _current.thread = self
+        print_to(self.life.output)
+        try:
+            self._result = function()
+        except SystemExit:
+            pass
+        except Exception as error:
+            self._error = error
+        finally:
+            self._requests.put(None)
+
+
+class _Socket:
+    """As much of a socket as ``http.client`` needs.  It is closed when its file is closed too."""
+
+    def __init__(self, thread, host, port, timeout):
+        self._life, self._timeout, self._users = thread.life, timeout or math.inf, 1
+        self._channel = thread.call(self._connect, host, port)
+
+    async def _connect(self, host, port):
+        await self._life.compute(self._life.host.call_seconds)
+        self._life.channels.append(channel := await self._life.host.network.connect(host, port))
+        return channel
+
+    def sendall(self, data):
+        _current.thread.call(self._send, bytes(data))
+
+    async def _send(self, data):
+        while data := data[self._channel.try_send(data) :]:
+            await self._channel.wait_writable()
+
+    def receive(self, most):
+        return _current.thread.call(self._receive, most)
+
+    async def _receive(self, most):
+        with trio.move_on_after(self._timeout):
+            while (data := self._channel.try_receive(most)) is None:
+                await self._channel.wait_readable()
+            return data
+        raise TimeoutError("timed out")
+
+    def makefile(self, mode):
+        self._users += 1
+        return io.BufferedReader(_Reader(self))
+
+    def close(self):
+        self._users -= 1
+        if not self._users and getattr(_current, "thread", None) and _current.thread.life is self._life:
+            with suppress(SystemExit):  # the end of the program closes its connections anyway
+                _current.thread.call(self._close)
+
+    async def _close(self):
+        self._life.channels.remove(self._channel)
+        self._channel.close()
+
+
+class _Reader(io.RawIOBase):
+    def __init__(self, socket):
+        self._socket = socket
+
+    def readable(self):
+        return True
+
+    def readinto(self, buffer):
+        data = self._socket.receive(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
+
+    def close(self):
+        if not self.closed:
+            super().close()
+            self._socket.close()
