@@ -26,6 +26,7 @@ import trio
 
 from rusd.config import Config, parse
 from rusd.control import Control, ControlHooks, Faults, LeaseClock
+from rusd.control.holds import HeldCall, Hold
 from rusd.control.kubernetes import ROOT
 from rusd.environment import real_environment
 from rusd.environment.system import sleep
@@ -35,6 +36,10 @@ from rusd.explore.envtest.output import GoOutputParser
 from rusd.server.listeners import StartError
 from rusd.server.server import serve
 
+_REGISTERED_APIS = f"{ROOT}apiregistration.k8s.io/apiservices/"
+"""Each API server writes these before it is ready."""
+_OWN_LEASE = f"{ROOT}masterleases/"
+"""It deletes this key when it begins to stop.  With ``--endpoint-reconciler-type=none``, it has none."""
 _CLEAN_UP_SECONDS = 10.0
 _ONE_PROGRAM = re.compile(r"(cd [^;&|\n]+&&)?[^;&|`(\n]+")
 
@@ -106,25 +111,39 @@ async def _follow_api_server(
 ) -> None:
     """Add the API server to ``programs`` when it is up, and end it as soon as it begins to stop.
 
-    Its own lease shows both.  It would wait for open watches, which fails suites that leave a manager on.
+    It would wait for open watches, which fails suites that leave a manager on.
     """
-    hold, api_server = faults.hold("write", times=None, prefix=f"{ROOT}masterleases/"), None
+    start = faults.hold("write", times=1, prefix=_REGISTERED_APIS)
+    lease = faults.hold("write", times=None, prefix=_OWN_LEASE)
     task_status.started()
-    while True:
-        while not hold.calls:
-            await faults.timeline.changed()
-        held = hold.calls[0]
-        is_put = any(each.HasField("request_put") for each in getattr(held.call.request, "success", ()))
+
+    def note_start() -> psutil.Process | None:
         with suppress(psutil.Error):
-            if api_server is None and is_put:
-                if api_server := _note_programs(folder, url):
-                    programs.append(api_server.pid)
-                    if not (folder / "plan").exists() and _may_stop_tests(folder):
-                        nursery.start_soon(_stop_tests, programs[0], api_server)
-            elif api_server is not None and not is_put:
+            if api_server := _note_programs(folder, url):
+                programs.append(api_server.pid)
+                if not (folder / "plan").exists() and _may_stop_tests(folder):
+                    nursery.start_soon(_stop_tests, programs[0], api_server)
+                return api_server
+        return None
+
+    held = await _next_call(start, faults)
+    api_server, has_lease = note_start(), False
+    held.release()
+    while True:
+        held = await _next_call(lease, faults)
+        if any(each.HasField("request_put") for each in getattr(held.call.request, "success", ())):
+            api_server, has_lease = api_server or note_start(), True  # a test may have started it again
+        elif api_server and has_lease:  # at its start, it only deletes an old lease
+            with suppress(psutil.Error):
                 api_server.kill()
-                api_server = None
+            api_server, has_lease = None, False
         held.release()
+
+
+async def _next_call(hold: Hold, faults: Faults) -> HeldCall:
+    while not hold.calls:
+        await faults.timeline.changed()
+    return hold.calls[0]
 
 
 def _may_stop_tests(folder: Path) -> bool:

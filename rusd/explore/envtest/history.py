@@ -107,6 +107,11 @@ class KubeHistory:
         """Return the history of a test that should have run, and has not."""
         return cls(name, Report(has_failed=True, message=["It has not run."]), ())
 
+    @property
+    def has_failed_write(self) -> bool:
+        """Whether a fault has given the controller an error."""
+        return any(step.fault.fails_writes for step in self.steps)
+
     def writes(self, last_phase: int | None = None) -> Iterator[KubeStep]:
         """Yield the writes that have had an effect, up to the end of a phase."""
         phases = self.phases if last_phase is None else self.phases[: last_phase + 1]

@@ -14,7 +14,7 @@ from rusd.explore.envtest.cluster import is_about_to_go
 from rusd.explore.envtest.history import KubeStep, Writer, leaves, reordered
 from rusd.explore.envtest.lags import Lags
 from rusd.explore.envtest.phases import CurrentTest, Phase
-from rusd.explore.envtest.plan import KubeFault, Race, SuitePlan
+from rusd.explore.envtest.plan import KubeFault, Race, SuitePlan, WritePosition
 from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.stored import TIMED_OUT, StoredObjects
 from rusd.explore.envtest.windows import Windows
@@ -42,6 +42,7 @@ class FailedWrites:
     def __init__(self, plan: SuitePlan, test: CurrentTest, stored: StoredObjects) -> None:
         self._plan, self._test, self._stored = plan, test, stored
         self._tried: set[WriteSignature] = set()
+        self._polled: set[WritePosition] = set(plan.polled)  # that are still to come
         self._failures = _FailuresInPhase(test.phase)
 
     @property
@@ -51,14 +52,14 @@ class FailedWrites:
 
     def choose(self, write: KubeStep) -> bool:
         """Return whether a write is to fail.  Each does so once in a phase, and its retry succeeds."""
-        if not self._may_fail(write):
-            return False
         if self._failures.phase is not self._test.phase:
             self._failures = _FailuresInPhase(self._test.phase)
         failures = self._failures
         attempt = write.signature, write.content["metadata"].get("generateName") or write.key
         if attempt in failures.attempts[-1:]:
             failures.awaits_retry = False
+        if not self._is_target(write) or self._would_strand_pod(write):
+            return False
         if failures.awaits_retry:  # a retry after a second error would hide that the first was ignored
             return False
         if attempt in failures.attempts or not self._has_room_for(write):
@@ -68,9 +69,11 @@ class FailedWrites:
         self._tried.add(write.signature)
         return True
 
-    def _may_fail(self, write: KubeStep) -> bool:
-        is_target = write.writer is Writer.CONTROLLER and write.signature in self._plan.failing
-        return is_target and not self._would_strand_pod(write)
+    def _is_target(self, write: KubeStep) -> bool:
+        if write.writer is Writer.UNKNOWN and (position := self._test.position_of(write)) in self._polled:
+            self._polled.remove(position)  # because the next such write may be the test's
+            return True
+        return write.writer is Writer.CONTROLLER and write.signature in self._plan.failing
 
     def _would_strand_pod(self, write: KubeStep) -> bool:
         """Return whether a request would end between the two writes with which the API server deletes a Pod.

@@ -95,6 +95,8 @@ class WriteInterceptor:
             return
         if write:
             await self._windows.wait_until_due(write)
+            if not self._windows.is_open:
+                await self._windows.stop_if_planned(self._with_writer(write))
             await self._races.let_land_first(write.key)
             if self._windows.is_open and (seconds := race_seconds(self._plan, self._test, write)):
                 await self._land_late(held, write, seconds)
@@ -105,9 +107,10 @@ class WriteInterceptor:
             elif is_background(write.key, write.content):
                 await self._stored.apply(held, write)
             else:
-                await self._carry_out(
-                    held, attrs.evolve(write, writer=self._authors.writer_of(write)), nursery
-                )
+                await self._carry_out(held, self._with_writer(write), nursery)
+
+    def _with_writer(self, write: KubeStep) -> KubeStep:
+        return attrs.evolve(write, writer=self._authors.writer_of(write))
 
     def _change_by(self, held: HeldCall) -> KubeStep | None:
         write = self._stored.change_by(held, self._test.now())

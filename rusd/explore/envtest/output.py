@@ -37,6 +37,9 @@ _LINE_LENGTH = 200
 
 _FRAME = re.compile(r"^(\S.*)\n\t(?:.*/)?(\S+\.go:\d+)", re.MULTILINE)
 _IDLE_OR_CALLING = re.compile(r"(workqueue|priorityqueue)\.|^net/http\.", re.MULTILINE)
+_SENDS_REQUEST = "rest.(*Request)."
+_READS_OR_REPORTS = re.compile(r"\)\.(Get|List)\(|client-go/tools/(cache|record|events|leaderelection)\.")
+_OF_CONTROLLER = re.compile(r"\.processNext|controller-runtime/pkg/manager\.")
 _OF_GO = ("runtime.", "sync.", "time.", "internal/")
 
 
@@ -59,6 +62,8 @@ class Report:
     """Whether a mock has refused a call, which can end the controller's goroutine."""
     blocked_at: str | None = None
     """The line at which a controller's worker stood still, or "".  None without a dump of the goroutines."""
+    is_controller_writing: bool | None = None
+    """Whether a controller has sent the write that was held during the dump.  None if that is unknown."""
 
     @property
     def text(self) -> str:
@@ -96,7 +101,9 @@ class GoOutputParser:
         """Note that the program has ended.  A test that is still running has crashed, or was killed."""
         if report := self.tests.get(self.current):
             report.has_failed = report.has_crashed = True
-            report.blocked_at = _blocked_worker("\n".join(self._dump)) if self._dump else None
+            if dump := "\n".join(self._dump):
+                report.blocked_at = _blocked_worker(dump)
+                report.is_controller_writing = _is_controller_writing(dump)
 
     def _read(self, indented: str, report: Report, time: float) -> None:
         line = indented.strip()
@@ -211,3 +218,10 @@ def _blocked_worker(dump: str) -> str:
         if ".processNext" in stack and not _IDLE_OR_CALLING.search(stack):
             return next((line for name, line in _FRAME.findall(stack) if not name.startswith(_OF_GO)), "")
     return ""
+
+
+def _is_controller_writing(dump: str) -> bool | None:
+    """Return whether all writes in Go's ``dump`` come from workers or other parts of a manager, or None."""
+    stacks = [each for each in dump.split("\n\n") if _SENDS_REQUEST in each]
+    writers = [each for each in stacks if not _READS_OR_REPORTS.search(each)]
+    return all(map(_OF_CONTROLLER.search, writers)) if writers else None

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import attrs
 
 from rusd.explore.envtest.history import LOOP_WRITES, KubeStep, Writer, leaves
-from rusd.explore.envtest.plan import KubeFault, SuitePlan
+from rusd.explore.envtest.plan import KubeFault, SuitePlan, WritePosition
 from rusd.explore.envtest.signature import Verb, WriteSignature
 
 _MOST_RECORDED = 4 * LOOP_WRITES  # writes of the same fields in one phase
@@ -71,6 +71,10 @@ class CurrentTest:
     @property
     def waits_for_late_events(self) -> bool:
         return self.phase.number >= self._plan.tests.get(self.name, 0)
+
+    def position_of(self, write: KubeStep) -> WritePosition:
+        """Return the position of a write that comes outside a window."""
+        return WritePosition(self.name, self.phase.number, write.signature)
 
     def move_on_to(self, name: str) -> None:
         """End this test, and begin the next."""

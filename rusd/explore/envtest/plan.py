@@ -78,6 +78,15 @@ class Race:
 
 
 @attrs.frozen
+class WritePosition:
+    """The first write with this ``signature`` that comes after the window of a ``phase`` of a ``test``."""
+
+    test: str
+    phase: int
+    signature: WriteSignature
+
+
+@attrs.frozen
 class SuitePlan:
     """The interceptor's actions in one run."""
 
@@ -86,6 +95,10 @@ class SuitePlan:
     """The resources whose events are late."""
     failing: frozenset[WriteSignature] = frozenset()
     """The writes of the controller that fail."""
+    polled: frozenset[WritePosition] = frozenset()
+    """These writes fail although the test runs, because they are known to be the controller's."""
+    dumps_at: WritePosition | None = None
+    """The write at which the test program is ended, so that its goroutines show who has sent it."""
     tests: Mapping[str, int] = attrs.Factory(dict)
     """The tests that meet the fault.  From its write of this number on, a test also waits for late events."""
     pause_after: int = 0
@@ -103,6 +116,13 @@ class SuitePlan:
     """Those inputs to which a controller has reacted."""
     reactions: frozenset[WriteSignature] = frozenset()
     """The writes that a controller has made without a fault."""
+
+    def pauses_before_next_write(self, test: str) -> bool:
+        """Return whether the pause comes at the end of its phase, and not at the start.
+
+        A controller that polls makes its write only after the test has gone on.
+        """
+        return any((each.test, each.phase) == (test, self.pause_after) for each in self.polled)
 
 
 @attrs.frozen

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
 from rusd.base.printable import printable
 from rusd.explore.envtest.history import KubeHistory
 from rusd.explore.envtest.output import Report
-from rusd.explore.envtest.plan import FLAGS, KubeFault, Replay, SuitePlan, TestKey
-from rusd.explore.envtest.rules import AFTER_ERROR, AFTER_LAG
+from rusd.explore.envtest.plan import FLAGS, KubeFault, Replay, SuitePlan, TestKey, WritePosition
+from rusd.explore.envtest.rules import AFTER_ERROR, AFTER_LAG, KubeSuspicion
 from rusd.explore.envtest.signature import Verb
-from rusd.explore.findings.baseline import Baseline
+from rusd.explore.findings.baseline import Baseline, entry_of
 from rusd.explore.findings.failed_tests import FailedTests, Listing
 from rusd.explore.findings.result import Result, Row, Sign
 from rusd.explore.findings.story import Finding
 from rusd.explore.findings.summary import routine_lines, row_line
-from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules import schedule
+from rusd.explore.schedules.coverage import Coverage, Stop, count
 
 _GIST_LENGTH = 160
 _MOST_STORIES = 3  # for the question mark of one row
@@ -47,6 +48,8 @@ class RowState:
     doubts: dict[TestKey, Doubt] = attrs.Factory(dict)
     impatient: set[TestKey] = attrs.Factory(set)
     """The tests that have passed only when the explorer made them wait."""
+    unknown_writes: set[WritePosition] = attrs.Factory(set)
+    """The writes that have met no fault, because they may be the test's own."""
 
 
 @attrs.define
@@ -66,11 +69,14 @@ class SuiteResult(Result):
     """A result whose rows come from ``row_states``.  A key is a resource that lags, or a fault's flag.
 
     ``say`` gets each line of the table as soon as it is known.  Each round has a table of its own.
+    ``command_for`` returns the command line that tries the faults with these names, without a limit of time.
     """
 
     coverage: SuiteCoverage
 
-    def __init__(self, baseline: Baseline | None, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, baseline: Baseline | None, say: Callable[[str], None], command_for: Callable[[str], str] = str
+    ) -> None:
         super().__init__(baseline)
         self.coverage = SuiteCoverage(1)
         self.failed_tests = FailedTests(heading="Each ? has a story. Decide whether it shows a bug:")
@@ -79,7 +85,10 @@ class SuiteResult(Result):
         """The finding about each flaky test."""
         self.aside: dict[TestKey, Row] = {}
         """The row of each test that fails without a fault."""
-        self._say = say
+        self._say, self._command_for = say, command_for
+        self._causes: dict[Finding, frozenset[Hashable]] = {}
+        self._earlier_entries: dict[str, str] = {}
+        self._how_to_speed_up: Sequence[str] = ()
         self._tests_so_far = 0
         self._unshown: list[RowState] = []
         self._shown: set[Row] = set()
@@ -87,14 +96,45 @@ class SuiteResult(Result):
 
     @property
     def has_judged_no_fault(self) -> bool:
-        return not (self.coverage.judged or (self.flaky and self.row_states))  # a flaky test counts no hits
+        has_flaky_test = bool(self.flaky and self.row_states)  # which counts no hits
+        has_passed_in_part = any(each.hits and not self._doubts(each) for each in self._unfinished())
+        return not (self.coverage.judged or has_flaky_test or has_passed_in_part)
+
+    # -- findings
+
+    @property
+    def failures(self) -> list[Finding]:
+        return self._one_for_each_cause(super().failures)
+
+    @property
+    def warnings(self) -> list[Finding]:
+        return self._one_for_each_cause(super().warnings)
+
+    def _one_for_each_cause(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Leave out further harms of a bug.  Each has a line in a baseline, so that none hides another."""
+        return [each for each in findings if self._first_with_cause_of(each, findings) is each]
+
+    def _first_with_cause_of(self, finding: Finding, findings: Iterable[Finding]) -> Finding:
+        alike = (each for each in findings if self._causes[each] & self._causes[finding])
+        return next(alike, finding)
+
+    def add_finding(self, finding: Finding, found: KubeSuspicion) -> None:
+        """Add the ``finding`` that tells what a rule has ``found``."""
+        self._causes[finding] = found.cause
+        if found.earlier_place:
+            earlier = attrs.evolve(found.failure, place=found.earlier_place)
+            self._earlier_entries[entry_of(found.failure, ())] = entry_of(earlier, ())
+        self.add(finding, [found.failure], schedule.Plan(), frozenset())
 
     def faults_of(self, finding: Finding) -> set[str]:
         return {Replay.from_token(finding.replay).fault.flag}
 
     def is_same_entry(self, one: str, other: str) -> bool:
-        """Return whether the line ``one`` of a baseline accepts ``other``.  In 0.4.0, a line had no cause."""
-        return one in (other, other.removesuffix(AFTER_ERROR).removesuffix(AFTER_LAG))
+        """Return whether the line ``one`` of a baseline accepts ``other``.  In 0.4.0, a line had no fault."""
+        names = other, self._earlier_entries.get(other, other)
+        return any(one in (each, each.removesuffix(AFTER_ERROR).removesuffix(AFTER_LAG)) for each in names)
+
+    # -- counts
 
     def row_states_of(self, plan: SuitePlan) -> list[RowState]:
         """Return the rows to which a plan contributes."""
@@ -103,7 +143,10 @@ class SuiteResult(Result):
 
     def has_bug(self, state: RowState) -> bool:
         """Return whether a row fails the search."""
-        return any(finding in self.failures for finding in state.findings)
+        return any(map(self._fails_search, state.findings))
+
+    def _fails_search(self, finding: Finding) -> bool:
+        return not (finding.is_warning or finding in self.accepted)
 
     def count_hits(self, plan: SuitePlan, passed: KubeHistory) -> None:
         """Count the faults that a test has passed."""
@@ -116,10 +159,10 @@ class SuiteResult(Result):
 
     # -- the table, as it is printed
 
-    def begin_table(self, routines: Mapping[str, str]) -> None:
+    def begin_table(self, routines: Mapping[str, str], how_to_speed_up: Sequence[str]) -> None:
         """Print what the run without a fault has shown."""
-        self.routines = routines
-        self._say("\n".join([*routine_lines(self), ""]))
+        self.routines, self._how_to_speed_up = routines, how_to_speed_up
+        self._say("\n".join([*routine_lines(self), *how_to_speed_up, ""]))
 
     def begin_round(self, tests: int, plans: Iterable[SuitePlan]) -> None:
         """Begin the table for these ``plans``, which are for so many more ``tests``, or for all."""
@@ -177,6 +220,35 @@ class SuiteResult(Result):
             self._shown.add(row)
             self._say(row_line(row, max((len(each.title) for each in self.row_states.values()), default=0)))
 
+    # -- a search whose time has ended
+
+    def _unfinished(self) -> list[RowState]:
+        """Return the rows in which a bug may have been missed for lack of time."""
+        if self.coverage.stopped_by is not Stop.TIME:
+            return []
+        rows = (each for each in self.row_states.values() if not self.has_bug(each))
+        return [each for each in rows if each.open_plans or each.tests < self.coverage.tests]
+
+    @property
+    def left_out(self) -> str:
+        if not (rows := self._unfinished()):
+            return ""
+        return f"Not finished, with {len(rows)} of {count(self.coverage.rows, 'fault')} still to try"
+
+    def how_to_go_on(self) -> list[str]:
+        if not (rows := self._unfinished()):
+            return []
+        total = self.coverage.tests
+        return [
+            "The time has ended before these faults were tried to the end:",
+            *(
+                f"  {each.title}" + (f", in {total - each.tests} of {total} tests" * bool(each.tests))
+                for each in rows
+            ),
+            *self._how_to_speed_up,
+            f"Go on with:  {self._command_for(','.join(dict.fromkeys(each.flag for each in rows)))}",
+        ]
+
     # -- rows
 
     def rows(self, only: Sequence[str] = ()) -> Iterator[Row]:
@@ -194,22 +266,41 @@ class SuiteResult(Result):
     def rows_of(self, state: RowState) -> Iterator[Row]:
         """Yield a row for each finding of one fault, or one that says how it went."""
         for finding in state.findings:
-            yield self._row(finding, state.title, f"{finding.kind}: {finding.headline}")
+            yield self._row(
+                finding, state.title, f"{finding.kind}: {finding.headline}{self._same_bug(finding, state)}"
+            )
         if doubts := self._doubts(state):
             more = f" (and {len(doubts) - 1} more)" if doubts[1:] else ""
             yield Row(Sign.UNDECIDED, state.title, printable(doubts[0].text + more))
         elif state.findings:
             pass
+        elif state.unknown_writes:
+            yield Row(Sign.UNDECIDED, state.title, _describe_unknown_writes(state))
         elif state.hits and state.tests:
             yield Row(Sign.PASSED, state.title, self._describe_pass(state))
         elif state.open_plans or not state.tests:
-            yield Row(Sign.UNTRIED, state.title, "not tried to the end, because the search ended early")
+            passed = f"; {count(state.hits, FLAGS[state.flag].hits)} passed" if state.hits else ""
+            yield Row(
+                Sign.UNTRIED, state.title, f"not tried to the end, because the search ended early{passed}"
+            )
         else:
             where = " in the tests that pass" if self.aside else ""
             if state.tests < self.coverage.tests:
                 where = f" in {state.tests} of {self.coverage.tests} tests"
             text = f"not tried, because there was no {FLAGS[state.flag].hits} to hit{where}"
             yield Row(Sign.UNTRIED, state.title, text)
+
+    def _same_bug(self, finding: Finding, state: RowState) -> str:
+        """Return the words that point to the story of a finding that has none of its own."""
+        told = self._first_with_cause_of(
+            finding, self.failures if self._fails_search(finding) else self.warnings
+        )
+        if told is finding or finding in self.accepted:
+            return ""
+        if told in state.findings:
+            return "; the same bug"
+        title = next(each.title for each in self.row_states.values() if told in each.findings)
+        return f'; the same bug as for "{title}"'
 
     def _doubts(self, state: RowState) -> list[Doubt]:
         """Return the doubts that matter.  In a row with a bug, that may well be their cause."""
@@ -231,8 +322,15 @@ class SuiteResult(Result):
         return self._row(self.flaky[key], f"{quoted(key[1])} is flaky", self.flaky[key].headline)
 
     def _row(self, finding: Finding, title: str, text: str) -> Row:
-        sign = Sign.BUG if finding in self.failures else Sign.WARNING
+        sign = Sign.BUG if self._fails_search(finding) else Sign.WARNING
         return Row(sign, title, f"{text} (accepted)" if finding in self.accepted else text)
+
+
+def _describe_unknown_writes(state: RowState) -> str:
+    noun = FLAGS[state.flag].hits
+    passed = f"{count(state.hits, noun)} passed; " if state.hits else ""
+    untried = count(len(state.unknown_writes), noun)
+    return f"{passed}{untried} not tried, because the author may be the test or a controller that polls"
 
 
 def quoted(test: str) -> str:

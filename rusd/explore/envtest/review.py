@@ -23,12 +23,14 @@ from rusd.explore.envtest.subject import Subject
 from rusd.explore.findings.failed_tests import Listing
 from rusd.explore.findings.story import Finding, story_rows
 from rusd.explore.rules.failure import Evidence, Failure
-from rusd.explore.schedules import schedule
 from rusd.explore.schedules.coverage import Stop
 
 _MOST_SUSPICIONS = 3  # of one sort in a run, which are followed up
 _ATTEMPTS = 2
 _DUMP_SECONDS = 3.0  # after which a worker that is still in its pass counts as blocked
+_SCOPE_OF_FINDING = (
+    "This is about the controllers that the tests start. If another one would prevent it, start that too."
+)
 
 
 @attrs.frozen
@@ -56,23 +58,23 @@ class RunReviewer:
         alike: dict[Hashable, list[tuple[KubeHistory, KubeSuspicion]]] = {}
         for name, test in tests.items():
             if found := judge(test, [experiment.subject.tests[name]], experiment.plan.fault):
-                alike.setdefault(_cause(found.failure), []).append((test, found))
+                alike.setdefault(_story_key(found.failure), []).append((test, found))
         settled: set[str] = set()
 
-        async def follow_up(cause: Hashable, cases: Sequence[tuple[KubeHistory, KubeSuspicion]]) -> None:
+        async def follow_up(key: Hashable, cases: Sequence[tuple[KubeHistory, KubeSuspicion]]) -> None:
             for test, found in cases[:_MOST_SUSPICIONS]:
                 own = self._in_row_of(found, experiment)
-                is_known = self._told.get(cause) in own.row_state.findings
+                is_known = self._told.get(key) in own.row_state.findings
                 has_verdict = is_known or await self._confirm(own, test, found)
-                is_known = self._told.get(cause) in own.row_state.findings
+                is_known = self._told.get(key) in own.row_state.findings
                 if has_verdict and not found.failure.is_warning:  # a warning does not explain a failed test
                     settled.update([each.name for each, _ in cases] if is_known else [test.name])
                 if is_known:
                     return
 
         async with trio.open_nursery() as nursery:
-            for cause, cases in alike.items():
-                nursery.start_soon(follow_up, cause, cases)
+            for key, cases in alike.items():
+                nursery.start_soon(follow_up, key, cases)
         return settled
 
     def _in_row_of(self, found: KubeSuspicion, experiment: Experiment) -> Experiment:
@@ -87,9 +89,8 @@ class RunReviewer:
         """Return whether the test has its verdict: the suspicion has come again, or time has refuted it."""
         subject, plan, name = experiment.subject, experiment.plan, test.name
         pause: tuple[int, float] = 0, 0
-        if (
-            first.step and plan.fault is not KubeFault.ECHO
-        ):  # a timer may have done it, so give it the same time
+        if first.step and plan.fault is not KubeFault.ECHO:
+            # A timer may have done it, so the run without a fault gets the same time.
             pause = first.phase, min(math.ceil(first.step.time - next(test.writes()).time) + 1, PAUSE_SECONDS)
         control = await self._runner.control(subject, name, *pause)
         if control.history.report.has_failed:
@@ -117,7 +118,7 @@ class RunReviewer:
                     self._doubt(experiment, test, excuse)
                 else:
                     finding = self._report(experiment, second, again)
-                    self._told.setdefault(_cause(first.failure), finding)
+                    self._told.setdefault(_story_key(first.failure), finding)
                 return True
             if pauses and not again and not second.report.has_failed:  # the controller was only slow
                 experiment.row_state.impatient.add(subject.key_of(name))
@@ -136,6 +137,8 @@ class RunReviewer:
         plan = attrs.evolve(plan, pause_seconds=_DUMP_SECONDS, dumps_goroutines=True)
         for _ in range(_ATTEMPTS):
             for test in (await self._runner.play(subject, plan, focus)).values():
+                if plan.pauses_before_next_write(test.name) and test.report.is_controller_writing:
+                    return "can't be held after a write of a controller that polls"
                 if (line := test.report.blocked_at) is not None:
                     return line and f"may block the controller itself, whose worker waits at {line}"
         return "may block the controller itself, and no dump of its goroutines could be had"
@@ -216,15 +219,19 @@ class RunReviewer:
             self._stop_if_first()
 
     def _report(self, experiment: Experiment, test: KubeHistory, found: KubeSuspicion) -> Finding:
-        if (finding := self._told.get(cause := _cause(found.failure))) is None:
+        if (finding := self._told.get(key := _story_key(found.failure))) is None:
             token = _token(experiment, test)
-            finding = self._told[cause] = self._finding(experiment.subject, token, test, found)
+            finding = self._told[key] = self._finding(
+                experiment.subject, token, test, found, _SCOPE_OF_FINDING
+            )
         if finding not in experiment.row_state.findings:
             experiment.row_state.findings.append(finding)
         self._stop_if_first()
         return finding
 
-    def _finding(self, subject: Subject, token: str, test: KubeHistory, found: KubeSuspicion) -> Finding:
+    def _finding(
+        self, subject: Subject, token: str, test: KubeHistory, found: KubeSuspicion, *notes: str
+    ) -> Finding:
         settings, failure = self._settings, found.failure
         is_warning = failure.kind in settings.allow or (
             failure.is_warning and failure.kind not in settings.strict
@@ -242,9 +249,10 @@ class RunReviewer:
             command=command,
             run=0 if settings.replay else self._result.coverage.runs,
             origin=f"in {quoted(test.name)}",
+            notes=notes,
             verbose=settings.verbose,
         )
-        self._result.add(finding, [failure], schedule.Plan(), frozenset())
+        self._result.add_finding(finding, found)
         return finding
 
     def _stop_if_first(self) -> None:
@@ -258,6 +266,6 @@ def _token(experiment: Experiment, test: KubeHistory) -> str:
     return str(Replay(experiment.plan.fault, *where, needs_others=test.report.is_checked_later))
 
 
-def _cause(failure: Failure) -> Hashable:
+def _story_key(failure: Failure) -> Hashable:
     """Return what is equal for two failures that need only one story."""
     return failure.signature, failure.is_warning

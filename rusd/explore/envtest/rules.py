@@ -5,12 +5,13 @@ from __future__ import annotations
 import itertools
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 
 import attrs
 
 from rusd.base.printable import printable
 from rusd.control.kubernetes import Object, name_of
+from rusd.explore.envtest.causes import cause_of
 from rusd.explore.envtest.cluster import awaited
 from rusd.explore.envtest.history import LOOP_WRITES, KubeHistory, KubeStep, Path, Writer, leaves, reordered
 from rusd.explore.envtest.plan import PAUSE_SECONDS, KubeFault
@@ -19,7 +20,7 @@ from rusd.explore.envtest.states import UsualStates
 from rusd.explore.rules.failure import Advice, Failure
 
 AFTER_ERROR, AFTER_LAG = " [error]", " [lag]"
-"""The place of unfinished work ends with its cause."""
+"""The place of unfinished work ends with its fault, because the same harm may need two repairs."""
 
 _ECHOES, _ROUNDS = 4, 6  # a loop has so many echoes in so many of its last rounds
 _ECHO_SHARE = 1 / 8
@@ -41,6 +42,10 @@ class KubeSuspicion:
     step: KubeStep | None = None
     needs_pause: bool = False
     """Whether the controller may still mend it, because it has not had its time."""
+    cause: frozenset[Hashable] = frozenset()
+    """Two findings are one bug if they share one of these marks."""
+    earlier_place: str = ""
+    """The place by which a baseline of an earlier release may name the failure."""
 
 
 def judge(history: KubeHistory, plain: Sequence[KubeHistory], fault: KubeFault) -> KubeSuspicion | None:
@@ -242,18 +247,25 @@ def unfinished_work(history: KubeHistory, plain: Sequence[KubeHistory]) -> Itera
     differences = UsualStates(plain).differences(history)
     # The test has most likely failed where it has waited longest, or else before it has cleaned up.
     last = last_phase(history, plain[0])
-    # A dropped error and a stale cache can leave the same Pod behind, but they are two bugs.
-    has_error = any(step.fault.fails_writes for step in history.steps)
-    cause, advice = (AFTER_ERROR, None) if has_error else (AFTER_LAG, Advice.STALE_READ)
-    for phase, place, text in sorted(
-        differences, key=lambda each: (-int(history.calm_seconds(each[0])), abs(each[0] - last))
+    for harm in sorted(
+        differences, key=lambda each: (-int(history.calm_seconds(each.phase)), abs(each.phase - last))
     ):
-        seconds = history.calm_seconds(phase)
-        if seconds >= _AT_REST_SECONDS and not awaited(history, plain[0], phase):
-            failure = Failure(
-                "unfinished", f"{text}, even after {seconds:.0f} s", place=place + cause, advice=advice
-            )
-            yield KubeSuspicion(failure, phase, needs_pause=not _had_time(history, phase))
+        seconds = history.calm_seconds(harm.phase)
+        if seconds < _AT_REST_SECONDS or awaited(history, plain[0], harm.phase):
+            continue
+        cause, fault = (
+            cause_of(harm, history, plain[0]),
+            AFTER_ERROR if history.has_failed_write else AFTER_LAG,
+        )
+        text = f"{cause.text}, so {harm.text}" if cause.text else harm.text
+        headline = f"{text}, even after {seconds:.0f} s"
+        yield KubeSuspicion(
+            Failure("unfinished", headline, place=harm.place + fault, advice=cause.advice),
+            harm.phase,
+            needs_pause=not _had_time(history, harm.phase),
+            cause=cause.marks,
+            earlier_place=harm.earlier_place + fault,
+        )
 
 
 def last_phase(history: KubeHistory, plain: KubeHistory) -> int:

@@ -12,7 +12,8 @@ import trio
 from rusd.explore.envtest.arguments import without
 from rusd.explore.envtest.flaky import meets_write
 from rusd.explore.envtest.history import KubeHistory
-from rusd.explore.envtest.plan import Replay, SuitePlan
+from rusd.explore.envtest.plan import Replay, SuitePlan, WritePosition
+from rusd.explore.envtest.polling import MOST_DUMPS, doubtful_inputs, first_of_each_signature
 from rusd.explore.envtest.subject import Subject, is_alike
 from rusd.explore.envtest.suite import Package, Suite, SuiteRun
 from rusd.explore.schedules.coverage import Coverage
@@ -38,22 +39,34 @@ class SuiteRunner:
         self._jobs = trio.CapacityLimiter(jobs)
         self._fixed_ports = trio.Lock()
         self._controls: dict[object, ControlRun] = {}
-        self._control_locks: defaultdict[object, trio.Lock] = defaultdict(trio.Lock)
+        self._authors: dict[tuple[str, WritePosition], bool | None] = {}  # by the name of the package
+        self._asking: defaultdict[object, trio.Lock] = defaultdict(trio.Lock)  # faults often ask the same
+        self._plain_plans: defaultdict[str, SuitePlan] = defaultdict(SuitePlan)
 
     async def learn(self, package: Package, replay: Replay | None) -> Subject:
         """Run all tests without a fault, or only that of a ``replay`` if it can do without the others."""
+        subject = await self._run_plainly(package, replay)
+        doubtful = first_of_each_signature(doubtful_inputs(subject.tests.values(), subject.cached))
+        polled = [each for each in doubtful[:MOST_DUMPS] if await self.is_by_controller(subject, each)]
+        if not polled:
+            return subject
+        self._plain_plans[package.name] = SuitePlan(reactions=frozenset(each.signature for each in polled))
+        return await self._run_plainly(package, replay)
+
+    async def _run_plainly(self, package: Package, replay: Replay | None) -> Subject:
+        plan = self._plain_plans[package.name]
         chosen = [replay.test] if replay else None
         if chosen and not (replay and replay.needs_others):
-            alone = Subject(package, await self._run(package, SuitePlan(), chosen), chosen, chosen)
+            alone = Subject(package, await self._run(package, plan, chosen), chosen, chosen)
             if alone.tests or any(map(meets_write, alone.failing)):
                 return alone
         crashed: dict[str, KubeHistory] = {}
-        plain = await self._run(package, SuitePlan(), ())
+        plain = await self._run(package, plan, ())
         for _ in range(_MOST_CRASHES):
             if test := next((each for each in plain.tests.values() if each.report.has_crashed), None):
                 crashed[test.name] = test
                 package = attrs.evolve(package, arguments=without(package.arguments, test.name))
-                plain = await self._run(package, SuitePlan(), ())
+                plain = await self._run(package, plan, ())
         is_cut_short = any(each.report.has_crashed for each in plain.tests.values())
         plain = attrs.evolve(plain, tests={**plain.tests, **crashed}, is_cut_short=is_cut_short)
         return Subject(package, plain, (), chosen)
@@ -61,7 +74,7 @@ class SuiteRunner:
     async def narrow(self, subject: Subject, names: Collection[str]) -> Subject:
         """Run these tests without a fault and without the others.  Keep those that do as before."""
         focus = subject.with_needs(names)
-        plain = await self._run_again(subject, SuitePlan(), focus)
+        plain = await self._run_again(subject, self._plain_plans[subject.package.name], focus)
         alike = [
             name for name in names if name in plain.tests and is_alike(plain.tests[name], subject.tests[name])
         ]
@@ -79,7 +92,7 @@ class SuiteRunner:
             subject.without_fault, tests={name: 0}, pause_after=pause_after, pause_seconds=pause_seconds
         )
         key = subject, name, pause_after, pause_seconds
-        async with self._control_locks[key]:  # several faults often ask about one test
+        async with self._asking[key]:
             if key not in self._controls:
                 focus: Sequence[str] = subject.with_needs([name])
                 history = (await self.play(subject, plan, focus)).get(name)
@@ -88,6 +101,18 @@ class SuiteRunner:
                     history = (await self.play(subject, plan, focus)).get(name)
                 self._controls[key] = ControlRun(history or KubeHistory.not_run(name), focus)
         return self._controls[key]
+
+    async def is_by_controller(self, subject: Subject, position: WritePosition) -> bool | None:
+        """Return whether a dump of the goroutines shows that a controller sends this write, or None."""
+        key = subject.package.name, position
+        async with self._asking[key]:
+            if key not in self._authors:
+                plan = attrs.evolve(subject.without_fault, tests={position.test: 0}, dumps_at=position)
+                test = (await self.play(subject, plan, subject.with_needs([position.test]))).get(
+                    position.test
+                )
+                self._authors[key] = test.report.is_controller_writing if test else None
+        return self._authors[key]
 
     async def play(
         self, subject: Subject, plan: SuitePlan, focus: Sequence[str]

@@ -6,9 +6,12 @@ A long suite has several rounds, so that its first rows appear early.
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import itertools
 import math
+import operator
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 
 import attrs
@@ -17,12 +20,13 @@ import trio
 from rusd.explore.envtest.flaky import flaky, meets_write
 from rusd.explore.envtest.history import KubeHistory, Writer
 from rusd.explore.envtest.plan import FLAGS, NEVER, KubeFault, Replay, Settings, SuitePlan
+from rusd.explore.envtest.polling import MOST_DUMPS, failed_positions, first_of_each_signature, unknown_writes
 from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
 from rusd.explore.envtest.review import Experiment, RunReviewer
 from rusd.explore.envtest.rules import last_phase, plural
 from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.signature import WriteSignature
-from rusd.explore.envtest.sources import START_A_MANAGER
+from rusd.explore.envtest.sources import START_A_MANAGER, how_to_turn_off_metrics
 from rusd.explore.envtest.story import message_lines
 from rusd.explore.envtest.subject import SHORT_SECONDS, Subject
 from rusd.explore.envtest.suite import Suite
@@ -41,6 +45,7 @@ class SuiteSearch:
         self._runner = SuiteRunner(suite, settings.jobs, result.coverage)
         self._reviewer = RunReviewer(self._runner, settings, result, self._scope)
         self._deadline = math.inf
+        self._turn = trio.StrictFIFOLock()
 
     async def run(self) -> None:
         """Search.  Raises :class:`ExploreError`, perhaps in a group, if nothing can be judged."""
@@ -76,7 +81,10 @@ class SuiteSearch:
             lines["The command"] = f"ends with status {status}, so it may not have reached each package"
         for each in subjects:
             lines |= _limits_of(each, f" in {each.package.name}" if subjects[1:] else "")
-        self._result.begin_table(lines)
+        slowed = [each.package for each in subjects if each.cached and each.plain.serves_metrics]
+        self._result.begin_table(
+            lines, how_to_turn_off_metrics(slowed[0].has_metrics_options) if slowed else []
+        )
         return subjects
 
     def _make_table(self, subjects: Sequence[Subject]) -> None:
@@ -118,57 +126,115 @@ class SuiteSearch:
         return self._result.coverage.stopped_by is Stop.TIME
 
     async def _play_round(self, subjects: Sequence[Subject]) -> None:
-        plans = [(each, plan) for each in subjects for plan in each.plans() if self._is_wanted(plan)]
-        self._result.begin_round(sum(len(each.tests) for each in subjects), [plan for _, plan in plans])
+        experiments = [
+            Experiment(subject, plan, self._result.row_states_of(plan)[0])
+            for subject in subjects
+            for plan in subject.plans()
+            if self._is_wanted(plan)
+        ]
+        tests = sum(len(each.tests) for each in subjects)
+        self._result.begin_round(tests, [each.plan for each in experiments])
         async with trio.open_nursery() as nursery:
-            for subject, plan in plans:
-                experiment = Experiment(subject, plan, self._result.row_states_of(plan)[0])
-                if subject.plain.fixed_ports:  # runs take turns anyway, so finish one row before the next
-                    await self._try(experiment)
-                else:
-                    nursery.start_soon(self._try, experiment)
-                    await trio.lowlevel.checkpoint()  # so that they begin in this order
+            for experiment in self._each_row_in_turn(experiments):
+                await nursery.start(self._try, experiment)
 
     def _is_wanted(self, plan: SuitePlan) -> bool:
         replay = self._settings.replay
         return (replay is None or plan.fault is replay.fault) and bool(self._result.row_states_of(plan))
 
+    def _each_row_in_turn(self, experiments: Sequence[Experiment]) -> list[Experiment]:
+        """Put one plan of each row before the second of any, because the time may end at any moment."""
+        plans_so_far: Counter[RowState] = Counter()
+        turns: list[int] = []
+        for experiment in experiments:
+            rows = self._result.row_states_of(experiment.plan)
+            turns.append(min(plans_so_far[row] for row in rows))
+            plans_so_far.update(rows)
+        return [each for _, each in sorted(zip(turns, experiments, strict=True), key=operator.itemgetter(0))]
+
     # -- one plan
 
-    async def _try(self, first: Experiment) -> None:
-        """Try a plan.  Tests without a verdict get two more runs, in which they wait ever more."""
-        experiment, untried = first, _Untried(first.plan)
-        failed_first: dict[str, KubeHistory] = {}
-        while experiment.plan.tests:
-            tests = None
-            with trio.move_on_at(self._deadline):
-                experiment = experiment if experiment is first else await self._narrowed(experiment)
-                tests = await self._runner.play(experiment.subject, experiment.plan, experiment.subject.focus)
-            if tests is None:
-                self._result.coverage.stopped_by = Stop.TIME
-                return
-            if experiment is first:
-                failed_first = {name: test for name, test in tests.items() if test.report.has_failed}
-            for test in (test for test in tests.values() if not test.report.has_failed):
-                self._result.count_hits(experiment.plan, test)
-                if test.name in failed_first and not experiment.plan.fault.fails_writes:
-                    experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
-            untried.note(tests)
-            plan = await self._next_plan(experiment, tests)
-            # The untried writes may be in tests that a narrowed run has left out.
-            experiment = (
-                attrs.evolve(experiment, plan=plan)
-                if plan.tests
-                else attrs.evolve(first, plan=untried.plan_after(first.plan))
-            )
+    async def _try(self, first: Experiment, *, task_status: trio.TaskStatus[None]) -> None:
+        """Make all runs for a plan.  The first of them is in the queue before the next plan's."""
+        task_status.started()
+        untried = _Untried(first.plan)
+        try:
+            tests = await self._run_until_judged(first, untried, is_first=True)
+            while (plan := untried.plan_after(first.plan)).tests:
+                await self._run_until_judged(attrs.evolve(first, plan=plan), untried)
+            await self._try_polled_writes(first, tests, untried)
+        except trio.TooSlowError:
+            self._result.coverage.stopped_by = Stop.TIME
+            return
+        failed = [test for test in tests.values() if test.report.has_failed]
         if first.plan.fault is KubeFault.RACE:
-            await self._reviewer.find_flaky(first, failed_first.values())
+            await self._reviewer.find_flaky(first, failed)
         elif first.plan.fault is KubeFault.LAG:  # a test that fails even with more time may have met a bug
-            passed = [
-                name for name in failed_first if first.subject.key_of(name) in first.row_state.impatient
+            impatient = [
+                each for each in failed if first.subject.key_of(each.name) in first.row_state.impatient
             ]
-            await self._reviewer.find_flaky(first, [failed_first[name] for name in passed])
+            await self._reviewer.find_flaky(first, impatient)
         self._result.end_plan(first.plan)
+
+    async def _run_until_judged(
+        self, experiment: Experiment, untried: _Untried, *, is_first: bool = False
+    ) -> Mapping[str, KubeHistory]:
+        """Return the first run of a plan.
+
+        Tests without a verdict get two more runs, in which they wait ever more.
+        Raises :class:`trio.TooSlowError` when the time is up.
+        """
+        runs: list[Mapping[str, KubeHistory]] = []
+        while experiment.plan.tests:
+            # With a fixed port, the runs that confirm a suspicion come before those of the other plans.
+            async with self._turn if experiment.subject.plain.fixed_ports else contextlib.nullcontext():
+                with trio.fail_at(self._deadline):
+                    if runs or not is_first:
+                        experiment = await self._narrowed(experiment)
+                    subject = experiment.subject
+                    runs.append(await self._runner.play(subject, experiment.plan, subject.focus))
+                self._count_passes(experiment, runs[-1], runs[0])
+                untried.note(runs[-1])
+                experiment = attrs.evolve(experiment, plan=await self._next_plan(experiment, runs[-1]))
+        return runs[0]
+
+    def _count_passes(
+        self, experiment: Experiment, tests: Mapping[str, KubeHistory], first_run: Mapping[str, KubeHistory]
+    ) -> None:
+        for test in (test for test in tests.values() if not test.report.has_failed):
+            self._result.count_hits(experiment.plan, test)
+            has_failed_before = test.name in first_run and first_run[test.name].report.has_failed
+            if has_failed_before and not experiment.plan.fault.fails_writes:
+                experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
+
+    async def _try_polled_writes(
+        self, first: Experiment, tests: Mapping[str, KubeHistory], untried: _Untried
+    ) -> None:
+        """Fail the writes that a controller has made outside a window, with and without a fault."""
+        subject, usual = first.subject, set(unknown_writes(first.subject.tests.values()))
+        passed = [test for test in tests.values() if not test.report.has_failed]
+        unknown = [
+            each for each in unknown_writes(passed) if each in usual and each.signature in first.plan.failing
+        ]
+        if not unknown or self._result.has_bug(first.row_state):
+            return
+        asked = sorted(first_of_each_signature(unknown), key=lambda each: each.signature not in untried)
+        with trio.fail_at(self._deadline):
+            answers = {
+                each: await self._runner.is_by_controller(subject, each) for each in asked[:MOST_DUMPS]
+            }
+        polled = {each for each, is_by_controller in answers.items() if is_by_controller}
+        while polled and not self._result.has_bug(first.row_state):
+            names = dict.fromkeys(sorted(each.test for each in polled), 0)
+            plan = attrs.evolve(first.plan, failing=frozenset(), polled=frozenset(polled), tests=names)
+            run = await self._run_until_judged(attrs.evolve(first, plan=plan), untried)
+            if not (hit := polled & failed_positions(run.values())):
+                break
+            polled -= hit  # an ignored error keeps the later writes of its phase from failing
+        of_tests = {each.signature for each, is_by_controller in answers.items() if is_by_controller is False}
+        first.row_state.unknown_writes |= {
+            each for each in unknown if each.signature in untried and each.signature not in of_tests
+        }
 
     async def _narrowed(self, experiment: Experiment) -> Experiment:
         """Return an experiment whose runs leave out the tests that have their verdict, if that saves time."""
@@ -230,6 +296,9 @@ class _Untried:
         self._tests: dict[WriteSignature, set[str]] = {each: set() for each in plan.failing}
         self._has_shrunk = False
 
+    def __contains__(self, signature: WriteSignature) -> bool:
+        return signature in self._tests
+
     def note(self, tests: Mapping[str, KubeHistory]) -> None:
         for name, step in ((name, step) for name, test in tests.items() for step in test.steps):
             if step.signature in self._tests and step.fault:
@@ -262,7 +331,9 @@ def _limits_of(subject: Subject, where: str) -> dict[str, str]:
     elif not subject.cached:
         lines[they] = "meet no fault, because they have no controller with a cache"
     elif plain.fixed_ports:
-        lines[they] = f"use the fixed port {min(plain.fixed_ports)}, so only one run is made at a time"
+        ports = " and ".join(map(str, sorted(plain.fixed_ports)))
+        noun = "ports" if len(plain.fixed_ports) > 1 else "port"
+        lines[they] = f"use the fixed {noun} {ports}, so only one run is made at a time"
     return lines
 
 

@@ -18,11 +18,21 @@ START_A_MANAGER = (
     "A few lines start a manager: see docs/kubernetes.md#start-a-manager."
 )
 USE_OUR_ETCD = 'DownloadBinaryAssets: os.Getenv("TEST_ASSET_ETCD") == ""'
+METRICS_PORT = 8080
+METRICS_PACKAGE = "sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
 _STARTS_ENVTEST = "envtest.Environment{"
 _HAS_MANAGER = re.compile(r"Manager|[mM]gr\b|Informer")  # also if a helper in another package starts it
 _DOWNLOADS = re.compile(r"^[^/]*\bDownloadBinaryAssets\s*[:=]\s*true\b")
 _MOST_FOLDERS = 5000
+
+
+def how_to_turn_off_metrics(has_metrics_options: bool) -> list[str]:
+    """Return the advice for the default port.  The option is new in controller-runtime 0.16."""
+    start = f"Port {METRICS_PORT} is the default for metrics. For a faster search, add this to ctrl.Options:"
+    if not has_metrics_options:
+        return [start, '  MetricsBindAddress: "0",']
+    return [start, f'  Metrics: server.Options{{BindAddress: "0"}}, // import "{METRICS_PACKAGE}"']
 
 
 def obstacles(root: Path) -> Iterator[str]:

@@ -11,13 +11,29 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 
+import attrs
+
 from rusd.control.kubernetes import Object, name_of
 from rusd.explore.envtest.cluster import kinds_finalized
 from rusd.explore.envtest.history import KubeHistory, Path, Writer, leaves
-from rusd.explore.envtest.signature import owner_of
+from rusd.explore.envtest.signature import Verb, owner_of
 
 State = Counter[tuple[Path, str]]
 """Each path begins with the kind.  The counts are relative to the start of the test."""
+
+
+@attrs.frozen
+class Difference:
+    """An unusual state at the end of a ``phase``: a ``kind``, the ``place`` that differs, and words for it.
+
+    Up to rusd 0.5.0, the place could be that of a later state.  Baselines still have that ``earlier_place``.
+    """
+
+    phase: int
+    kind: str
+    place: str
+    text: str
+    earlier_place: str
 
 
 class UsualStates:
@@ -37,8 +53,8 @@ class UsualStates:
         self._random_values = {path for path in paths if any(each[path] != runs[0][path] for each in runs)}
         self._usual = [[state for state, _ in self._states(history)] for history in plain]
 
-    def differences(self, history: KubeHistory) -> Iterator[tuple[int, str, str]]:
-        """Yield each phase that ends in an unusual state, with the field that differs, and words for that."""
+    def differences(self, history: KubeHistory) -> Iterator[Difference]:
+        """Yield a difference for each phase that ends in an unusual state."""
         duties = {
             (write.kind, *path)
             for each in (history, *self._plain)
@@ -49,16 +65,27 @@ class UsualStates:
         for phase, (state, objects) in enumerate(self._states(history)):
             # A later state is usual too, because a controller with a timer gets further while the test waits.
             later = [each for states in self._usual for each in states[phase:]]
-            if phase and state not in later and any(history.follows(each, phase) for each in self._plain):
-                usual = min(later[:2], key=partial(_distance, state, duties=duties))
-                extra, missing = (  # other fields come from the test, or from a webhook
-                    Counter(fact for fact in facts if fact[0] in duties)
-                    for facts in (state - usual, usual - state)
-                )
-                is_status = all(path[1] == "status" for path, _ in extra)
-                # A controller may note its errors, and owes nothing to a version that it has never seen.
-                if not (is_status and (not missing or history.has_overtaken(phase))):
-                    yield phase, *_describe(extra, missing, objects)
+            if not phase or state in later or not any(history.follows(each, phase) for each in self._plain):
+                continue
+            nearest = min(later[:2], key=partial(_distance, state, duties=duties))
+            usual = later[0] if self._has_yet_to_delete(history, phase) else nearest
+            extra, missing = _compare(state, usual, duties)
+            if _is_only_status(extra) and (not missing or history.has_overtaken(phase)):
+                continue  # a controller may note its errors, and owes nothing to a version that it has missed
+            kind, place, text = _describe(extra, missing, objects)
+            as_before = _compare(state, nearest, duties)
+            earlier_place = _describe(*as_before, objects)[1] if any(as_before) else place
+            yield Difference(phase, kind, place, text, earlier_place)
+
+    def _has_yet_to_delete(self, history: KubeHistory, phase: int) -> bool:
+        """Return whether the test's next write is a deletion, which has not come in this ``phase``.
+
+        Example: the test waits in vain for a child.  The state after its clean-up lacks the child too, but
+        the owner is not left over.
+        """
+        following = self._plain[0].inputs[phase : phase + 1]
+        made = {step.signature for step in history.phases[phase] if step.is_write}
+        return any(each.verb is Verb.DELETE and each not in made for each in following)
 
     def _is_garbage(self, content: Object, gone: Collection[str]) -> bool:
         """Return whether an object is there only because envtest has no garbage collector."""
@@ -100,8 +127,23 @@ def _distance(one: State, other: State, duties: Collection[Path]) -> tuple[int, 
     return sum(path not in duties for path in paths), len(paths)
 
 
-def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[str, str]:
-    """Name the plainest difference: a whole object, then a field outside the status, then any."""
+def _compare(state: State, usual: State, duties: Collection[Path]) -> tuple[State, State]:
+    """Return the extra and the missing facts.  A field outside ``duties`` is the test's or a webhook's."""
+    extra, missing = (
+        Counter(fact for fact in facts if fact[0] in duties) for facts in (state - usual, usual - state)
+    )
+    return extra, missing
+
+
+def _is_only_status(facts: State) -> bool:
+    return all(path[1] == "status" for path, _ in facts)
+
+
+def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[str, str, str]:
+    """Name the plainest difference: a whole object, then a field outside the status, then any.
+
+    Return its kind, its place, and words for it.
+    """
     path, value = min(
         [*extra, *missing], key=lambda fact: (fact[0][1] != "kind", fact[0][1] == "status", fact[0])
     )
@@ -110,10 +152,10 @@ def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[
     fitting = [each for each in of_kind if ((path[1:], value) in leaves(each)) == ((path, value) in extra)]
     name = name_of(found[0]) if len(found := fitting or of_kind) == 1 else f"one {kind}"
     if field == "kind":
-        return kind, f"{name} is left over" if (path, value) in extra else f"one {kind} is missing"
+        return kind, kind, f"{name} is left over" if (path, value) in extra else f"one {kind} is missing"
     if all(other != path for other, _ in extra):
         if field.startswith("metadata.deletion"):
-            return kind, f"{name} is left over"
+            return kind, kind, f"{name} is left over"
         field = re.sub(r"(\[\w+\]).*", r"\1", field)  # a whole condition
-        return f"{kind} {field}", f"{name} lacks {field}"
-    return f"{kind} {field}", f"{field} of {name} differs from a run without a fault"
+        return kind, f"{kind} {field}", f"{name} lacks {field}"
+    return kind, f"{kind} {field}", f"{field} of {name} differs from a run without a fault"

@@ -45,7 +45,11 @@ def tell(
                 step.writer is Writer.UNKNOWN and step.signature in subject.plain.tests[history.name].inputs
             )
             yield Line(
-                "test" if step.writer is Writer.TEST else "unknown" if may_be_test else "controller",
+                "test"
+                if step.writer is Writer.TEST
+                else "unknown"
+                if may_be_test and not step.fault
+                else "controller",
                 _write(step, values),
                 step.fault.outcome,
                 step.fault.flag,

@@ -74,24 +74,21 @@ class Subject:
         return self.package.name, test
 
     def plans(self) -> Iterator[SuitePlan]:
-        """Yield a plan for each run of a round.  The quick ones come first, for the sake of an early row."""
+        """Yield a plan for each run of a round.  Of a row's plans, the one that finds more comes first."""
         reactions = self.without_fault.reactions
+        if updates := frozenset(each for each in reactions if each.verb is Verb.UPDATE):
+            yield self._failing_plan(KubeFault.CONFLICT, updates)
+        if reactions:
+            yield self._failing_plan(KubeFault.LOST, reactions)
+            yield self._failing_plan(KubeFault.APPLIED, reactions)
+        for resource in self.cached:
+            yield self._late_plan(KubeFault.LAG, [resource])
+        if self.cached:
+            yield self._late_plan(KubeFault.RELIST, self.cached)
+            yield self._late_plan(KubeFault.ECHO, self.cached, waits_from=0)
         if races := dict(race for test in self.tests.values() for race in _races(test)):
             tests = {race.test: 0 for race in races}
             yield attrs.evolve(self.without_fault, fault=KubeFault.RACE, races=races, tests=tests)
-        updates = frozenset(each for each in reactions if each.verb is Verb.UPDATE)
-        for fault, failing in (
-            (KubeFault.CONFLICT, updates),
-            (KubeFault.LOST, reactions),
-            (KubeFault.APPLIED, reactions),
-        ):
-            if failing:
-                yield self._failing_plan(fault, failing)
-        if self.cached:
-            yield self._late_plan(KubeFault.ECHO, self.cached, waits_from=0)
-            yield self._late_plan(KubeFault.RELIST, self.cached)
-        for resource in self.cached:
-            yield self._late_plan(KubeFault.LAG, [resource])
 
     def _failing_plan(self, fault: KubeFault, failing: frozenset[WriteSignature]) -> SuitePlan:
         return attrs.evolve(

@@ -35,7 +35,7 @@ from rusd.explore.envtest.history import KubeHistory, KubeStep
 from rusd.explore.envtest.output import GoOutputParser, plain_text
 from rusd.explore.envtest.plan import SuitePlan
 from rusd.explore.envtest.signature import Verb
-from rusd.explore.envtest.sources import USE_OUR_ETCD
+from rusd.explore.envtest.sources import METRICS_PACKAGE, METRICS_PORT, USE_OUR_ETCD
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.isolation import FOR_PROJECT, caller_environment, own_environment
 from rusd.testing.commands import Family
@@ -44,6 +44,7 @@ _GET_API_SERVER = (
     "envtest needs kube-apiserver in the folder $KUBEBUILDER_ASSETS. To get it, run "
     "`export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)`, or install kubernetes-server from conda-forge."
 )
+_USE_ROOT = f"Don't give the API server --etcd-prefix. If the tests were skipped: {_GET_API_SERVER}"
 _LET_US_IN = (
     "The tests must use envtest, and must not set TEST_ASSET_ETCD or the path of etcd. "
     f"If they let envtest download its programs, write {USE_OUR_ETCD}."
@@ -60,6 +61,7 @@ rules:
 
 _CACHED = re.compile(rb"^ok\s+\S+\s+\(cached\)", re.MULTILINE)
 _FIRST_RANDOM_PORT = 32768
+_DEFAULT_METRICS_ADDRESSES = (("::", METRICS_PORT), ("0.0.0.0", METRICS_PORT))  # noqa: S104 - only compared
 _LOOK_SECONDS = 0.25
 
 
@@ -72,6 +74,8 @@ class Package:
     folder: str
     variables: Mapping[str, str]
     api_server: str
+    has_metrics_options: bool = True
+    """Whether its controller-runtime has the package :data:`METRICS_PACKAGE`."""
 
 
 @attrs.frozen
@@ -91,6 +95,8 @@ class SuiteRun:
     """Whether tests have crashed the program again and again, so that the later ones have never run."""
     skipped: int = 0
     """How many specs have not run, because an earlier one in their ``Ordered`` container has failed."""
+    serves_metrics: bool = False
+    """Whether it has listened at the default address for a manager's metrics."""
 
 
 class Suite:
@@ -117,6 +123,10 @@ class Suite:
         has_etcd = _has(folder, "*.steps")
         if only in notes:
             return [_package(only, notes[only])]
+        if has_etcd and not notes and not status:
+            raise ProgramError(
+                f"the command passes, but no API server has written to {ROOT}", output, _USE_ROOT
+            )
         if has_etcd and not notes:
             raise ProgramError("envtest could not start the API server", output, _GET_API_SERVER)
         if status and not notes:
@@ -136,7 +146,7 @@ class Suite:
 
     async def run(self, package: Package, plan: SuitePlan, focus: Sequence[str], seconds: float) -> SuiteRun:
         """Run the tests in ``focus``, or all if that is empty, for at most ``seconds``."""
-        folder, ports = Path(tempfile.mkdtemp(dir=self._folder)), set[int]()
+        folder, addresses = Path(tempfile.mkdtemp(dir=self._folder)), set[tuple[str, int]]()
         (folder / "plan").write_bytes(pickle.dumps(plan))
         (folder / "policy").write_text(_AUDIT_POLICY)
         # Without the API server's own cache, only informers lag, and a direct read stays fast and right.
@@ -158,7 +168,7 @@ class Suite:
             if _has(folder, "*.up"):
                 end_start()
             if not plan.tests:
-                ports.update(_fixed_ports(pid))
+                addresses.update(_fixed_addresses(pid))
             return trio.current_time() > deadline
 
         await self._starting.acquire()
@@ -170,7 +180,12 @@ class Suite:
                     f"the tests in {package.name} set the path of kube-apiserver themselves, so its flags "
                     "can't be changed. Let envtest find it by KUBEBUILDER_ASSETS or BinaryAssetsDirectory."
                 )
-            return attrs.evolve(read_run(folder), fixed_ports=ports, has_started=_has(folder, "*.up"))
+            return attrs.evolve(
+                read_run(folder),
+                fixed_ports={port for _, port in addresses},
+                serves_metrics=not addresses.isdisjoint(_DEFAULT_METRICS_ADDRESSES),
+                has_started=_has(folder, "*.up"),
+            )
         finally:
             end_start()
             shutil.rmtree(folder, ignore_errors=True)
@@ -245,12 +260,12 @@ async def _go_flags(variables: Mapping[str, str]) -> str:
     return variables.get("GOFLAGS", "")
 
 
-def _fixed_ports(pid: int) -> Iterator[int]:
+def _fixed_addresses(pid: int) -> Iterator[tuple[str, int]]:
     with suppress(psutil.Error):
         for each in psutil.Process(pid).net_connections("tcp"):
             ends = [address for address in (each.laddr, each.raddr) if address]
             if ends and ends[0].ip == ends[-1].ip and 0 < ends[-1].port < _FIRST_RANDOM_PORT:
-                yield ends[-1].port
+                yield ends[-1].ip, ends[-1].port
 
 
 # -- the files of a run
@@ -284,9 +299,8 @@ def _package(name: str, note: Mapping[str, Any]) -> Package:
     # A test may have changed its folder by now.  Shells and go test put the first one into PWD.
     first = note["environ"].get("PWD", "")
     has_moved = any(Path(first).glob("*_test.go")) and not any(Path(note["cwd"]).glob("*_test.go"))
-    return Package(
-        name, arguments, first if first and has_moved else note["cwd"], note["environ"], note["api"]
-    )
+    folder = first if first and has_moved else note["cwd"]
+    return Package(name, arguments, folder, note["environ"], note["api"], METRICS_PACKAGE.encode() in code)
 
 
 def read_run(folder: Path) -> SuiteRun:

@@ -113,8 +113,7 @@ class Windows:
         with trio.move_on_after(max(pause, _WINDOW_SECONDS)):
             yield
         if pause and self._plan.dumps_goroutines:
-            self._dump_goroutines()
-            await trio.sleep(QUIET_SECONDS)  # so that the test does not free a worker before the dump
+            await self._dump()
         self.is_open, self._closed_at = False, self._test.now()
         self._test.note(Verb.RESUME)
         window.answer.set()
@@ -132,8 +131,16 @@ class Windows:
         await self._wait_for_rest()
 
     def _pause_seconds(self) -> float:
-        is_due = self._test.is_in_plan and self._test.phase.number == self._plan.pause_after
-        return self._plan.pause_seconds if is_due else 0
+        """Return the length of the pause in this window."""
+        comes_later = self._plan.pauses_before_next_write(self._test.name)
+        return self._plan.pause_seconds if self._is_in_phase_of_pause() and not comes_later else 0
+
+    def _is_in_phase_of_pause(self) -> bool:
+        return self._test.is_in_plan and self._test.phase.number == self._plan.pause_after
+
+    async def _dump(self) -> None:
+        self._dump_goroutines()
+        await trio.sleep(QUIET_SECONDS)  # so that no goroutine moves on before the dump
 
     async def _wait_for_rest(self, earliest: float = 0.0) -> None:
         while self._test.now() < earliest or self._is_busy(with_late_events=self._test.waits_for_late_events):
@@ -186,6 +193,16 @@ class Windows:
         with trio.move_on_after(_WINDOW_SECONDS):
             while self._begins_test_too_early(write) or self._would_hide_missed_event(write):  # noqa: ASYNC110
                 await trio.sleep(_TICK_SECONDS)
+
+    async def stop_if_planned(self, write: KubeStep) -> None:
+        """Hold a write outside a window, if the plan asks who has sent it, or has its pause here."""
+        if self._test.position_of(write) == self._plan.dumps_at:
+            await self._dump()
+        ends_phase_of_pause = write.writer is Writer.TEST and self._is_in_phase_of_pause()
+        if ends_phase_of_pause and self._plan.pauses_before_next_write(self._test.name):
+            await trio.sleep(self._plan.pause_seconds)
+            if self._plan.dumps_goroutines:
+                await self._dump()
 
     def _begins_test_too_early(self, write: KubeStep) -> bool:
         """Return whether this is a test's first write, while the last test still has effects."""

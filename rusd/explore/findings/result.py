@@ -159,6 +159,15 @@ class Result:
         )
 
     @property
+    def left_out(self) -> str:
+        """The words with which the last line begins if whole faults are still to try, or ""."""
+        return ""
+
+    def how_to_go_on(self) -> list[str]:
+        """Return the lines that name what was :attr:`left_out`, with the command that tries it."""
+        return []
+
+    @property
     def is_cut_short(self) -> bool:
         """Whether a signal or an error has ended the search."""
         return self.coverage.stopped_by in (Stop.INTERRUPTION, Stop.ERROR)

@@ -27,6 +27,7 @@ def describe_result(result: Result, *, has_table: bool = True, told: Collection[
         *failed_test_blocks(result),
         "\n".join(baseline_lines(result)),
         "\n".join(undecided_lines(result.coverage)),
+        "\n".join(result.how_to_go_on()),
     ]
     return "\n\n".join([*filter(None, blocks), last_line(result, has_reasons=False)]) + "\n"
 
@@ -108,6 +109,8 @@ def last_line(result: Result, *, has_reasons: bool = True) -> str:
     coverage = result.coverage if has_reasons else attrs.evolve(result.coverage, doubt="", deviation="")
     if not has_reasons:  # the lines above the table name them
         coverage.silent = tuple(name for name in coverage.silent if name not in _senders(result))
+    if result.left_out and not (result.failures or result.has_judged_no_fault):
+        return f"{result.left_out}. {score(result)} so far: {coverage}"
     if result.findings or result.accepted:
         is_open = result.is_cut_short and not result.failures
         return f"{score(result)}{' so far' if is_open else ''}: {coverage}"

@@ -52,7 +52,7 @@ def main(arguments: Sequence[str]) -> int:
         jobs=jobs,
         interval=60 if flags.envtest else 10,
     )
-    prepare = _prepare_suite if flags.envtest else _prepare_programs
+    prepare = partial(_prepare_suite, arguments) if flags.envtest else _prepare_programs
     result, search = prepare(flags, progress, partial(_replay_command, arguments))
     problem = ""
     try:
@@ -118,12 +118,15 @@ def _prepare_programs(
 
 
 def _prepare_suite(
-    flags: argparse.Namespace, progress: Progress, repeat_command: Callable[[str], str]
+    arguments: Sequence[str],
+    flags: argparse.Namespace,
+    progress: Progress,
+    repeat_command: Callable[[str], str],
 ) -> tuple[Result, Callable[[], None]]:
     from rusd.explore.envtest.result import SuiteResult
     from rusd.explore.frontends.envtest import say, search_suite
 
-    result = SuiteResult(flags.baseline, partial(say, progress))
+    result = SuiteResult(flags.baseline, partial(say, progress), partial(_command_for_faults, arguments))
     return result, partial(search_suite, flags, result, progress, repeat_command)
 
 
@@ -214,10 +217,19 @@ def _headline(printed: Sequence[str]) -> str:
 
 def _replay_command(arguments: Sequence[str], token: str) -> str:
     """Return the command that repeats a run.  It has no baseline, because that would accept its bug."""
-    kept = [
+    return shell_line(["rusd", "explore", *_without(_NOT_REPLAYED, arguments), "--replay", token])
+
+
+def _command_for_faults(arguments: Sequence[str], faults: str) -> str:
+    """Return the command that tries only these ``faults``, without a limit of time."""
+    kept = _without(("--faults", "--duration", "--time"), arguments)
+    return shell_line(["rusd", "explore", *kept, "--faults", faults])
+
+
+def _without(flags: Sequence[str], arguments: Sequence[str]) -> list[str]:
+    """Return the ``arguments`` without these ``flags`` and their values."""
+    return [
         argument
         for before, argument in zip(("", *arguments), arguments, strict=False)
-        if argument.partition("=")[0] not in _NOT_REPLAYED
-        and (before not in _NOT_REPLAYED or argument.startswith("-"))
+        if argument.partition("=")[0] not in flags and (before not in flags or argument.startswith("-"))
     ]
-    return shell_line(["rusd", "explore", *kept, "--replay", token])

@@ -161,6 +161,8 @@ class Advice(StrEnum):
     STALE_READ = (
         "Ask mgr.GetAPIReader() before a step that is made only once, and watch each kind that is read."
     )
+    FINALIZER_LAST = "Remove the finalizer last, and only if each step of the clean-up has succeeded."
+    CREATE_AGAIN = "A retry meets the children that exist, so use CreateOrUpdate or ignore AlreadyExists."
     ORDER_ONCE = "Ask mgr.GetAPIReader() before ordering something, or name the order after the object's UID."
     READ_DIRECTLY = "Give the test a client from client.New, which has no cache, or read inside Eventually."
     RETRY_UPDATE = "Read and update the object inside retry.RetryOnConflict, or send a patch."

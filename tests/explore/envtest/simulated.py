@@ -131,6 +131,7 @@ class Suite:
 
         def dump():
             reports[name].blocked_at = "suite_test.go:7" if cluster.is_in_pass else ""
+            reports[name].is_controller_writing = cluster.is_in_pass
             nursery.cancel_scope.cancel()
 
         faults = Faults(clock)

@@ -1,0 +1,75 @@
+"""Finds the writes of a controller that polls.  Sans-IO.
+
+Such a controller writes while the test runs, for example once the test has told a fake cloud that a database
+is up.  No window shows that the write is the controller's, so it may fail only after a dump of the goroutines
+has shown that.  Each dump costs a run, so this module chooses the few writes that are worth one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from rusd.explore.envtest.history import KubeHistory, KubeStep, Writer
+from rusd.explore.envtest.plan import QUIET_SECONDS, WritePosition
+from rusd.explore.envtest.signature import Verb, WriteSignature
+
+MOST_DUMPS = 4
+"""For one question about the tests of a package."""
+
+
+def unknown_writes(tests: Iterable[KubeHistory]) -> list[WritePosition]:
+    """Return the writes that get something done, and have no known author."""
+    positions = (
+        WritePosition(test.name, number, step.signature)
+        for test in tests
+        for number, phase in enumerate(test.phases[1:], 1)
+        for step in phase
+        if step.is_write and step.writer is Writer.UNKNOWN and not step.is_idle
+    )
+    return list(dict.fromkeys(positions))
+
+
+def failed_positions(tests: Iterable[KubeHistory]) -> set[WritePosition]:
+    """Return the writes that have met a fault."""
+    return {
+        WritePosition(test.name, number, step.signature)
+        for test in tests
+        for number, phase in enumerate(test.phases)
+        for step in phase
+        if step.fault
+    }
+
+
+def doubtful_inputs(tests: Iterable[KubeHistory], cached: Collection[str]) -> list[WritePosition]:
+    """Return the writes that were taken for the test's, but look like a controller's wherever they occur.
+
+    Example: a controller polls the free space of a volume, and then enlarges the test's claim.
+    """
+    doubtful: list[WritePosition] = []
+    by_test: set[WriteSignature] = set()
+    for test in tests:
+        for number, (write, may_be_polled) in enumerate(_inputs(test, cached)):
+            if may_be_polled:
+                doubtful.append(WritePosition(test.name, number, write.signature))
+            else:
+                by_test.add(write.signature)
+    return [each for each in doubtful if each.signature not in by_test]
+
+
+def _inputs(test: KubeHistory, cached: Collection[str]) -> Iterator[tuple[KubeStep, bool]]:
+    """Yield each write of a test, and whether a controller that polls may have made it."""
+    earlier: list[KubeStep] = []
+    for number, (write, *_) in enumerate(test.phases[1:]):
+        has_work = any(each.resource in cached for each in earlier)
+        is_late = write.time > test.resumed_at(number) + QUIET_SECONDS
+        cleans_up = write.verb is Verb.DELETE and any(each.key == write.key for each in earlier)
+        yield write, has_work and is_late and not cleans_up
+        earlier.append(write)
+
+
+def first_of_each_signature(positions: Iterable[WritePosition]) -> list[WritePosition]:
+    """Return one position for each signature, in their order."""
+    first: dict[WriteSignature, WritePosition] = {}
+    for position in positions:
+        first.setdefault(position.signature, position)
+    return list(first.values())
