@@ -29,7 +29,7 @@ from . import history
 from .checkers.judge import Verdict, judge
 from .checkers.known import BUGS
 from .command import endpoints
-from .command.flags import choose, choose_scenarios, make_parser, replay_command, without
+from .command.flags import choose, choose_scenarios, make_parser, named, replay_command, without
 from .command.signals import interruptions, until_interrupted
 from .faults import APPLICATION_FAULTS, FAULTS, TLS_FAULTS, obstacles
 from .faults.preview import preview
@@ -99,13 +99,17 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         parser.error(str(error))
     except ScenarioError as error:
         return _give_up(str(error), options.junit, progress)
-    if not (has_random_faults or options.show_schedule):
+    if not has_random_faults:
         settings, left_out = attrs.evolve(settings, duration=0.0, faults=(), workloads=()), []
     if left_out and not possible:
         return _give_up("\n".join(["none of these faults is possible", *left_out]), options.junit, progress)
+    left_out += [*_workloads_named_in_vain(options, has_random_faults), *settings.overridden]
     if options.show_schedule:
         for line in left_out:
             progress.say(line, is_error=True)
+        if not has_random_faults:
+            progress.say("no random faults follow --scenarios; for them, add --faults all", is_error=True)
+            return PASSED
         if is_random:
             progress.say(f"seed={settings.seed}", is_error=True)
         for line in preview(plans, settings.nodes):
@@ -244,14 +248,22 @@ def _named_in_vain(options: argparse.Namespace) -> dict[str, str]:
 
     A fault that comes only with ``all`` is not among them, because nearly every run would list it.
     """
-    words = [word.strip() for word in (options.faults or "").split(",")]
     reasons = {}
-    for name in choose(",".join(word for word in words if word != "all"), FAULTS):
+    for name in named(options.faults, FAULTS):
         if flag := _lacking_flag(name, options):
             reasons[name] = f"it needs {flag}"
         elif FAULTS[name].nodes > options.members:
             reasons[name] = f"it needs at least {FAULTS[name].nodes} members"
     return reasons
+
+
+def _workloads_named_in_vain(options: argparse.Namespace, has_random_faults: bool) -> list[str]:
+    """Return a line for each workload that ``--workloads`` names, but that can't run."""
+    names = named(options.workloads, WORKLOADS)
+    if not has_random_faults:
+        return [f"the workload {name} is left out: it runs only with the random faults" for name in names]
+    needy = [name for name in names if WORKLOADS[name].needs_users and not options.auth]
+    return [f"the workload {name} is left out: it needs --auth" for name in needy]
 
 
 def _which_server(options: argparse.Namespace) -> str:

@@ -439,8 +439,8 @@ class Edges:
     """Where a window of a long history begins and ends.  The defaults are those of a whole history.
 
     ``begun`` and ``ended`` are times.  The changes up to ``revision`` are before the window, and have left
-    ``keys``.  ``increments`` counts the earlier ones of each counter.  From the revision ``hidden_from`` on,
-    no change is known, unless that is 0.
+    ``keys``.  ``increments`` counts the earlier ones of each counter.  ``doubtful_until`` is explained at
+    :class:`chaos.checkers.log.Cursor`.
     """
 
     begun: float = 0.0
@@ -448,7 +448,7 @@ class Edges:
     revision: int = 1
     keys: tuple[KeyValue, ...] = ()
     increments: Mapping[str, int] = attrs.Factory(dict)
-    hidden_from: int = 0
+    doubtful_until: int = 0
 
 
 @attrs.define
@@ -469,6 +469,8 @@ class History:
     records: list[Record] = attrs.Factory(list)
     edges: Edges = attrs.Factory(Edges)
     forgotten: Forgotten = attrs.Factory(Forgotten)
+    under_way: dict[int, Request] = attrs.Factory(dict)
+    """While a test runs: the requests that have no record yet, by their ids."""
 
     def of(self, kind: type[_R]) -> list[_R]:
         """Return all records of one type."""
@@ -503,8 +505,16 @@ class History:
 
     @property
     def is_external(self) -> bool:
-        """Whether the cluster is the user's, so that unknown clients may write and compact."""
+        """Whether the cluster is the user's, so that unknown clients may write other keys."""
         return any(run.endpoints for run in self.of(Run))
+
+    @property
+    def has_unknown_compactions(self) -> bool:
+        """Whether another client, or the cluster itself, may compact any revision at any time."""
+        return any(
+            run.endpoints or run.application or any("auto-compaction-retention" in flag for flag in run.flags)
+            for run in self.of(Run)
+        )
 
     @property
     def has_application(self) -> bool:

@@ -3,7 +3,9 @@
 Start reading with ``judge``, which runs all of them:
 
 ``log``
-    The list of all changes, from the watchers of all keys.
+    The list of all changes, from the watchers of all keys, and the gaps that compactions have left in it.
+``durability``, ``ledger``
+    Lost writes: whether the cluster has used a revision again, or has gone back to older keys.
 ``replay``
     Linearizability: compares every answer with the model, in the order of the revisions.
 ``linearize``
@@ -19,7 +21,7 @@ Start reading with ``judge``, which runs all of them:
 ``windows``
     Applies the checks to a long history, a few minutes at a time.
 ``limits``
-    The limits of a run on a cluster of the user: the properties that it can't check.
+    The properties that a run can't check, as on a cluster of the user.
 ``totals``
     Counters, lists and accounts.
 ``hashes``, ``election``

@@ -2,6 +2,9 @@
 
 A read that misses a write may only be stale.  But if a later *write* gets a revision that is not higher, and
 the changes of one of the two are in no revision, the cluster has gone on without one of them.
+
+A restore can also skip the lost revisions, as with ``--bump-revision``.  Then only the keys show the loss:
+see :mod:`chaos.checkers.ledger`.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left, bisect_right
 from collections import Counter
+from collections.abc import Set
 from heapq import merge
 from itertools import accumulate, pairwise
 
@@ -17,6 +21,7 @@ import attrs
 from ..history import OK, History, Operation
 from ..model import PUT, Answer, KeyRequest, Put, Range, as_txn
 from ..words import counted
+from . import ledger
 from .log import Log
 from .verdict import Violation
 
@@ -58,9 +63,37 @@ class _Loss:
         return self.reached < write.revision <= self.highest
 
 
+@attrs.frozen
+class _Finding:
+    """A loss of either kind, after the time ``since``.
+
+    The model is wrong about the ``spoiled`` keys, and about all keys before the revision ``highest``.
+    """
+
+    violation: Violation
+    since: float
+    spoiled: Set[str] = frozenset()
+    highest: float = math.inf
+
+    def explains(self, violation: Violation, subject: Operation | None) -> bool:
+        """Return whether ``violation``, which is about ``subject``, can follow from this loss."""
+        if violation.rule not in _RULES_ABOUT_KEYS:
+            return False
+        if violation.at is not None and violation.at < self.since:
+            return False  # it was proven before the loss
+        match subject:
+            case Operation(request=Range(key=key, end="") | Put(key=key), answer=Answer(revision=revision)):
+                return key in self.spoiled or revision < self.highest
+        return True
+
+    def with_consequences(self, count: int) -> Violation:
+        more = f"; this can explain {counted(count, 'other error')}" if count else ""
+        return attrs.evolve(self.violation, text=self.violation.text + more)
+
+
 def check(history: History, log: Log) -> list[Violation]:
     """Return a violation for each time that the cluster has gone back."""
-    return [_violation(loss, log) for loss in _losses(history, log)]
+    return [one.violation for one in _findings(history, log, _losses(history, log))]
 
 
 def fold(history: History, log: Log, violations: list[Violation]) -> list[Violation]:
@@ -70,35 +103,35 @@ def fold(history: History, log: Log, violations: list[Violation]) -> list[Violat
     """
     # If the log is not complete, its missing events could still refute a loss.
     losses = [loss for loss in _losses(history, log) if log.known(loss.later.revision) < math.inf]
-    if not losses:
+    if not (findings := _findings(history, log, losses)):
         return violations
     operations = {one.id: one for one in history.operations}
-    spoiled = [_spoiled_keys(loss, history, log) for loss in losses]
     explained: Counter[int] = Counter()
     others = []
     for violation in violations:
         subject = operations.get(violation.operations[0]) if violation.operations else None
-        causes = [
-            index for index, loss in enumerate(losses) if _explains(loss, spoiled[index], violation, subject)
-        ]
-        if causes:
+        if causes := [index for index, one in enumerate(findings) if one.explains(violation, subject)]:
             explained[causes[-1]] += 1
         else:
             others.append(violation)
-    return [*(_violation(loss, log, explained[index]) for index, loss in enumerate(losses)), *others]
+    return [*(one.with_consequences(explained[index]) for index, one in enumerate(findings)), *others]
 
 
-def _explains(loss: _Loss, spoiled: set[str], violation: Violation, subject: Operation | None) -> bool:
-    """Return whether ``violation``, which is about ``subject``, can follow from ``loss``."""
-    if violation.rule not in _RULES_ABOUT_KEYS:
-        return False
-    if violation.at is not None and violation.at < loss.lost.returned:
-        return False  # it was proven before the loss
-    # Once the cluster has its old revision again, the model is right about the keys that the loss has spared.
-    match subject:
-        case Operation(request=Range(key=key, end="") | Put(key=key), answer=Answer(revision=revision)):
-            return key in spoiled or revision < loss.highest
-    return True
+def _findings(history: History, log: Log, losses: list[_Loss]) -> list[_Finding]:
+    """Return the losses that only the keys show, followed by ``losses``."""
+    # The ledger orders changes by their revisions, so it is of no use once these are ambiguous.
+    ambiguous_from = min((loss.lost.returned for loss in losses), default=math.inf)
+    return [
+        *(
+            _Finding(Violation(RULE, one.text, one.at, one.operations), one.since)
+            for one in ledger.find_losses(history, log)
+            if one.at < ambiguous_from
+        ),
+        *(
+            _Finding(_violation(one, log), one.lost.returned, _spoiled_keys(one, history, log), one.highest)
+            for one in losses
+        ),
+    ]
 
 
 def _spoiled_keys(loss: _Loss, history: History, log: Log) -> set[str]:
@@ -131,7 +164,7 @@ def _losses(history: History, log: Log) -> list[_Loss]:
     return losses
 
 
-def _violation(loss: _Loss, log: Log, consequences: int = 0) -> Violation:
+def _violation(loss: _Loss, log: Log) -> Violation:
     lost, later = loss.lost, loss.later
     text = (
         f"the cluster went back by at least {counted(lost.revision - later.revision + 1, 'revision')}:"
@@ -142,8 +175,6 @@ def _violation(loss: _Loss, log: Log, consequences: int = 0) -> Violation:
     if later.revision == _FIRST_CHANGE and loss.gone > 1:
         headline = "All acknowledged writes were lost"
         text += f"; {headline.lower()}"
-    if consequences:
-        text += f"; this can explain {counted(consequences, 'other error')}"
     at = max(later.returned, log.known(later.revision))
     return Violation(RULE, text, at, (lost.id, later.id), headline)
 
@@ -159,12 +190,6 @@ def longest_pause(history: History, begun: float, ended: float) -> float:
 def answered(history: History) -> list[float]:
     """Return the times at which writes were acknowledged, in order."""
     return [one.returned for one in _writes(history)]
-
-
-def newest_write(history: History) -> int | None:
-    """Return the id of the acknowledged write with the highest revision, if there is one."""
-    writes = _writes(history)
-    return max(writes, key=lambda one: one.revision).id if writes else None
 
 
 def _newer(one: _Write, other: _Write) -> _Write:

@@ -216,7 +216,7 @@ def _check(history: History, whole: log.Log) -> list[Violation]:
 def _find(history: History) -> windows.Findings:
     whole = log.build(history)
     violations = _check(history, whole)
-    return windows.Findings(violations, known.recognise(history, whole, violations), whole)
+    return windows.Findings(violations, known.recognise(history, whole, violations), whole, whole.gaps)
 
 
 def _without_starved_end(history: History) -> History | None:
@@ -235,7 +235,7 @@ def judge(history: History) -> Verdict:
     """Run all checks."""
     runs = history.of(Run)
     found = windows.examine(history, _find)
-    whole, violations, bugs = found.log, found.violations, found.bugs
+    violations, bugs = found.violations, found.bugs
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)
     accepted = [one for one in violations if runs and bugs.get(one) in runs[0].allowed]
@@ -271,7 +271,7 @@ def judge(history: History) -> Verdict:
         seconds=_seconds(history),
         usage=Usage.of(history) if history.has_application and history.of(Load) else None,
         untested="" if violations else proof.why_untested(history, answers),
-        notes=(*([] if unfinished else answers.notes()), *limits.notes(history, whole), *found.notes),
+        notes=(*([] if unfinished else answers.notes()), *limits.notes(history, found.gaps), *found.notes),
         refusals=_once_each(impossible),
         scenarios=scenarios,
         accepted=tuple(accepted),

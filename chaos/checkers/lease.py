@@ -17,8 +17,8 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from ..history import FAILED, OK, Fault, History, Operation, Skew, Status
-from ..model import PUT, Grant, KeepAlive, Range, Revoke
-from .log import Log
+from ..model import Grant, KeepAlive, Range, Revoke
+from .log import Cursor, Log
 from .verdict import Violation, settled
 
 LATE_SECONDS = 10.0
@@ -191,7 +191,7 @@ def _disturbed(faults: Sequence[Fault], statuses: Sequence[Status], begin: float
 
 def _check_revoked(leases: Mapping[int, _Lease], log: Log) -> list[Violation]:
     """Check that no key of a lease exists after the lease was revoked."""
-    attached = {kv.key: (kv.lease, kv.mod) for kv in log.keys if kv.lease}
+    cursor = Cursor(log)
     revoked = {
         lease: (one.answer.revision, one.returned or one.invoked)
         for lease, asked in leases.items()
@@ -200,8 +200,9 @@ def _check_revoked(leases: Mapping[int, _Lease], log: Log) -> list[Violation]:
     }
     violations = []
     for revision in sorted(log.changes):
+        cursor.move_to(revision - 1)
         for event in log.changes[revision]:
-            lease, _ = attached.pop(event.kv.key, (0, 0))
+            lease = _lease_of(event.kv.key, cursor)
             if lease in revoked and revision > revoked[lease][0]:
                 violations.append(
                     Violation(
@@ -211,14 +212,18 @@ def _check_revoked(leases: Mapping[int, _Lease], log: Log) -> list[Violation]:
                         max(log.known(revision), revoked[lease][1]),
                     )
                 )
-            if event.kind == PUT and event.kv.lease:
-                attached[event.kv.key] = (event.kv.lease, revision)
+    cursor.move_to(log.last)
     violations += [
         Violation("lease", f"lease {lease:x} was revoked, but its key {key} still exists")
-        for key, (lease, _) in sorted(attached.items())
-        if lease in revoked
+        for key in cursor.keys
+        if (lease := _lease_of(key, cursor)) in revoked
     ]
     return violations
+
+
+def _lease_of(key: str, cursor: Cursor) -> int:
+    """Return the lease to which ``key`` is known to belong, or 0."""
+    return cursor.keys[key].lease if key in cursor.keys and cursor.knows(key) else 0
 
 
 def _ttl(one: Operation) -> int:

@@ -1,9 +1,11 @@
-"""The limits of a run on a cluster of the user: the properties that it can't check."""
+"""The limits of a run: the properties that it can't check, as on a cluster of the user."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from ..history import History, Note
-from .log import Log
+from ..words import counted
 
 _LEFT_OUT = (
     "left out: the checks access, certificate, election, exit, hash, past and state, and late ends of leases,"
@@ -11,13 +13,13 @@ _LEFT_OUT = (
 )
 
 
-def notes(history: History, log: Log) -> tuple[str, ...]:
+def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
     """Return what the result must say besides its verdict."""
     texts = [_LEFT_OUT] * history.is_external
-    if log.hidden_from:
+    if gaps:
+        more = f" and of {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
         texts.append(
-            f"left out from revision {log.hidden_from} on: the checks completeness, durability, lease,"
-            " lock and watch, and a part of linearizability, because another client compacted that revision"
-            " before any watcher got it"
+            f"left out: the events of the revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because they were"
+            " compacted before any watcher got them"
         )
     return tuple(dict.fromkeys([*texts, *(note.text for note in history.of(Note))]))

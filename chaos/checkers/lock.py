@@ -10,11 +10,12 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
+import attrs
 from sortedcontainers import SortedDict
 
 from ..history import OK, History, Operation
-from ..model import PUT, Lock
-from .log import Log
+from ..model import PUT, Lock, prefix_end
+from .log import Cursor, Log
 from .verdict import Violation
 
 GUARD = "guard:"
@@ -26,34 +27,53 @@ def check(history: History, log: Log, explained: Mapping[int, Operation]) -> lis
     violations: list[Violation] = []
     for name in sorted(names):
         holders = _holders(name, log)
-        violations += _check_writes(name, holders, log, explained)
+        violations += _check_writes(name, holders.by_revision, log, explained)
         violations += _check_answers(name, holders, history, log, explained)
     return violations
 
 
-def _holders(name: str, log: Log) -> SortedDict[int, str]:
-    """Return which key holds the lock from which revision on.  An empty string means that it is free."""
-    created = {kv.key: kv.create for kv in log.keys if kv.key.startswith(f"{name}/")}
-    waiting: SortedDict[int, str] = SortedDict({revision: key for key, revision in created.items()})
-    holders: SortedDict[int, str] = SortedDict({0: waiting.peekitem(0)[1] if waiting else ""})
-    for revision in sorted(log.changes):
-        for event in log.changes[revision]:
-            key = event.kv.key
-            if not key.startswith(f"{name}/"):
-                continue
-            if event.kind == PUT:
-                created[key] = event.kv.create
-                waiting[event.kv.create] = key
-            elif key in created:
-                del waiting[created.pop(key)]
-            holder = waiting.peekitem(0)[1] if waiting else ""
-            if holders.peekitem(-1)[1] != holder:
-                holders[revision] = holder
+@attrs.define
+class _Holders:
+    """The keys that have held one lock."""
+
+    by_revision: SortedDict[int, str | None] = attrs.Factory(SortedDict)
+    """The holder from each revision on.  It is "" if the lock is free, and None if a gap hides it."""
+    since: dict[str, int] = attrs.Factory(dict)
+    """For each holder, a revision before which it did not hold the lock."""
+    followed: set[str] = attrs.Factory(set)
+    """The keys that were not lost sight of in a gap."""
+
+    def may_have_held_unseen(self, key: str) -> bool:
+        return key not in self.followed and None in self.by_revision.values()
+
+
+def _holders(name: str, log: Log) -> _Holders:
+    holders, cursor, prefix = _Holders(), Cursor(log), f"{name}/"
+    changed = (
+        revision
+        for revision, events in log.changes.items()
+        if any(event.kv.key.startswith(prefix) for event in events)
+    )
+    before: str | None = ""
+    waiting: set[str] = set()
+    for revision in sorted({0, *changed, *log.listings, *(gap.start for gap in log.gaps)}):
+        cursor.move_to(revision)
+        if not cursor.knows_all:
+            holders.followed -= waiting
+            holders.by_revision[revision] = before = None
+            continue
+        keys = cursor.select(prefix, prefix_end(prefix))
+        waiting = {kv.key for kv in keys}
+        holders.followed |= waiting
+        oldest = min(keys, key=lambda kv: kv.create, default=None)
+        if oldest is not None and oldest.key != before:
+            holders.since[oldest.key] = oldest.create if before is None else revision
+        holders.by_revision[revision] = before = "" if oldest is None else oldest.key
     return holders
 
 
 def _check_writes(
-    name: str, holders: SortedDict[int, str], log: Log, explained: Mapping[int, Operation]
+    name: str, holders: SortedDict[int, str | None], log: Log, explained: Mapping[int, Operation]
 ) -> list[Violation]:
     violations = []
     for revision, one in sorted(explained.items()):
@@ -61,7 +81,7 @@ def _check_writes(
         if key == one.note or not key.startswith(f"{name}/"):
             continue
         holder = holders.peekitem(holders.bisect_left(revision) - 1)[1]
-        if holder != key:
+        if holder not in (key, None):
             violations.append(
                 Violation(
                     "lock",
@@ -75,10 +95,9 @@ def _check_writes(
 
 
 def _check_answers(
-    name: str, holders: SortedDict[int, str], history: History, log: Log, explained: Mapping[int, Operation]
+    name: str, holders: _Holders, history: History, log: Log, explained: Mapping[int, Operation]
 ) -> list[Violation]:
     """Check that clients really held the lock when they were told so."""
-    since = {holder: revision for revision, holder in holders.items() if holder}
     begins = _begins(explained)
     violations = []
     for one in history.operations:
@@ -86,7 +105,9 @@ def _check_answers(
             continue
         assert one.answer is not None
         assert one.returned is not None
-        begun = since.get(one.answer.key)
+        if holders.may_have_held_unseen(one.answer.key):
+            continue
+        begun = holders.since.get(one.answer.key)
         if begun is None:
             text = f"operation {one.id} got the lock with the key {one.answer.key}, which never held it"
             at = log.known(_deletion(one.answer.key, log))

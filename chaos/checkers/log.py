@@ -3,21 +3,27 @@
 Every watcher of all keys should receive the same events for the same revision.  This module
 merges what these watchers have received.  The result contains every change, no matter which
 request has caused it.
+
+The exception is a *gap*: revisions that no watcher has received, because another client compacted them first.
+All checks learn of gaps here.  A :class:`Cursor` tells them which keys are known after one.
 """
 
 from __future__ import annotations
 
 import math
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from itertools import accumulate
 
 import attrs
 
-from ..history import Delivery, End, History, Unfinished, Watch, WatchEnd
-from ..model import WHOLE, Event, KeyValue
+from ..history import Delivery, Edges, End, History, Operation, Unfinished, Watch, WatchEnd
+from ..model import WHOLE, Event, KeyValue, Range, Store
 from .verdict import Violation
+
+ALL_KEYS = Range(WHOLE, WHOLE)
 
 
 @attrs.define(slots=False)
@@ -33,11 +39,15 @@ class Log:
     seen: dict[int, float] = attrs.Factory(dict)
     violations: list[Violation] = attrs.Factory(list)
     ended: float = 0.0
-    hidden_from: int = 0
-    """The first revision that a compaction by an unknown client has hidden from all watchers, or 0."""
+    gaps: list[range] = attrs.Factory(list)
+    """The revisions that compactions have hidden from all watchers, in order."""
+    listings: dict[int, tuple[KeyValue, ...]] = attrs.Factory(dict)
+    """The results of reads of all keys, by revision."""
     base: int = 1
     keys: tuple[KeyValue, ...] = ()
     """The keys at the revision ``base``, after which the changes begin.  Only a window has any."""
+    doubtful_until: int = 0
+    """That of a :class:`Cursor` at ``base``."""
 
     @property
     def is_complete(self) -> bool:
@@ -45,8 +55,13 @@ class Log:
 
     @property
     def last(self) -> int:
-        """The latest revision.  That of an empty store is 1."""
-        return max(self.changes, default=self.base)
+        """The latest revision that has changes, or is in a gap.  That of an empty store is 1."""
+        return max([self.base, *self.changes, *(gap[-1] for gap in self.gaps)])
+
+    def hides(self, revision: int) -> bool:
+        """Return whether ``revision`` is in a gap."""
+        index = bisect_right(self.gaps, revision, key=lambda gap: gap.start)
+        return index > 0 and revision in self.gaps[index - 1]
 
     def known(self, revision: int) -> float:
         """Return since when the changes up to ``revision`` were known, or known to be missing."""
@@ -60,6 +75,59 @@ class Log:
     def _progress(self) -> tuple[list[int], list[float]]:
         revisions = sorted(self.seen)
         return revisions, list(accumulate((self.seen[revision] for revision in revisions), max))
+
+
+class Cursor(Store):
+    """The keys at one revision of a log, as far as they are known.  It only moves forward.
+
+    A gap may have changed any key.  So ``doubtful_until`` is then the gap's last revision, and only keys with
+    a later change are known.  The next read of all keys ends the doubt, and sets it to 0.
+    """
+
+    def __init__(self, log: Log) -> None:
+        super().__init__(log.keys)
+        self.doubtful_until = log.doubtful_until
+        self._log = log
+        self._gaps = {gap.start: gap for gap in log.gaps}
+        stops = {*log.changes, *log.listings, *self._gaps}
+        self._stops = deque(sorted(revision for revision in stops if revision > log.base))
+        self._take_listing(log.base)
+
+    @property
+    def knows_all(self) -> bool:
+        return not self.doubtful_until
+
+    def knows(self, key: str, end: str = "") -> bool:
+        """Return whether the state of ``key`` is known, or that of all keys from ``key`` to ``end``."""
+        return self.knows_all or (not end and key in self.keys and self.keys[key].mod > self.doubtful_until)
+
+    def move_to(self, revision: int) -> None:
+        """Apply all changes up to and including ``revision``."""
+        while self._stops and self._stops[0] <= revision:
+            stop = self._stops.popleft()
+            if stop in self._gaps:
+                self.doubtful_until = self._gaps[stop][-1]
+            self.apply(self._log.changes.get(stop, ()))
+            self._take_listing(stop)
+
+    def _take_listing(self, revision: int) -> None:
+        if 0 < self.doubtful_until <= revision and revision in self._log.listings:
+            self.keys = Store(self._log.listings[revision]).keys
+            self.doubtful_until = 0
+
+
+def edges_at(log: Log, revision: int) -> Edges:
+    """Return the beginning of a history that has only the changes after ``revision``."""
+    cursor = Cursor(log)
+    cursor.move_to(revision)
+    return Edges(revision=revision, keys=tuple(cursor.keys.values()), doubtful_until=cursor.doubtful_until)
+
+
+def last_revision(history: History) -> int:
+    """Return the latest revision that is in an answer or an event, or before the history."""
+    answers = (one.answer.revision for one in history.each(Operation) if one.answer)
+    events = (event.kv.mod for one in history.each(Delivery) for event in one.events)
+    return max([history.edges.revision, *answers, *events])
 
 
 def by_revision(events: tuple[Event, ...]) -> Iterator[tuple[int, tuple[Event, ...]]]:
@@ -82,7 +150,11 @@ def build(history: History) -> Log:
     edges = history.edges
     is_cut_short = edges.ended < math.inf or history.of(Unfinished)
     log = Log(
-        ended=math.inf if is_cut_short else max(ends, default=0.0), base=edges.revision, keys=edges.keys
+        ended=math.inf if is_cut_short else max(ends, default=0.0),
+        listings=_listings(history),
+        base=edges.revision,
+        keys=edges.keys,
+        doubtful_until=edges.doubtful_until,
     )
     tellers: dict[int, Watch] = {}
     for delivery in history.of(Delivery):
@@ -105,38 +177,48 @@ def build(history: History) -> Log:
                         delivery.at,
                     )
                 )
-    if edges.hidden_from:
-        return _before(log, 0, edges.hidden_from)
-    first, is_compacted = _first_missing(history, whole)
-    if history.is_external and is_compacted:
-        return _before(log, first, first)
-    # A new watcher may be ahead of the others, which would have filled the gap later.
-    return _before(log, first, 0) if is_cut_short else log
+    log.gaps, first_missing = _gaps(history, whole)
+    if is_cut_short:  # a new watcher may be ahead of the others, which would have caught up later
+        log.changes = {revision: one for revision, one in log.changes.items() if revision < first_missing}
+        log.seen = {revision: log.seen[revision] for revision in log.changes}
+    return log
 
 
-def _before(log: Log, end: int, hidden_from: int) -> Log:
-    """Return ``log`` with the revisions from ``end`` on unknown."""
-    changes = {revision: events for revision, events in log.changes.items() if revision < end}
-    seen = {revision: log.seen[revision] for revision in changes}
-    return attrs.evolve(log, changes=changes, seen=seen, ended=math.inf, hidden_from=hidden_from)
+def _listings(history: History) -> dict[int, tuple[KeyValue, ...]]:
+    answers = (one.answer for one in history.operations if one.request == ALL_KEYS and one.answer)
+    return {one.revision: keys for one in answers for keys in one.results if isinstance(keys, tuple)}
 
 
-def _first_missing(history: History, streams: Mapping[tuple[str, int], Watch]) -> tuple[int, bool]:
-    """Return the first revision that none of ``streams`` has reached, and whether a compaction hides it."""
+def _gaps(history: History, streams: Mapping[tuple[str, int], Watch]) -> tuple[list[range], int]:
+    """Return the gaps, and the first revision that none of ``streams`` has reached or skipped."""
     reached = {
         (one.watcher, one.session): one.events[-1].kv.mod for one in history.of(Delivery) if one.events
     }
-    compacted = {one.watcher for one in history.of(WatchEnd) if one.compacted}
-    first = history.edges.revision + 1
-    if history.is_external and history.edges.revision == 1:
-        # A run begins with a write, before which its prefix is empty.
-        first = next((one.answer.revision for one in history.operations if one.answer), 0)
+    ends = history.of(WatchEnd) if history.has_unknown_compactions else []
+    compacted = {one.watcher for one in ends if one.compacted}
+    resumed_at = max((one.start for one in streams.values() if one.watcher in compacted), default=0)
+    gaps: list[range] = []
+    first = _first_revision(history)
     for name, watch in sorted(streams.items(), key=lambda item: item[1].start):
-        if watch.start <= first:
-            first = max(first, reached.get(name, 0) + 1)
-        elif watch.watcher in compacted and all(first <= end.revision for end in history.of(End)):
-            return first, True
-    return first, False
+        if watch.start > max(first, resumed_at):
+            break
+        if watch.start > first:
+            # The stream before this one may have been compacted before its first event.
+            start = gaps.pop().start if gaps and gaps[-1].stop == first else first
+            gaps.append(range(start, watch.start))
+        first = max(first, watch.start, reached.get(name, 0) + 1)
+    return gaps, first
+
+
+def _first_revision(history: History) -> int:
+    """Return the first revision that may have changed a key of the history."""
+    if not history.is_external or history.edges.revision > 1:
+        return history.edges.revision + 1
+    # A run starts its watchers, and then makes a single write.  Until then, its prefix is empty.
+    write = next((one for one in history.operations if not isinstance(one.request, Range)), None)
+    if write is not None and write.answer is not None:
+        return write.answer.revision
+    return next((watch.start for watch in history.each(Watch)), 0)
 
 
 def _brief(events: tuple[Event, ...]) -> str:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
+
 from ..history import History, Operation
-from ..model import Compact, OldRange, Store
+from ..model import Compact, OldRange
 from ..words import describe_results
-from .log import Log
+from .log import Cursor, Log
 from .verdict import Violation
 
 RULE = "past"
@@ -19,7 +21,9 @@ def check(history: History, log: Log) -> list[Violation]:
     compactions = [
         (one.invoked, one.request.revision) for one in operations if isinstance(one.request, Compact)
     ]
-    store, revision, violations = Store(log.keys), log.base, []
+    if history.has_unknown_compactions:
+        compactions = [(0.0, sys.maxsize)]
+    store, revision, violations = Cursor(log), log.base, []
 
     def add(one: Operation, text: str) -> None:
         at = max(one.returned or one.invoked, log.known(revision))
@@ -28,10 +32,10 @@ def check(history: History, log: Log) -> list[Violation]:
         )
 
     for request, one in sorted(reads, key=lambda read: read[0].revision):
-        while revision < request.revision and revision + 1 in log.changes:
+        while revision < request.revision and (revision + 1 in log.changes or log.hides(revision + 1)):
             revision += 1
-            store.apply(log.changes[revision])
-        if revision != request.revision or one.returned is None:
+        store.move_to(revision)
+        if revision != request.revision or one.returned is None or not store.knows(request.key, request.end):
             continue  # another check reports a missing revision
         right = (tuple(store.select(request.key, request.end)),)
         if one.answer is not None and one.answer.results != right:

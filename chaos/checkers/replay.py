@@ -13,6 +13,9 @@ to be checked:
 * **Time.**  If one request was answered before another was sent, it must not come after it
   in the order.
 
+After a gap in the log, the model executes only the requests whose keys it knows.
+:mod:`chaos.checkers.ledger` checks the other reads.
+
 :mod:`chaos.checkers.linearize` has another check, which does not rely on revisions.
 """
 
@@ -37,14 +40,13 @@ from ..model import (
     Range,
     Result,
     Revoke,
-    Store,
     Unlock,
     as_txn,
     deletes,
     puts,
 )
 from ..words import describe_results
-from .log import Log
+from .log import Cursor, Log
 from .matching import match
 from .verdict import Violation, settled
 
@@ -91,9 +93,10 @@ _Cause = Operation | _Ended | _Part
 class _Replay:
     def __init__(self, history: History, log: Log) -> None:
         self._log = log
-        self._has_gaps = history.is_external
+        self._has_other_keys = history.is_external
         self._found = Replayed()
-        self._store = Store(log.keys)
+        self._store = Cursor(log)
+        self._last = log.last
         operations = [one for one in history.operations if isinstance(one.request, KeyRequest)]
         self._answered = [one for one in operations if one.outcome == OK and one.answer is not None]
         self._unknown = [
@@ -108,6 +111,7 @@ class _Replay:
         self._lockers = _lockers(history)
         self._operations = history.operations
         self._causes: dict[int, list[_Cause]] = {}
+        self._writers: dict[int, Operation] = {}
 
     def run(self) -> Replayed:
         at: defaultdict[int, list[Operation]] = defaultdict(list)
@@ -117,7 +121,7 @@ class _Replay:
         # In a window, the write that has created the first state can't be executed again.
         self._check_reads(base, [one for one in at.pop(base, []) if base == 1 or not _changed(one)])
         known = sorted(revision for revision in {*self._log.changes, *at} if revision > base)
-        for revision in known if self._has_gaps else range(base + 1, max(known, default=base) + 1):
+        for revision in known if self._has_other_keys else range(base + 1, max(known, default=base) + 1):
             if not self._step(revision, at.get(revision, [])):
                 break
         self._explain()
@@ -133,40 +137,58 @@ class _Replay:
         """
         writers = [one for one in here if _changed(one)]
         events = self._log.changes.get(revision)
-        if events is None:
-            if not writers and self._has_gaps:  # an unknown client has changed other keys
-                self._check_reads(revision, here)
-                return True
-            if not writers:
-                text = f"revision {revision} is missing: no watcher and no request has seen it"
-                self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
-                return False
-            self._add(
-                "completeness",
-                f"{_name(writers[0])} has created revision {revision}, but no watcher has received it",
-                writers[:1],
-                self._log.known(revision),
-            )
-            events = self._store.run(as_txn(_key_request(writers[0])), revision).events
-            self._store.undo(events)
+        self._store.move_to(revision - 1)
         if writers:
+            self._writers[revision] = writers[0]
+        if events is not None and writers:
             self._check_writer(revision, events, writers[0])
-        else:
-            self._causes[revision] = self._possible_causes(revision, events)
+        elif events is not None:
+            if self._store.knows_all or any(event.kind == PUT for event in events):
+                self._causes[revision] = self._possible_causes(revision, events)
+        elif self._log.hides(revision):
+            pass
+        elif writers:
+            self._make_up_for(revision, writers[0])
+        elif not self._has_other_keys:
+            text = f"revision {revision} is missing: no watcher and no request has seen it"
+            self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
+            return False
+        elif revision > self._last:  # a lease may have ended, after the last event that the run waited for
+            return True
         for other in writers[1:]:
             self._add(
                 "linearizability",
                 f"{_name(writers[0])} and {_name(other)} have both created revision {revision}",
                 [writers[0], other],
             )
-        self._store.apply(events)
+        self._store.move_to(revision)
         self._check_reads(revision, [one for one in here if one not in writers])
         return True
 
+    def _make_up_for(self, revision: int, writer: Operation) -> None:
+        """Report that the events of ``writer`` are missing, and go on with those that it should have had."""
+        text = f"{_name(writer)} has created revision {revision}, but no watcher has received it"
+        self._add("completeness", text, [writer], self._log.known(revision))
+        if self._can_execute(writer):
+            step = self._store.run(as_txn(_key_request(writer)), revision)
+            self._found.explained[revision] = writer
+            self._check_answer(writer, step.succeeded, step.results)
+
+    def _can_execute(self, one: Operation) -> bool:
+        """Return whether the model knows all keys of ``one``."""
+        if self._store.knows_all:
+            return True
+        txn = as_txn(_key_request(one))
+        ranges = [(act.key, "" if isinstance(act, Put) else act.end) for act in txn.success + txn.failure]
+        ranges += [(compare.key, "") for compare in txn.compares]
+        return all(self._store.knows(key, end) for key, end in ranges)
+
     def _check_writer(self, revision: int, events: tuple[Event, ...], writer: Operation) -> None:
+        self._found.explained[revision] = writer
+        if not self._can_execute(writer):
+            return
         step = self._store.run(as_txn(_key_request(writer)), revision)
         self._store.undo(step.events)
-        self._found.explained[revision] = writer
         if _bare(step.events) != events:
             self._add(
                 "linearizability",
@@ -179,6 +201,10 @@ class _Replay:
 
     def _check_reads(self, revision: int, readers: Iterable[Operation]) -> None:
         for one in readers:
+            if self._log.gaps:
+                self._check_origins(one)
+            if not self._can_execute(one):
+                continue
             step = self._store.run(as_txn(_key_request(one)), revision)
             self._store.undo(step.events)
             if step.events:
@@ -212,6 +238,16 @@ class _Replay:
 
     # -- who -----------------------------------------------------------------------------
 
+    def _check_origins(self, read: Operation) -> None:
+        """Check that some request has written each value that ``read`` has found from a gap."""
+        found = (kv for result in _answer(read).results if isinstance(result, tuple) for kv in result)
+        for kv in (kv for kv in found if self._log.hides(kv.mod) and (PUT, kv.key) not in self._lockers):
+            writer = self._writers.get(kv.mod)
+            suspects = self._by_put[kv.key, kv.value] if writer is None else [writer]
+            if not any(_may_cause(one, Event(PUT, kv)) for one in suspects):
+                text = f"{_name(read)} found {describe_results([(kv,)])}, which no request has written there"
+                self._add("linearizability", text, [read], settled(self._operations, read.returned or 0.0))
+
     def _possible_causes(self, revision: int, events: tuple[Event, ...]) -> list[_Cause]:
         """Return everything that can have caused these changes, in the current state of the model."""
         causes: list[_Cause] = []
@@ -219,6 +255,9 @@ class _Replay:
         suspects = self._deleting if put is None else self._by_put[put.kv.key, put.kv.value]
         for one in suspects:
             if self._floors.of(one) >= 2 * revision:
+                continue
+            if not self._can_execute(one):
+                causes.append(one)
                 continue
             step = self._store.run(as_txn(_key_request(one)), revision)
             self._store.undo(step.events)

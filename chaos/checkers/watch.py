@@ -23,9 +23,13 @@ from collections.abc import Callable
 import attrs
 
 from ..history import Delivery, End, History, Watch, WatchEnd
-from ..model import DELETE, PUT, Compact, Event, in_range
-from .log import Log
+from ..model import DELETE, WHOLE, Compact, Event, KeyValue, in_range
+from ..words import describe_results
+from .log import Cursor, Log
 from .verdict import Violation
+
+_UNKNOWN = KeyValue("")
+"""The previous state of a key that a gap may have changed."""
 
 
 def check(history: History, log: Log) -> list[Violation]:
@@ -34,20 +38,19 @@ def check(history: History, log: Log) -> list[Violation]:
     compacted = sorted(
         (one.invoked, one.request.revision) for one in history.operations if isinstance(one.request, Compact)
     )
-    if history.is_external:  # an unknown client may compact at any time
+    if history.has_unknown_compactions:
         compacted = [(0.0, sys.maxsize)]
     chains: defaultdict[str, list[Watch | Delivery | WatchEnd]] = defaultdict(list)
     for record in history.records:
-        if isinstance(record, Delivery) and record.events and history.edges.begun:
-            # A watcher that lags behind receives changes from before the window.
-            if events := tuple(event for event in record.events if event.kv.mod > log.base):
+        if isinstance(record, Delivery) and record.events and (history.edges.begun or log.gaps):
+            if events := tuple(event for event in record.events if _can_be_judged(event, log)):
                 chains[record.watcher].append(attrs.evolve(record, events=events))
         elif isinstance(record, Watch | Delivery | WatchEnd):
             chains[record.watcher].append(record)
     ends = history.of(End)
     violations: list[Violation] = []
     for name, records in sorted(chains.items()):
-        chain = _Chain(name, complete, compacted, log.known)
+        chain = _Chain(complete, compacted, log.known)
         for record in records:
             chain.take(record)
         if ends and name in ends[-1].watchers:
@@ -56,17 +59,23 @@ def check(history: History, log: Log) -> list[Violation]:
     return violations
 
 
+def _can_be_judged(event: Event, log: Log) -> bool:
+    """Return False for an event from before the window, or from a gap.  A watcher of a range may get one."""
+    return event.kv.mod > log.base and not log.hides(event.kv.mod)
+
+
 def _with_previous(log: Log) -> list[Event]:
-    """Return all events of the log in order, each with the previous state of its key."""
-    keys = {kv.key: kv for kv in log.keys}
+    """Return all events of the log in order, each with the previous state of its key, or ``_UNKNOWN``."""
+    cursor = Cursor(log)
     events: list[Event] = []
     for revision in sorted(log.changes):
+        cursor.move_to(revision - 1)
+        changed: dict[str, KeyValue | None] = {}  # a transaction can change a key twice
         for event in log.changes[revision]:
-            events.append(attrs.evolve(event, previous=keys.get(event.kv.key)))
-            if event.kind == PUT:
-                keys[event.kv.key] = event.kv
-            else:
-                keys.pop(event.kv.key, None)
+            key = event.kv.key
+            previous = cursor.keys.get(key) if cursor.knows(key) else _UNKNOWN
+            events.append(attrs.evolve(event, previous=changed.get(key, previous)))
+            changed[key] = None if event.kind == DELETE else event.kv
     return events
 
 
@@ -74,11 +83,10 @@ class _Chain:
     """One watcher, and how many of its events it has received."""
 
     def __init__(
-        self, name: str, log: list[Event], compacted: list[tuple[float, int]], known: Callable[[int], float]
+        self, log: list[Event], compacted: list[tuple[float, int]], known: Callable[[int], float]
     ) -> None:
         self._known = known
         self.violations: list[Violation] = []
-        self._name = name
         self._log = log
         self._compacted = compacted
         self._expected: list[Event] = []
@@ -157,13 +165,13 @@ class _Chain:
 
     def _check_previous(self, event: Event, expected: Event, at: float) -> None:
         assert self._watch is not None
-        if not self._watch.previous or event.previous == expected.previous:
+        if not self._watch.previous or expected.previous in (event.previous, _UNKNOWN):
             return
         if event.previous is None and event.kv.mod - 1 < self._compacted_by(at):
             return  # the previous state may have been compacted
         self._add(
-            f"received {_show(event)} with the previous state {event.previous}, but it was"
-            f" {expected.previous}",
+            f"received {_show(event)} with the previous state {_state(event.previous)}, but it was"
+            f" {_state(expected.previous)}",
             at,
             expected,
         )
@@ -208,8 +216,22 @@ class _Chain:
         """Add a violation.  Its proof may need the log up to the revision of the event ``compared``."""
         if compared is not None:
             at = max(at, self._known(compared.kv.mod))
-        member = "?" if self._watch is None else f"n{self._watch.member}"
-        self.violations.append(Violation("watch", f"watcher {self._name} (by {member}) {text}", at))
+        self.violations.append(Violation("watch", f"{_describe(self._watch)} {text}", at))
+
+
+def _describe(watch: Watch | None) -> str:
+    """Return what a watcher watches, and where.  Its name would mean nothing to the user."""
+    if watch is None:
+        return "a watcher of the tool"
+    keys = "all keys" if watch.key == WHOLE else f"the keys from {watch.key}" if watch.end else watch.key
+    return f"the tool's watcher of {keys} (at n{watch.member}, from revision {watch.start})"
+
+
+def _state(kv: KeyValue | None) -> str:
+    if kv is None:
+        return "no such key"
+    lease = f" with the lease {kv.lease:x}" if kv.lease else ""
+    return f"{describe_results([(kv,)])} in version {kv.version} since revision {kv.create}{lease}"
 
 
 def _same(one: Event, other: Event) -> bool:

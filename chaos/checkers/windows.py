@@ -22,14 +22,13 @@ minute, and less with a higher ``--rate``.  For example:
 
 These things also differ from a short run:
 
-* The check of linearizability that needs no revisions looks only at the first window.  So if another client's
-  compaction hides events, later windows hardly check the values that are read.  The result says so.
+* The check of linearizability that needs no revisions looks only at the first window.
 * Checking ends with the first window that has a violation, unless that is a known bug of etcd.  The report's
   pictures, its figures and the recording show that window, or else the last one.
 * If no watcher gets events while writes go on, the window grows until one has caught up, and so does the
   memory.
-* The look for lost writes and for members that disagree, which comes before each of the user's scripts,
-  compares only events that have arrived within about half a minute of each other.
+* The look for members that disagree, which comes before each of the user's scripts, compares only events
+  that have arrived within about half a minute of each other.
 """
 
 from __future__ import annotations
@@ -59,9 +58,9 @@ from ..history import (
     WatchEnd,
 )
 from ..long_history import WINDOW_PIECES, LongHistory, Piece
-from ..model import Compact, Lock, OldRange, Put, Range, Revoke, Store, Txn, puts
-from . import totals
-from .log import Log
+from ..model import Compact, Lock, OldRange, Range, Revoke
+from . import durability, ledger, totals
+from .log import Log, edges_at, last_revision
 from .verdict import Violation
 
 OVERLAP_PIECES = 2
@@ -70,11 +69,12 @@ _CHECKED = (Operation, Watch, Delivery, WatchEnd, Status)
 
 @attrs.frozen
 class Findings:
-    """The ``violations`` of a history, the names of the known ``bugs`` among them, and its (last) ``log``."""
+    """The ``violations`` of a history, its known ``bugs``, its (last) ``log`` and its ``gaps``."""
 
     violations: list[Violation]
     bugs: dict[Violation, str]
     log: Log
+    gaps: Sequence[range] = ()
     notes: tuple[str, ...] = ()
 
 
@@ -104,9 +104,17 @@ def examine(history: History, find: Callable[[History], Findings]) -> Findings:
             break
         windows.move_on(found.log)
         del found  # or two windows would be in memory
-    if hidden := found.log.hidden_from:
-        notes.append(f"left out from revision {hidden} on: most checks of the values that were read")
-    return Findings(violations + general.violations, bugs, found.log, tuple(notes))
+    gaps = [*windows.earlier_gaps, *found.log.gaps]
+    return Findings(violations + general.violations, bugs, found.log, _joined(gaps), tuple(notes))
+
+
+def _joined(gaps: Sequence[range]) -> list[range]:
+    """Return ``gaps`` with those joined that the edge of a window has divided."""
+    joined: list[range] = []
+    for gap in gaps:
+        start = joined.pop().start if joined and joined[-1].stop >= gap.start else gap.start
+        joined.append(range(start, gap.stop))
+    return joined
 
 
 class _Windows:
@@ -114,6 +122,7 @@ class _Windows:
 
     def __init__(self, history: LongHistory) -> None:
         self.judged_until = -math.inf
+        self.earlier_gaps: list[range] = []
         self._history = history
         self._past = _Past({name for end in history.of(End) for name in end.watchers})
         self._loaded: list[tuple[Piece, list[Record]]] = []
@@ -138,26 +147,28 @@ class _Windows:
         own = [
             one
             for one in found.violations
-            if since < (math.inf if one.at is None else one.at) <= self.judged_until
-            and not (one.operations and earlier.issuperset(one.operations))
+            # The next window may begin with the keys that a loss has left, and would then not see it.
+            if one.rule == durability.RULE
+            or (
+                since < (math.inf if one.at is None else one.at) <= self.judged_until
+                and not (one.operations and earlier.issuperset(one.operations))
+            )
         ]
         return Findings(own, {one: found.bugs[one] for one in own if one in found.bugs}, found.log)
 
     def move_on(self, log: Log) -> None:
         """Forget the pieces before the overlap, as far as ``log`` has their revisions.
 
-        If all watchers lag behind, the window grows until one has caught up.  But none ever will if a
-        compaction has hidden a revision from them.
+        If all watchers lag behind, the window grows until one has caught up, or has skipped a gap.
         """
-        forgettable = self._loaded[:-OVERLAP_PIECES]
-        is_stuck = _last_revision(forgettable[0][1]) > log.last
-        is_hidden = bool(self._past.edges.hidden_from or (is_stuck and log.hidden_from))
-        for piece, records in forgettable:
-            if _last_revision(records) > log.last and not is_hidden:
+        last = log.last
+        for piece, records in self._loaded[:-OVERLAP_PIECES]:
+            if last_revision(History(records)) > last:
                 break
             self._past.take(records, piece.ended)
             del self._loaded[0]
-        self._past.settle(log, is_hidden=is_hidden)
+        self._past.settle(log)
+        self.earlier_gaps += [gap for gap in log.gaps if gap.start <= self._past.edges.revision]
 
     def _window(self) -> History:
         last = self._loaded[-1][0]
@@ -185,75 +196,65 @@ class _Past:
         """These may take effect at any later time, for example after a long pause of their member."""
         self._revocations: list[Operation] = []
         """Those of leases that still have keys."""
-        self._highest: dict[str, Operation] = {}
-        """The compaction that excuses most, and the write that shows most if the cluster goes back."""
+        self._compactions: list[Operation] = []
+        """The one that excuses most."""
+        self._cancellations: dict[str, WatchEnd] = {}
+        """The latest one by a compaction, for each watcher.  It explains a gap."""
+        self._writes: list[Operation] = []
+        """Those that show a loss, if the cluster goes back."""
 
     def records(self) -> list[Record]:
         """Return the records that the window needs."""
         # Without its note, a write does not count as an increment for a second time.
-        highest = [attrs.evolve(one, note="") for one in self._highest.values()]
-        return [*self._streams.values(), *self._unsettled, *self._revocations, *highest]
+        writes = [attrs.evolve(one, note="") for one in self._writes]
+        watchers: list[Record] = [*self._cancellations.values(), *self._streams.values()]
+        return [*watchers, *self._unsettled, *self._revocations, *self._compactions, *writes]
 
     def take(self, records: Sequence[Record], until: float) -> None:
         """Take the records of the next piece, which ends at the time ``until``."""
         self.until = until
-        self._revision = max(self._revision, _last_revision(records))
-        self._increments += totals.increments(History(list(records)))
+        piece = History(list(records))
+        self._revision = max(self._revision, last_revision(piece))
+        self._increments += totals.increments(piece)
+        self._writes = ledger.latest_writes([*self._writes, *piece.operations])
         for record in records:
             match record:
                 case Watch():
                     self._streams[record.watcher] = record
-                case WatchEnd() if record.watcher not in self._awaited:
-                    self._streams.pop(record.watcher, None)
+                case WatchEnd():
+                    self._take_end(record)
                 case Operation():
                     self._take_operation(record)
+
+    def _take_end(self, end: WatchEnd) -> None:
+        if end.compacted:
+            self._cancellations[end.watcher] = end
+        elif end.watcher not in self._awaited and end.watcher not in self._cancellations:
+            self._streams.pop(end.watcher, None)
 
     def _take_operation(self, one: Operation) -> None:
         match one.request:
             case Range() | OldRange():
                 pass
             case Compact():
-                self._keep_if_highest("compaction", one)
+                self._compactions = [max([*self._compactions, one], key=_compacted_revision)]
             case Lock() if one.outcome != OK and one.was_sent:  # even a refused call may delete its key
                 self._unsettled.append(one)
             case _ if one.outcome == UNKNOWN:
                 self._unsettled.append(one)
             case Revoke() if one.outcome == OK:
                 self._revocations.append(one)
-            case Put() | Txn() if one.answer and one.answer.succeeded and any(puts(one.request)):
-                self._keep_if_highest("write", one)
 
-    def _keep_if_highest(self, name: str, one: Operation) -> None:
-        self._highest[name] = max(self._highest.get(name, one), one, key=_revision_of)
-
-    def settle(self, log: Log, *, is_hidden: bool) -> None:
+    def settle(self, log: Log) -> None:
         """Work out how the next window begins.  ``log`` is that of the current one."""
         if self.until == -math.inf:
             return
-        self.edges = attrs.evolve(self.edges, begun=self.until, increments=dict(self._increments))
-        if is_hidden:  # the keys are unknown from now on
-            self.edges = attrs.evolve(self.edges, hidden_from=log.hidden_from)
-            self._unsettled = [one for one in self._unsettled if one.note == totals.ADD]
-            self._revocations = []
-            return
-        store = Store(log.keys)
-        for revision in sorted(log.changes):
-            if revision <= self._revision:
-                store.apply(log.changes[revision])
-        self.edges = attrs.evolve(self.edges, revision=self._revision, keys=tuple(store.keys.values()))
+        edges = edges_at(log, self._revision)
+        self.edges = attrs.evolve(edges, begun=self.until, increments=dict(self._increments))
         left = {Revoke(kv.lease) for kv in self.edges.keys}
         self._revocations = [one for one in self._revocations if one.request in left]
 
 
-def _revision_of(one: Operation) -> int:
-    """Return the revision that a compaction names, or that of the answer, or 0."""
-    if isinstance(one.request, Compact):
-        return one.request.revision
-    return 0 if one.answer is None else one.answer.revision
-
-
-def _last_revision(records: Sequence[Record]) -> int:
-    """Return the latest revision that is in an answer or an event of ``records``."""
-    answers = (one.answer.revision for one in records if isinstance(one, Operation) and one.answer)
-    events = (event.kv.mod for one in records if isinstance(one, Delivery) for event in one.events)
-    return max([1, *answers, *events])
+def _compacted_revision(one: Operation) -> int:
+    assert isinstance(one.request, Compact)
+    return one.request.revision

@@ -88,6 +88,7 @@ class Session:
         number, invoked, member = self._recorder.next_id(), self._recorder.now(), self._client.member
         outcome, answer, error = UNKNOWN, None, "the run ended"
         has_sent = True
+        self._recorder.history.under_way[number] = request
         try:
             answer = await self._client.send(request, timeout)
             outcome, error = OK, ""
@@ -97,6 +98,7 @@ class Session:
             if isinstance(failure, Unclear | NotSent | AtLearner):
                 self._client.move(member if self._stays else None)
         finally:
+            del self._recorder.history.under_way[number]
             self.has_sent, self.error = has_sent, error
             returned = None if outcome == UNKNOWN else self._recorder.now()
             self._recorder.add(

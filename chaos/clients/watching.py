@@ -32,7 +32,9 @@ class Watcher:
     """A watcher of the keys from ``key`` to ``end``.
 
     ``next``
-        The first revision that it has not seen yet.
+        The first revision that it has neither seen nor skipped.
+    ``resumes_at``
+        The next stream skips all revisions before this one, as after a compaction.
     ``nap``
         For this many seconds after its creation, each stream is not read.  The server has
         to buffer the events.
@@ -57,6 +59,7 @@ class Watcher:
     nap: float = 0.0
     impatient: bool = False
     member: int | None = None
+    resumes_at: int = 0
     session: int = 0
     _stream: ClientStream | ConfinedStream | None = None
 
@@ -72,10 +75,12 @@ class Watcher:
         compacted = 0
         try:
             async with await self.client.stream(_PATH) as stream:
-                await stream.send(self._create())
+                start = max(self.next, self.resumes_at)
+                await stream.send(self._create(start))
                 if self.impatient:
                     await stream.send(_PROGRESS)
                 self.session += 1
+                self.next = start  # only now, so that a run can't end before its history shows the gap
                 self.recorder.add(
                     Watch(
                         self.name,
@@ -99,8 +104,7 @@ class Watcher:
                     )
         except CallError:
             return 0  # the stream could not be opened
-        if compacted:
-            self.next = max(self.next, compacted)
+        self.resumes_at = compacted
         self.client.note_end_of_watch(reason)
         self.client.disconnect()
         return compacted
@@ -110,11 +114,11 @@ class Watcher:
         if self._stream is not None:
             await self._stream.send(_PROGRESS)
 
-    def _create(self) -> bytes:
+    def _create(self, start: int) -> bytes:
         create = rpc_pb2.WatchCreateRequest(
             key=self.key.encode(),
             range_end=self.end.encode(),
-            start_revision=self.next,
+            start_revision=start,
             prev_kv=self.previous,
             progress_notify=True,
             filters=[_DROPS[kind] for kind in self.drop],

@@ -32,7 +32,7 @@ from ..long_history import LongHistory
 from ..reports.results import as_played, tell_findings, tell_result, write_pages
 from ..runs.progress import Progress
 from ..workloads import WORKLOADS
-from .flags import EXTERNAL_FLAGS, choose, make_parser, replay_command, without
+from .flags import EXTERNAL_FLAGS, choose, make_parser, named, replay_command, without
 from .signals import interruptions
 
 WATCH_SECONDS = 60.0
@@ -115,7 +115,7 @@ def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
     faults = _faults(options)
     workloads = [WORKLOADS[name] for name in choose(options.workloads or "all", WORKLOADS, "workload")]
     for one in workloads:
-        if one.needs_users and one.name in (options.workloads or "").split(","):
+        if one.needs_users and one.name in named(options.workloads, WORKLOADS):
             raise ValueError(f"the workload {one.name} needs users of its own, so it is not for --endpoints")
     environment = real_environment()
     urls, dialer = _connections(options, environment)

@@ -363,6 +363,11 @@ def choose(text: str, known: Collection[str], kind: str = "fault") -> list[str]:
     return chosen
 
 
+def named(text: str | None, known: Collection[str]) -> list[str]:
+    """Return the names that ``text`` selects by themselves, and not only with ``all``."""
+    return choose(",".join(word for word in (text or "").split(",") if word.strip() != "all"), known)
+
+
 def choose_scenarios(text: str) -> list[Scenario]:
     """Return the scenarios that ``text`` selects.  It is as for :func:`choose`, and may have files.
 

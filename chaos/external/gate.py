@@ -13,6 +13,8 @@ from ..words import counted, listed
 OF_A_MEMBER = ("MEMBER_NAME", "MEMBER_HOST", "MEMBER_ENDPOINT")
 NEED_ADDRESSES = (*OF_A_MEMBER, "LEADER")
 """The variables that have a value only if each member has its own address."""
+SMALLEST_TOLERANT_CLUSTER = 3
+"""With fewer voters, a majority needs all of them."""
 
 
 @attrs.frozen
@@ -35,11 +37,20 @@ class Sight:
     """Why the latest write has failed."""
     shortage: str = ""
     """Why there is no room for more writes."""
+    cuts: Collection[frozenset[int]] = ()
+    """The pairs of members that both report no connection to the other."""
+    has_failed: bool = False
+    """Whether the history has a violation that further faults could make worse, such as a lost write."""
 
     @property
     def unproven(self) -> list[int]:
         """The voters for which nothing shows that they are up."""
         return [one for one in self.voters if one not in self.answered and one not in self.heard]
+
+    @property
+    def hidden(self) -> list[int]:
+        """The voters that are only heard of, which does not prove that they can commit."""
+        return [one for one in self.voters if one in self.heard and one not in self.answered]
 
     @property
     def silent(self) -> list[str]:
@@ -68,7 +79,9 @@ class Sight:
 
 def why_not_break(sight: Sight, needs: Collection[str]) -> str:
     """Return why no member may be broken now, or an empty text.  The scripts use the variables ``needs``."""
-    if reason := sight.shortage or why_not_healthy(sight):
+    if sight.has_failed:
+        return "a violation was found"
+    if reason := sight.shortage or why_not_healthy(sight) or _why_no_spare_voter(sight):
         return reason
     # `rm -rf data/$MEMBER_NAME` can hide in any file, so these count even if no script names them.
     needed = {*needs, *(OF_A_MEMBER if sight.addresses else ())}
@@ -76,6 +89,55 @@ def why_not_break(sight: Sight, needs: Collection[str]) -> str:
         if empty := sorted(f"${name}" for name in needed if not sight.variables(place)[name]):
             return f"the cluster did not tell the value of {listed(empty)}"
     return ""
+
+
+def _why_no_spare_voter(sight: Sight) -> str:
+    """Return why the voters could not elect a leader without one of them, although they all answer.
+
+    Example: two followers that reach only the leader.
+    """
+    voters = set(sight.voters)
+
+    def can_lead(candidate: int, broken: int) -> bool:
+        votes = [one for one in voters - {broken} if frozenset((candidate, one)) not in sight.cuts]
+        return len(votes) > len(voters) / 2
+
+    is_safe = all(any(can_lead(one, broken) for one in voters - {broken}) for broken in voters)
+    if is_safe or len(voters) < SMALLEST_TOLERANT_CLUSTER:
+        return ""
+    pair = next(pair for pair in sight.cuts if pair <= voters)
+    return f"{listed(sorted(named(one, sight.voters) for one in pair))} did not connect to each other"
+
+
+def risk(sight: Sight) -> str:
+    """Return how a fault that the gate allows can still stop the cluster, or an empty text."""
+    if len(sight.voters) < SMALLEST_TOLERANT_CLUSTER:
+        voters = counted(len(sight.voters), "voting member")
+        return f"the cluster has only {voters}, so each fault takes its quorum away"
+    if hidden := listed(named(one, sight.voters) for one in sight.hidden):
+        return (
+            f"the address does not prove the health of {hidden}, so the fault may take the quorum away; an"
+            " address for each member would prove it"
+        )
+    return ""
+
+
+def why_quorum_is_in_doubt(before: Sight, down: Collection[int], *, has_elected: bool) -> str:
+    """Return why a fault may have taken a quorum that it should have left, or an empty text.
+
+    ``down`` are the members that were seen to be down during the fault.  A leader keeps its term without one
+    follower, unless another voter was of no use to it, as behind a firewall.
+    """
+    if len(before.voters) < SMALLEST_TOLERANT_CLUSTER or not before.hidden or not has_elected:
+        return ""
+    if before.leader in before.answered or before.leader in down:
+        return ""
+    if not (followers := [named(one, before.voters) for one in before.answered if one in down]):
+        return ""
+    return (
+        f"the cluster may have lost its quorum: {listed(followers)} was a follower and fell silent, and then"
+        " a leader was elected; check the other members, and give --endpoints an address for each"
+    )
 
 
 def why_not_healthy(sight: Sight) -> str:

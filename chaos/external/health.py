@@ -9,6 +9,7 @@ outage begins when that connection fails.  A member that a load balancer merely 
 
 from __future__ import annotations
 
+import itertools
 from collections import Counter
 from contextlib import suppress
 
@@ -95,6 +96,7 @@ class Health:
         self._now = remote.recorder.now
         self._addresses = [_Address() for _ in remote.urls]
         self._links = Links()
+        self._with_metrics: set[int] = set()  # places
         self._leader = 0
         self._hurry_until = 0.0
         self._idle = trio.lowlevel.ParkingLot()
@@ -132,6 +134,13 @@ class Health:
             refusal=next((one.refusal for one in self._addresses if one.refusal and one.asked <= since), ""),
             shortage=self.space.shortage,
         )
+
+    async def find_cuts(self) -> list[frozenset[int]]:
+        """Return the pairs of members whose metrics both show no connection to the other."""
+        pages = [await self._remote.metrics(place) for place in sorted(self._with_metrics) if self.is_direct]
+        peers = {page.member: page.peers for page in pages if page and page.peers}
+        pairs = itertools.combinations(peers, 2)
+        return [frozenset((a, b)) for a, b in pairs if a not in peers[b] and b not in peers[a]]
 
     @property
     def best_place(self) -> int:
@@ -307,6 +316,7 @@ class Health:
         """Keep reading ``/metrics``, unless the address has none.  It has started after the first tries."""
         for _ in range(TRIES):
             if is_offered := await self._read_metrics(place):
+                self._with_metrics.add(place)
                 break
         task_status.started()
         while is_offered:
@@ -331,6 +341,8 @@ class Health:
         self._started[metrics.member] = metrics.started
         if not self.is_direct:
             self._note_links(metrics, place)
+            if self._status_errors and metrics.member:  # then only the metrics tell whether it leads
+                self._leader = metrics.member if metrics.is_leader else 0
         return True
 
     def _note_links(self, metrics: Metrics, place: int) -> None:

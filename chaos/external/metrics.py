@@ -34,6 +34,7 @@ class Metrics:
     quota: int = 0
     started: float = 0.0
     """When its process started.  This can move by a second without a restart."""
+    is_leader: bool = False
 
     @classmethod
     def parse(cls, page: str, asked: float) -> Metrics:
@@ -54,12 +55,13 @@ class Metrics:
         return cls(
             asked,
             member=int(ids[0][0], 16) if ids else 0,
-            peers=frozenset(int(peer, 16) for _, peer, is_active in links if is_active == "1"),
+            peers=frozenset(int(peer, 16) for _, peer, is_active in links if float(is_active) > 0),
             received=by_peer("received", "From"),
             sent=by_peer("sent", "To"),
             size=int(gauge("etcd_mvcc_db_total_size_in_bytes")),
             quota=int(gauge("etcd_server_quota_backend_bytes")),
             started=gauge("process_start_time_seconds"),
+            is_leader=bool(gauge("etcd_server_is_leader")),
         )
 
 

@@ -88,11 +88,22 @@ class Outages:
         """Return the outages that had not ended at ``time``."""
         return [one for one in self._all if one.ended > time]
 
+    def has_one_ended(self, time: float) -> bool:
+        """Return whether a member has come back from a confirmed outage after ``time``."""
+        return any(one.is_confirmed and one.ended < math.inf for one in self.since(time))
+
     def prove_effect(self, begun: float) -> bool:
         """Return whether an election or a new, proven outage has followed a fault at the time ``begun``."""
+        return bool(self.down_after(begun)) or self.has_elected_after(begun)
+
+    def down_after(self, begun: float) -> set[int]:
+        """Return the members with a new, proven outage after a fault at the time ``begun``."""
         earliest = begun - ASK_SECONDS  # an outage counts from when its first unanswered read was sent
-        is_down = any(one.begun >= earliest and self._is_proven(one) for one in self.since(begun))
-        return is_down or any(at >= begun for at in self._elections)
+        return {one.member for one in self.since(begun) if one.begun >= earliest and self._is_proven(one)}
+
+    def has_elected_after(self, begun: float) -> bool:
+        """Return whether the term has risen after the time ``begun``."""
+        return any(at >= begun for at in self._elections)
 
     def describe(self, since: float) -> str:
         """Return what was seen from ``since`` on, in words."""

@@ -22,6 +22,7 @@ from ..clients.translate import to_message
 from ..faults.base import FIRST_PROCESS
 from ..history import Recorder
 from ..model import WHOLE, Delete, Put, Range, Revoke
+from ..runs.observe import READER
 from ..runs.run import RETRY_SECONDS, NotStartedError
 from .metrics import Metrics
 
@@ -77,7 +78,7 @@ class Remote:
         """Return the name of the address with the index ``place``."""
         return f"n{place + 1} ({self.urls[place].authority})"
 
-    async def survey(self) -> Survey:
+    async def survey(self, *, for_faults: bool = False) -> Survey:
         """Check each address and the user's rights, and find out where the addresses lead.
 
         This changes nothing.  Raises :class:`NotStartedError`.
@@ -88,6 +89,12 @@ class Remote:
             except OSError as error:
                 raise NotStartedError(f"--cacert, --cert or --key cannot be used: {error}") from error
         first, voters = await self._reach(0)
+        if for_faults and first.member_id not in voters:
+            raise NotStartedError(
+                f"{self.describe(0)} is a proxy that lists itself in place of the members, as etcd's"
+                " grpc-proxy does; a fault is safe only if all members are seen to be up, so give their own"
+                " addresses"
+            )
         if self.size == 1:  # only the proof for each member will show whether this is a load balancer
             return Survey(voters, {first.member_id: 0} if len(voters) == 1 else {})
         members = []
@@ -188,6 +195,16 @@ class Marks:
                     self.error = session.error
                 return answer.revision
         return 0
+
+    async def read_all(self, seconds: float, place: int) -> bool:
+        """Read all keys, so that the history shows lost writes even before a watcher is back."""
+        with trio.move_on_after(seconds):
+            async with self._remote.client(place) as client:
+                session = Session(0, READER, client, self._remote.recorder, lambda: 0.0)
+                while await session.do(Range(WHOLE, WHOLE)) is None:
+                    self.error = session.error
+                return True
+        return False
 
 
 async def list_voters(

@@ -32,10 +32,10 @@ from ..history import (
 )
 from ..long_history import load
 from ..model import WHOLE, Put, Range
-from ..runs.observe import forget_old, watch_self
+from ..runs.observe import READER, forget_old, watch_all_keys, watch_self
 from ..runs.probes import TIMEOUT_SECONDS, ask_every_member
 from ..runs.progress import Progress
-from ..runs.run import DRAIN_SECONDS, HISTORY, RETRY_SECONDS, NotStartedError
+from ..runs.run import DRAIN_SECONDS, HISTORY, NotStartedError
 from ..words import counted, listed
 from ..workloads import Workload
 from .gate import NEED_ADDRESSES
@@ -68,7 +68,7 @@ async def run(settings: Settings, folder: Path, progress: Progress, playing: tri
         recorder = _CountingFromOne(lambda: round(trio.current_time() - began, 6), file)
         confinement = Confinement(settings.prefix)
         remote = Remote(settings.urls, settings.credentials, confinement, settings.environment, recorder)
-        survey = await remote.survey()
+        survey = await remote.survey(for_faults=bool(settings.faults))
         _check_settings(settings, survey)
         recorder.add(_head(settings, remote, len(survey.voters)))
         progress.say(f"  all keys of this run are under {confinement.prefix}")
@@ -129,30 +129,6 @@ class _CountingFromOne(Recorder):
         if isinstance(record, Operation | Watch | Status | Life):
             record = attrs.evolve(record, member=record.member + 1)
         super().add(record)
-
-
-async def _follow(watcher: Watcher) -> None:
-    """Run a watcher of all keys until cancelled, also while another client keeps compacting."""
-
-    async def end_if_silent(scope: trio.CancelScope) -> None:
-        seen = None
-        while seen != watcher.next:
-            seen = watcher.next
-            await trio.sleep(SILENCE_SECONDS)
-        scope.cancel()
-
-    misses = 0
-    while True:
-        compacted = 0
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(end_if_silent, nursery.cancel_scope)
-            compacted = await watcher.one_stream()
-            nursery.cancel_scope.cancel()
-        watcher.client.disconnect()
-        if compacted:  # if it happens again, get ahead of the compactions
-            watcher.next += 10 * misses
-        misses = misses + 1 if compacted else 0
-        await trio.sleep(0 if compacted else RETRY_SECONDS)
 
 
 class _Running:
@@ -262,10 +238,11 @@ class _Running:
         return is_well
 
     async def _watch(self, place: int, task_status: trio.TaskStatus[Watcher]) -> None:
-        async with self._remote.client(place) as client:
+        async with self._remote.client(place) as client, self._remote.client(place) as other:
             watcher = Watcher(f"all@n{place + 1}", self._recorder, client, next=self._health.revision + 1)
             task_status.started(watcher)
-            await _follow(watcher)
+            reader = Session(0, READER, other, self._recorder, lambda: 0.0)
+            await watch_all_keys(watcher, reader, SILENCE_SECONDS)
 
     async def _play_client(self, workload: Workload, process: int, interval: float) -> None:
         rng = random.Random(f"client {self._settings.seed} {workload.name} {process}")

@@ -15,7 +15,7 @@ from ..history import Effect, Fault, Note, Trouble
 from ..programs.application import Transcript
 from ..runs.progress import Progress
 from ..words import listed
-from .gate import Sight, why_not_break, why_not_healthy
+from .gate import Sight, risk, why_not_break, why_not_healthy, why_quorum_is_in_doubt
 from .health import PAUSE_SECONDS, Health
 from .metrics import proof_seconds
 from .remote import REACH_SECONDS, Marks, Remote
@@ -63,6 +63,7 @@ class Turns:
         self._transcript = Transcript(remote.recorder)
         self._healed = 0.0  # when the latest --heal ended
         self._has_script_failed = False
+        self._warnings: set[str] = set()
 
     def close(self) -> None:
         """Record the last lines of the scripts."""
@@ -87,19 +88,22 @@ class Turns:
         """Play one fault after the other.  Return whether the run can come to its normal end."""
         await trio.sleep(CALM_SECONDS)
         for number, (wanted, fault) in enumerate(self._order(), 1):
-            if has_failed(self._recorder.history):
-                self._note("left out: further faults, because a violation was found")
-                break
-            if not (sight := await self._demand(partial(why_not_break, needs=fault.needs))):
+            gate = partial(why_not_break, needs=fault.needs)
+            if not (sight := await self._demand(gate, before_fault=True)):
                 return False
+            if reason := gate(sight):
+                self._note(f"left out: further faults, because {reason}")
+                break
             place = sight.leaders_place if wanted is None else wanted
             if place is None:
                 self._note(f"left out: {fault.name} for the leader, because no member has named it")
                 continue
+            self._warn(risk(sight))
             played = await self._play_fault(number, fault, place, sight)
             if not played.has_returned:
                 return False
             await trio.sleep(CALM_SECONDS)
+            self._check_quorum(sight, played.begun)
             if not played.happened:  # its effect may come late, and meet that of the next one
                 hint = "" if self._health.is_direct else "; an address for each member would show more"
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
@@ -156,6 +160,19 @@ class Turns:
             self._progress.say(f"  {fault.name} for {detail}")
         return played
 
+    def _warn(self, text: str) -> None:
+        """Tell the user of a risk now, and again with the result."""
+        if text and text not in self._warnings:
+            self._warnings.add(text)
+            self._progress.say(f"  warning: {text}")
+            self._note(f"warning: {text}")
+
+    def _check_quorum(self, before: Sight, begun: float) -> None:
+        outages = self._health.outages
+        down, has_elected = outages.down_after(begun), outages.has_elected_after(begun)
+        if reason := why_quorum_is_in_doubt(before, down, has_elected=has_elected):
+            self._on_problem(reason)
+
     def _script_has_failed(self, name: str, problem: str, output: str) -> None:
         self._has_script_failed = True
         self._on_problem(f"{problem} ({name})" if self._settings.faults[1:] else problem)
@@ -164,27 +181,52 @@ class Turns:
 
     # -- waiting for proof ----------------------------------------------------------------------
 
-    async def _wait(self, why_not: Callable[[Sight], str], seconds: float) -> tuple[Sight, str]:
+    async def _wait(
+        self, why_not: Callable[[Sight], str], seconds: float, *, before_fault: bool = False
+    ) -> tuple[Sight, str]:
         """Look at the cluster until ``why_not`` has no objection.  Return the last sight and objection."""
-        begun, is_written = self._now(), False
+        begun, tried = self._now(), None
         deadline = begun + seconds
         if self._health.hides_members:
             deadline += proof_seconds(self._health.voters_at_start - 1)
         while True:
             sight = await self._health.look(begun, self._healed)
-            if not is_written and not why_not(sight):
-                if is_written := bool(await self._marks.write(seconds, self._health.best_place)):
+            # A member that has come back meanwhile may have been restored from a backup.
+            is_due = tried is None or (before_fault and self._health.outages.has_one_ended(tried))
+            if is_due and not why_not(sight):
+                now = self._now()
+                sight = await self._try(sight, seconds, before_fault=before_fault)
+                if not why_not(sight) and (tried is None or now < deadline):
+                    tried = now
                     continue  # the write may have taken long
-                sight = attrs.evolve(sight, write_error=self._marks.error)
-            if not (reason := why_not(sight)) or self._now() >= deadline:
+            if before_fault and not why_not(sight):
+                sight = attrs.evolve(sight, has_failed=has_failed(self._recorder.history))
+            if not (reason := why_not(sight)) or sight.has_failed or self._now() >= deadline:
                 return sight, reason
             await trio.sleep(PAUSE_SECONDS)
 
-    async def _demand(self, why_not: Callable[[Sight], str]) -> Sight | None:
-        """Return a sight to which ``why_not`` has no objection.  If none comes, record why the run ends."""
+    async def _try(self, sight: Sight, seconds: float, *, before_fault: bool) -> Sight:
+        """Write a key, and return ``sight`` with what that has shown.
+
+        Before a fault, also read all keys, and ask the members about their connections.
+        """
+        place = self._health.best_place
+        if not await self._marks.write(seconds, place):
+            return attrs.evolve(sight, write_error=self._marks.error)
+        if not before_fault:
+            return sight
+        if not await self._marks.read_all(seconds, place):
+            return attrs.evolve(sight, refusal=self._marks.error)
+        return attrs.evolve(sight, cuts=await self._health.find_cuts())
+
+    async def _demand(self, why_not: Callable[[Sight], str], *, before_fault: bool = False) -> Sight | None:
+        """Return a sight to which ``why_not`` has no objection, or one with a violation.
+
+        If none comes, record why the run ends.
+        """
         seconds, begun = self._settings.recovery, self._now()
-        sight, reason = await self._wait(why_not, seconds)
-        if not reason:
+        sight, reason = await self._wait(why_not, seconds, before_fault=before_fault)
+        if not reason or sight.has_failed:
             self.recoveries += 1
             return sight
         text = f"{reason} within {seconds:g} s, so no further fault was played{self._advice(sight)}"

@@ -1,20 +1,24 @@
-"""The tool's observations apart from the clients: leaders, its own delays and memory, and hashes."""
+"""The tool's observations apart from the clients: changes, leaders, its own delays and memory, and hashes."""
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 import trio
 
 from etcdpb import rpc_pb2
 
-from ..checkers import durability
+from ..checkers import durability, ledger, log
 from ..checkers.judge import has_failed
 from ..clients.client import CallError
+from ..clients.session import Session
+from ..clients.watching import AGAIN_SECONDS, Watcher
 from ..faults import Stage
 from ..history import (
     FREQUENT,
     STALL,
+    UNKNOWN,
     Fault,
     Hash,
     History,
@@ -34,6 +38,50 @@ _HASH = "/etcdserverpb.Maintenance/HashKV"
 HASH_SECONDS = 30.0
 RECENT_RECORDS = 4_000
 """About half a minute of a usual run.  Looking for violations in twice as many takes 50 ms."""
+READER = "all keys"
+"""The name of the client that reads all keys after a gap, and before a script of the user."""
+LEAD_REVISIONS = 10
+"""Each time that a watcher is compacted again before its first event, it skips so many more revisions."""
+
+
+async def watch_all_keys(watcher: Watcher, reader: Session | None, silence: float = math.inf) -> None:
+    """Run a watcher of all keys until cancelled, also while another client keeps compacting.
+
+    After a gap, ``reader`` reads all keys, so that the checks can go on from there.  A stream without an
+    event for ``silence`` seconds is replaced.
+    """
+
+    async def end_if_silent(scope: trio.CancelScope) -> None:
+        seen = None
+        while seen != watcher.next:
+            seen = watcher.next
+            await trio.sleep(silence)
+        scope.cancel()
+
+    async def read_after_gaps(session: Session) -> None:
+        revision = 0
+        while True:
+            await trio.sleep(AGAIN_SECONDS)
+            if revision < gap_end and (answer := await session.do(log.ALL_KEYS)):
+                revision = answer.revision
+
+    misses = gap_end = 0
+    async with trio.open_nursery() as nursery:
+        if reader is not None:
+            nursery.start_soon(read_after_gaps, reader)
+        while True:
+            compacted, start = 0, max(watcher.next, watcher.resumes_at)
+            async with trio.open_nursery() as stream:
+                stream.start_soon(end_if_silent, stream.cancel_scope)
+                compacted = await watcher.one_stream()
+                stream.cancel_scope.cancel()
+            watcher.client.disconnect()
+            if watcher.next > start:
+                misses = 0
+            if compacted:
+                watcher.resumes_at += LEAD_REVISIONS * misses
+                misses, gap_end = misses + 1, watcher.resumes_at - 1
+            await trio.sleep(0 if compacted else AGAIN_SECONDS)
 
 
 async def watch_status(stage: Stage, member: int) -> None:
@@ -85,14 +133,17 @@ async def forget_old(recorder: Recorder, most: int = RECENT_RECORDS) -> None:
 
 def _forget(history: History, most: int) -> None:
     history.forgotten.has_failed = has_failed(history)
-    old = History(history.records[:-most])
-    newest_write = durability.newest_write(old)
+    old = History(history.records[:-most], history.edges)
+    history.edges = log.edges_at(log.build(old), log.last_revision(old))
+    writes = {one.id for one in ledger.latest_writes(old.operations)}
     closed = {(end.watcher, end.session) for end in old.of(WatchEnd)}
 
     def is_needed(record: Record) -> bool:
         match record:
             case Operation():
-                return record.id == newest_write
+                return record.id in writes or (
+                    record.outcome == UNKNOWN and ledger.may_delete(record.request)
+                )
             case Watch():
                 return (record.watcher, record.session) not in closed
         return not isinstance(record, FREQUENT)

@@ -46,6 +46,7 @@ from ..history import (
     History,
     Life,
     Load,
+    Note,
     Recorder,
     Run,
     Trouble,
@@ -65,7 +66,7 @@ from ..scenarios.files import mistake
 from ..scenarios.scene import PREFIX, Scene
 from ..words import counted, listed
 from ..workloads import Workload
-from .observe import compare_hashes, forget_old, watch_self, watch_status
+from .observe import READER, compare_hashes, forget_old, watch_all_keys, watch_self, watch_status
 from .probes import ask_every_member
 from .progress import Progress
 
@@ -168,11 +169,31 @@ class Settings:
     def member_flags(self) -> list[str]:
         """The flags for every member: the given ones, and those that the faults need."""
         needed = dict.fromkeys(flag for fault in self.faults for flag in fault.flags)
-        # The last flag counts, and the user may choose how often there are snapshots.
-        defaults = [flag for flag in needed if flag.startswith("--snapshot-")]
+        defaults = [flag for flag in needed if _is_default(flag)]  # the last flag counts
         if self.scenario is not None:
             defaults += self.scenario.flags
         return [*defaults, *self.flags, *(flag for flag in needed if flag not in defaults)]
+
+    @property
+    def overridden(self) -> list[str]:
+        """A line for each flag of the user that a fault replaces."""
+        given = {_name_of(flag) for flag in self.flags}
+        return [
+            f"the fault {fault.name} replaces your flag with {flag} for the whole run; to keep yours, leave"
+            f" the fault out, as with --faults all,-{fault.name}"
+            for fault in self.faults
+            for flag in fault.flags
+            if _name_of(flag) in given and flag not in self.flags and not _is_default(flag)
+        ]
+
+
+def _name_of(flag: str) -> str:
+    return flag.lstrip("-").partition("=")[0]
+
+
+def _is_default(flag: str) -> bool:
+    """Return whether the user may change this flag of a fault, such as how often there are snapshots."""
+    return flag.startswith("--snapshot-")
 
 
 async def run(settings: Settings, progress: Progress | None = None) -> History:
@@ -193,6 +214,8 @@ async def run(settings: Settings, progress: Progress | None = None) -> History:
     with (settings.folder / HISTORY).open("w") as file:
         recorder = Recorder(lambda: round(time.monotonic() - began, 6), file)
         recorder.add(head(settings))
+        for text in settings.overridden:
+            recorder.add(Note(text))
         async with (
             running(
                 settings.server,
@@ -315,7 +338,9 @@ class Running:
             self._stage.full_watchers = watchers
             for member in self._members:
                 observers.start_soon(watch_status, self._stage, member, name=f"status of n{member}")
-                observers.start_soon(watchers[member].run, name=f"watch all keys at n{member}")
+                observers.start_soon(
+                    self._watch, watchers[member], member, name=f"watch all keys at n{member}"
+                )
             observers.start_soon(self._revive, name="revive members")
             observers.start_soon(watch_self, self._recorder, name="notice stalls")
             if self._settings.scenario is None:
@@ -356,6 +381,16 @@ class Running:
         address, root = self._cluster.addresses[member], self._cluster.security.credentials()
         client = await stack.enter_async_context(opened([address], 0, self._environment, root))
         return Watcher(f"all@n{member}", self._recorder, client, member=member)
+
+    async def _watch(self, watcher: Watcher, member: int) -> None:
+        history = self._recorder.history
+        if not history.has_unknown_compactions:
+            await watcher.run()
+        elif history.has_application:  # its keys may be many, and its reads are not judged
+            await watch_all_keys(watcher, None)
+        else:
+            async with self._stage.session(READER, member) as reader:
+                await watch_all_keys(watcher, reader)
 
     # -- the run proper -------------------------------------------------------------------
 

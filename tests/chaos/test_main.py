@@ -134,6 +134,44 @@ def test_a_run_whose_faults_are_all_left_out_does_not_pass(
     assert reason in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("flags", "is_said"),
+    [
+        ("--workloads=intruder,lease", True),
+        ("--workloads=all,intruder --faults=none", True),
+        ("--workloads=intruder,lease --auth", False),
+        ("--workloads=intruder --auth --scenarios=lone-member", True),
+        ("--workloads=all", False),
+    ],
+)
+def test_a_named_workload_is_not_left_out_silently(flags: str, is_said: bool, capsys) -> None:
+    assert main([*flags.split(), "--show-schedule"]) == PASSED
+    assert ("the workload intruder is left out: " in capsys.readouterr().err) == is_said
+
+
+@pytest.mark.parametrize(
+    ("flags", "is_said"),
+    [
+        ("--flag=--quota-backend-bytes=1000000000", True),
+        ("--flag=-quota-backend-bytes --flag=1000000000 --faults=quota", True),
+        ("--flag=--quota-backend-bytes=1000000000 --faults=all,-quota", False),
+        ("--flag=--snapshot-count=7", False),
+    ],
+)
+def test_a_flag_is_not_replaced_silently(flags: str, is_said: bool, capsys) -> None:
+    assert main([*flags.split(), "--show-schedule"]) == PASSED
+    assert ("replaces your flag" in capsys.readouterr().err) == is_said
+
+
+def test_the_schedule_has_only_faults_that_the_run_would_play(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--scenarios=deposed-leader", "--show-schedule"]) == PASSED
+    said = capsys.readouterr()
+    assert not said.out
+    assert said.err.startswith("no random faults follow --scenarios")
+    assert main(["--scenarios=deposed-leader", "--faults=kill", "--show-schedule"]) == PASSED
+    assert "kill" in capsys.readouterr().out
+
+
 def test_a_fault_that_is_not_named_is_left_out_silently(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--faults=all,-kill", "--members=1", "--show-schedule"]) == PASSED
     assert not re.search("(impostor|clients|partition) is left out", capsys.readouterr().err)

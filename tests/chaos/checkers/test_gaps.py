@@ -1,14 +1,39 @@
-"""In a cluster of the user, unknown clients create revisions and compact them."""
+"""Unknown clients create revisions and compact them.  The gaps excuse no error, and cause none."""
 
 from __future__ import annotations
 
+import copy
+from pathlib import Path
+
+import attrs
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from chaos.checkers.judge import judge
-from chaos.history import OK, Delivery, End, History, Operation, Run, Watch, WatchEnd
-from chaos.model import PUT, WHOLE, Answer, Event, KeyValue, Put, Range
-from tests.chaos.histories import rules
+from chaos.checkers.judge import Verdict, has_failed, judge
+from chaos.history import FAILED, OK, UNKNOWN, Delivery, End, History, Operation, Run, Watch, WatchEnd
+from chaos.long_history import load
+from chaos.model import (
+    PUT,
+    WHOLE,
+    Answer,
+    Compare,
+    Delete,
+    Event,
+    KeyValue,
+    Lock,
+    Put,
+    Range,
+    Revoke,
+    Txn,
+    Unlock,
+)
+from tests.chaos.checkers import test_windows
+from tests.chaos.checkers.test_windows import busy, recorded_at, saved
+from tests.chaos.histories import Play, application_run, plays, rules, with_answer
 
+EXTERNAL = Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",))
+ALL_KEYS = Range(WHOLE, WHOLE)
 VERSIONS = [KeyValue("a", str(number), 10, 10 * number, number) for number in (1, 2, 3)]
 
 
@@ -17,7 +42,7 @@ def history_with(read: KeyValue, *, delivered: bool, compacted: int) -> History:
     first, second, third = (Event(PUT, one) for one in VERSIONS)
     return History(
         [
-            Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",)),
+            EXTERNAL,
             *(
                 Operation(
                     kv.mod,
@@ -47,10 +72,203 @@ def history_with(read: KeyValue, *, delivered: bool, compacted: int) -> History:
 def test_gaps_are_no_violation_and_hide_no_stale_read(delivered: bool, compacted: int) -> None:
     verdict = judge(history_with(VERSIONS[1], delivered=delivered, compacted=compacted))
     assert verdict.passed
-    assert any("from revision 11 on" in note for note in verdict.notes) != delivered
+    assert any("the revisions 11 to 24" in note for note in verdict.notes) != delivered
     stale = judge(history_with(VERSIONS[0], delivered=delivered, compacted=compacted))
-    assert rules(stale.violations) == {"linearizability"}
+    assert rules(stale.violations) == {"linearizability" if delivered else "durability"}
 
 
 def test_only_a_compaction_excuses_a_missing_event() -> None:
     assert "completeness" in rules(judge(history_with(VERSIONS[1], delivered=False, compacted=0)).violations)
+
+
+def with_gaps(history: History, *gaps: range, run: Run = EXTERNAL) -> History:
+    """The history as its watchers have it if each gap is compacted before they get it."""
+    watches = {one.watcher: one for one in history.of(Watch)}
+    records = [run, *(one for one in history.records if not isinstance(one, Run | Delivery))]
+
+    def skip_to(watcher: str, revision: int, at: float) -> None:
+        for gap in gaps:
+            if (old := watches[watcher]).start < gap.stop <= revision:
+                watches[watcher] = attrs.evolve(old, session=old.session + 1, start=gap.stop, at=at - 0.01)
+                records.extend([WatchEnd(watcher, old.session, at - 0.02, "", gap.stop), watches[watcher]])
+
+    for one in history.of(Delivery):
+        if not any(one.revision in gap for gap in gaps):
+            skip_to(one.watcher, one.revision, one.at)
+            records.append(attrs.evolve(one, session=watches[one.watcher].session))
+    for end in history.of(End):
+        for watcher in watches:
+            skip_to(watcher, end.revision + 1, end.at)
+    return History(sorted(records, key=recorded_at))
+
+
+def whole_and_in_windows(history: History, folder: Path) -> list[Verdict]:
+    file = saved(history, folder)
+    return [judge(history), *(judge(load(file, size)) for size in test_windows.ROOMY)]
+
+
+# -- no gap looks like a violation ----------------------------------------------------------------
+
+
+@settings(max_examples=60)
+@given(plays(), st.lists(st.integers(2, 14), min_size=2, max_size=4, unique=True))
+def test_a_right_history_passes_with_any_gaps(play: Play, borders: list[int]) -> None:
+    borders.sort()
+    gaps = [range(first, stop) for first, stop in zip(borders[::2], borders[1::2], strict=False)]
+    flags = ("--auto-compaction-retention=1s",)
+    history = with_gaps(busy(play, 13).history(), *gaps, run=Run(1, 2, 1, (), (), "rusd", flags=flags))
+    assert judge(history).violations == ()
+    assert not has_failed(history)
+
+
+def leases_and_locks(*, reads_all: bool) -> Play:
+    """Locks change hands, and leases end in each way."""
+    play = Play()
+    play.do(Put("mark", "1"))
+    for lease in (7, 8, 9):
+        for request in (
+            Put("leased", f"{lease}", lease),
+            Lock("lock", lease),
+            Txn((Compare(f"lock/{lease}", "create", ">", 0),), (Put("guarded", f"{lease}"),)),
+            Unlock("lock/7") if lease == 7 else Revoke(8) if lease == 8 else Put("other", "1"),
+            Range("leased"),
+        ):
+            play.do(request, note=f"guard:lock/{lease}" * isinstance(request, Txn))
+            if reads_all:
+                play.do(ALL_KEYS)
+    play.expire(9)
+    play.do(Put("leased", "again"), outcome=UNKNOWN)
+    play.do(ALL_KEYS)
+    return play
+
+
+@pytest.mark.parametrize("reads_all", [False, True])
+def test_leases_and_locks_may_change_in_any_gap(reads_all: bool) -> None:
+    play = leases_and_locks(reads_all=reads_all)
+    for first in range(2, play.revision + 1):
+        for stop in range(first + 1, min(first + 6, play.revision + 2)):
+            assert judge(with_gaps(play.history(1), range(first, stop))).violations == (), (first, stop)
+
+
+def test_gaps_may_lie_on_any_edge_of_a_window(tmp_path: Path) -> None:
+    history = busy(leases_and_locks(reads_all=True), 30).history(1)
+    for first in range(2, 22, 3):
+        gaps = range(first, first + 4), range(first + 5, first + 17)
+        for verdict in whole_and_in_windows(with_gaps(history, *gaps), tmp_path):
+            assert verdict.violations == ()
+            assert f"the revisions {first} to {first + 3} and of 1 later gap," in verdict.notes[1]
+
+
+def test_an_application_may_compact_but_the_tools_own_cluster_may_not() -> None:
+    history = application_run(changes=8)
+    assert judge(with_gaps(history, range(4, 7), run=history.records[0])).violations == ()
+    own = busy(Play(), 8).history()
+    assert "watch" in rules(judge(with_gaps(own, range(4, 7), run=own.records[0])).violations)
+
+
+def test_a_deletion_that_is_under_way_is_no_loss() -> None:
+    play = Play()
+    play.do(Put("a", "1"))
+    deletion = play.do(Delete("a"))
+    play.do(ALL_KEYS)
+    records = [EXTERNAL, *(one for one in play.operations if one is not deletion)]
+    assert has_failed(History(records))
+    assert not has_failed(History(records, under_way={deletion.id: deletion.request}))
+
+
+# -- no gap hides a violation -------------------------------------------------------------------
+
+
+def restored(lost: list, then: list, *, bump: int = 10**9, are_lost_seen: bool = True) -> History:
+    """The writes ``lost`` are undone by a restore with ``bump``.  ``then`` are the requests after it."""
+    play = busy(Play())
+    play.do(Put("a", "old"))
+    backup, revision = copy.deepcopy(busy(play).store), play.revision
+    for request in lost:
+        play.do(request)
+    first = play.revision + 1 if are_lost_seen else revision + 1
+    play.store, play.revision = backup, revision + bump
+    gap = range(first, play.revision + 1)
+    for request in then:
+        play.do(request)
+    return with_gaps(busy(play, 10).history(1), *filter(None, [gap]))
+
+
+@pytest.mark.parametrize("are_lost_seen", [True, False])
+@pytest.mark.parametrize(
+    ("lost", "then"),
+    [
+        ([Put("a", "new")], [Range("a")]),
+        ([Put("a", "new")], [Put("a", "newer")]),
+        ([Put("b", "new")], [Range("b")]),
+        ([Put("b", "new")], [Put("b", "newer")]),
+        ([Delete("a")], [Range("a")]),
+        ([Delete("a")], [Put("a", "newer")]),
+        ([Put("a", "new"), Put("b", "new"), Put("c", "new")], [ALL_KEYS, Put("a", "newer"), Range("c")]),
+    ],
+)
+def test_a_restore_behind_a_gap_is_one_loss(lost, then, are_lost_seen, tmp_path: Path) -> None:
+    history = restored(lost, then, are_lost_seen=are_lost_seen)
+    assert has_failed(history)
+    for verdict in whole_and_in_windows(history, tmp_path):
+        assert [one.rule for one in verdict.violations] == ["durability"]
+
+
+def test_a_bump_that_only_makes_up_for_the_lost_revisions_hides_no_loss() -> None:
+    history = restored([Put("a", "new")], [Put("a", "newer")], bump=1)
+    assert [one.rule for one in judge(history).violations] == ["durability"]
+
+
+def test_a_restore_that_loses_nothing_passes(tmp_path: Path) -> None:
+    for verdict in whole_and_in_windows(restored([], [Put("a", "new"), ALL_KEYS]), tmp_path):
+        assert verdict.passed
+
+
+def test_two_restores_are_two_losses() -> None:
+    play, gaps = busy(Play(), 3), []
+    for _ in range(2):
+        backup = copy.deepcopy(play.store)
+        gaps.append(range(busy(play, 2).revision + 1, play.revision + 101))
+        play.store, play.revision = backup, gaps[-1][-1]
+        play.do(ALL_KEYS)
+        busy(play, 3)
+    assert [one.rule for one in judge(with_gaps(play.history(), *gaps)).violations] == ["durability"] * 2
+
+
+def test_a_refused_write_must_not_take_effect_in_a_gap() -> None:
+    play = busy(Play(), 3)
+    play.do(Put("a", "refused"), outcome=FAILED)
+    play.do(ALL_KEYS)
+    (violation,) = judge(with_gaps(play.history(), range(4, 6))).violations[:1]
+    assert "which no request has written" in violation.text
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        test_windows.lease_ends_early,
+        test_windows.two_holders,
+        test_windows.key_outlives_its_revocation,
+        test_windows.old_key_has_changed,
+        test_windows.watcher_skips_an_event,
+    ],
+)
+def test_all_checks_go_on_after_a_gap(mistake, tmp_path: Path) -> None:
+    def after_a_read_of_all_keys(play: Play) -> History:
+        play.do(ALL_KEYS)
+        return mistake(busy(play))
+
+    history = test_windows.goes_on(after_a_read_of_all_keys, 10)
+    broken = rules(judge(history).violations)
+    for verdict in whole_and_in_windows(with_gaps(history, range(5, 9)), tmp_path):
+        assert verdict.violations
+        assert rules(verdict.violations) <= broken
+
+
+def test_a_key_is_known_again_after_its_next_change(tmp_path: Path) -> None:
+    """The histories of earlier releases have no read of all keys after a gap."""
+    play = busy(Play(), 60)
+    read = play.do(Range("other"))
+    history = with_answer(busy(play, 10).history(), read, results=((KeyValue("other", "x", 2, 61, 60),),))
+    for verdict in whole_and_in_windows(with_gaps(history, range(5, 9)), tmp_path):
+        assert rules(verdict.violations) == {"linearizability"}

@@ -162,7 +162,7 @@ def hidden_by_a_compaction(play: Play | None = None) -> History:
         WatchEnd("all@n0", 1, 13.0, "", 15),
         Watch("all@n0", 2, 0, WHOLE, WHOLE, 15, 13.5, True),
     ]
-    return history
+    return History(sorted(history.records, key=recorded_at))
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,6 @@ def test_what_spans_an_edge_is_no_violation(story: Callable[[], History], tmp_pa
         assert verdict.violations == ()
         assert verdict.outcomes == whole.outcomes
         assert verdict.notes[: len(whole.notes)] == whole.notes
-        assert ("the values that were read" in verdict.notes[-1]) == (story is hidden_by_a_compaction)
 
 
 def test_an_interrupted_run_may_have_a_gap_before_the_events_of_a_new_watcher() -> None:

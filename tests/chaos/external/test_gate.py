@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from chaos.external.gate import Sight, why_not_break
+from chaos.external.gate import Sight, risk, why_not_break, why_quorum_is_in_doubt
 from chaos.external.metrics import Links, Metrics
 from chaos.external.space import Space
 from rusd.config import Url
@@ -13,6 +13,9 @@ from rusd.config import Url
 A, B, C = (Url("http", host, 2379) for host in "abc")
 BALANCED = Sight({1: "a", 2: "b", 3: "c"}, 3, answered={1, 2, 3}, leader=2)
 DIRECT = attrs.evolve(BALANCED, addresses=[(A, 1), (B, 2), (C, 3)])
+HIDDEN = attrs.evolve(BALANCED, answered={1}, heard={2, 3})
+TWO = Sight({1: "a", 2: "b"}, 2, answered={1, 2})
+FIVE = Sight(dict(enumerate("abcde", 1)), 5, answered=range(1, 6))
 MIB = 1 << 20
 
 
@@ -37,10 +40,37 @@ MIB = 1 << 20
         (DIRECT, {"refusal": "denied"}, "the cluster did not accept a read (denied)"),
         (DIRECT, {"write_error": "no space"}, "no write succeeded (no space)"),
         (DIRECT, {"shortage": "too full"}, "too full"),
+        (DIRECT, {"has_failed": True}, "a violation was found"),
+        (DIRECT, {"cuts": [frozenset({1, 3})]}, "member a and member c did not connect to each other"),
+        (FIVE, {"cuts": [frozenset({1, 3})]}, ""),
+        (TWO, {}, ""),
     ],
 )
 def test_a_fault_needs_proof_for_each_voter(sight, changes, objection) -> None:
     assert why_not_break(attrs.evolve(sight, **changes), ()) == objection
+
+
+def test_a_fault_that_may_take_the_quorum_has_a_warning() -> None:
+    assert not risk(DIRECT)
+    assert not risk(BALANCED)
+    assert "only 2 voting members, so each fault takes its quorum away" in risk(TWO)
+    assert "does not prove the health of member b and member c" in risk(HIDDEN)
+
+
+@pytest.mark.parametrize(
+    ("before", "down", "has_elected", "is_in_doubt"),
+    [
+        (HIDDEN, {1}, True, True),
+        (attrs.evolve(HIDDEN, leader=0), {1}, True, True),
+        (HIDDEN, {1}, False, False),
+        (HIDDEN, {3}, True, False),
+        (HIDDEN, {1, 2}, True, False),  # the script has hit the leader, and the follower had to wait
+        (attrs.evolve(HIDDEN, leader=1), {1}, True, False),
+        (BALANCED, {1}, True, False),
+    ],
+)
+def test_an_election_without_a_follower_shows_a_hidden_fault(before, down, has_elected, is_in_doubt) -> None:
+    assert bool(why_quorum_is_in_doubt(before, down, has_elected=has_elected)) == is_in_doubt
 
 
 def test_no_script_gets_an_empty_variable_that_it_uses() -> None:

@@ -19,6 +19,7 @@ from chaos.reports.results import write_pages
 from chaos.runs.progress import Silent
 from chaos.runs.run import NotStartedError
 from chaos.workloads import WORKLOADS
+from etcdpb import rpc_pb2
 from rusd.config import Url
 from tests.chaos.served import served, simulated
 from tests.support.cluster import running_cluster
@@ -102,6 +103,78 @@ async def test_addresses_must_be_those_of_all_members_and_each_once(tmp_path, au
         for names, advice in (("ab", "give the address of each"), ("aab", "the same member")):
             with pytest.raises(NotStartedError, match=advice):
                 await played(settings_for(cluster, Restarts(cluster), names=names), tmp_path)
+
+
+class Listener(Silent):
+    def __init__(self) -> None:
+        super().__init__()
+        self.lines: list[str] = []
+
+    def say(self, line: str, *, is_error: bool = False) -> None:
+        self.lines.append(line)
+
+
+async def with_one_fault(cluster, names: str, folder):
+    """Restart a, if the gate allows that.  Return the verdict, and all that was said before the fault."""
+    user, said = Listener(), []
+    fault = Restarts(cluster, meanwhile=lambda: said.extend(user.lines))
+    settings = attrs.evolve(settings_for(cluster, fault, names=names, duration=1), workloads=[], rate=1)
+    return judge(await run(settings, folder, user, trio.CancelScope())), "\n".join(said)
+
+
+async def led_by_b(cluster) -> None:
+    request = rpc_pb2.MoveLeaderRequest(targetID=cluster["b"].id)
+    await (await cluster.leader()).call("Maintenance/MoveLeader", request)
+    assert await cluster.leader() is cluster["b"]
+
+
+async def test_two_voters_get_a_warning_before_their_fault(tmp_path, autojump_clock) -> None:
+    async with running_cluster(*"ab", heartbeat_interval=200) as cluster:
+        verdict, said = await with_one_fault(cluster, "ab", tmp_path)
+    assert verdict.passed
+    assert "each fault takes its quorum away" in said
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_one_address_proves_no_health(is_cut_off, tmp_path, autojump_clock) -> None:
+    async with running_cluster(*"abc", heartbeat_interval=200) as cluster:
+        await led_by_b(cluster)
+        if is_cut_off:
+            cluster.cut(cluster["b"], cluster["c"])
+        verdict, said = await with_one_fault(cluster, "a", tmp_path)
+    assert "the address does not prove the health of member " in said
+    assert verdict.passed != is_cut_off
+    assert verdict.untested.startswith("the cluster may have lost its quorum: member a ") == is_cut_off
+
+
+async def test_no_member_is_broken_if_the_followers_reach_only_the_leader(tmp_path, autojump_clock) -> None:
+    async with running_cluster(*"abc", heartbeat_interval=200) as cluster:
+        await led_by_b(cluster)
+        cluster.cut(cluster["a"], cluster["c"])
+        await trio.sleep(6)  # until they have noticed it
+        verdict, said = await with_one_fault(cluster, "abc", tmp_path)
+    assert verdict.untested.startswith("member a and member c did not connect to each other")
+    assert not said
+
+
+async def test_a_proxy_that_lists_itself_gets_no_fault_but_can_be_tested(
+    tmp_path, autojump_clock, monkeypatch
+) -> None:
+    call = Client.call
+
+    async def as_grpc_proxy(self, path, *arguments, **keywords):
+        answer = await call(self, path, *arguments, **keywords)
+        if path.endswith("MemberList"):
+            answer.members[0].ID = 0
+        return answer
+
+    monkeypatch.setattr(Client, "call", as_grpc_proxy)
+    async with running_cluster("a") as cluster:
+        settings = one_fault(cluster, Restarts(cluster))
+        with pytest.raises(NotStartedError, match="is a proxy that lists itself"):
+            await played(settings, tmp_path)
+        _, verdict = await played(attrs.evolve(settings, faults=[]), tmp_path)
+    assert verdict.passed
 
 
 def one_fault(cluster, fault) -> Settings:

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import copy
+
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
 from chaos.checkers.durability import longest_pause
 from chaos.checkers.judge import has_failed
-from chaos.history import FAILED, Fault, Recorder
-from chaos.model import Put, Request
-from chaos.runs.observe import forget_old, watch_self
+from chaos.checkers.log import build
+from chaos.clients.client import opened
+from chaos.clients.session import Session
+from chaos.clients.watching import Watcher
+from chaos.history import FAILED, Delivery, Fault, Recorder, Run, Watch
+from chaos.model import WHOLE, Compact, Put, Range, Request
+from chaos.runs.observe import forget_old, watch_all_keys, watch_self
 from tests.chaos.histories import Play
+from tests.chaos.served import served
 
 
 async def test_a_tool_that_stood_still_says_so(mock_clock: MockClock) -> None:
@@ -50,3 +57,43 @@ async def test_a_long_run_keeps_few_records_but_knows_its_pauses_and_violations(
     assert round(longest_pause(recorder.history, 0.0, 120.0)) == 31
     assert round(longest_pause(recorder.history, 62.0, 120.0)) == 1
     assert recorder.history.faults == [fault]
+
+
+async def test_a_loss_behind_a_gap_is_found_when_its_records_are_forgotten(autojump_clock) -> None:
+    recorder, play = Recorder(trio.current_time), Play()
+    recorder.add(Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",)))
+    recorder.add(Watch("all", 1, 0, WHOLE, WHOLE, 2, 0.0))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(forget_old, recorder, 5)
+        for number in range(20):
+            backup = copy.deepcopy(play.store)
+            recorder.add(play.do(Put("a", f"{number}")))
+            recorder.add(Delivery("all", 1, play.now, play.revision, play.log[-1][1]))
+        for _ in range(20):
+            recorder.add(play.do(Put("a", "refused"), happens=False, outcome=FAILED))
+            await trio.sleep(1)
+        nursery.cancel_scope.cancel()
+    assert not recorder.history.of(Delivery)
+    assert not has_failed(recorder.history)
+    play.store, play.revision = backup, 10**9
+    recorder.add(play.do(Put("a", "after the restore")))
+    recorder.add(play.do(Range(WHOLE, WHOLE)))
+    assert has_failed(recorder.history)
+
+
+async def test_all_keys_are_read_after_a_gap(autojump_clock) -> None:
+    recorder = Recorder(trio.current_time)
+    recorder.add(Run(1, 1, 1, (), (), "rusd", flags=("--auto-compaction-retention=1s",)))
+    async with (
+        served() as (environment, address),
+        opened([address], 0, environment) as client,
+        opened([address], 0, environment) as watching,
+    ):
+        session = Session(1, "test", client, recorder, lambda: 0.0)
+        for number in range(5):
+            await session.do(Put("a", f"{number}"))
+        await client.send(Compact(5))
+        with trio.move_on_after(5):
+            await watch_all_keys(Watcher("all", recorder, watching), session)
+    log = build(recorder.history)
+    assert (log.gaps, list(log.changes), list(log.listings)) == ([range(2, 5)], [5, 6], [6])

@@ -14,6 +14,7 @@ from tests.chaos.external.worlds.world import LEARNER, TOOL, World
 
 PASSWORD = "the password of the tool"
 _PORT = 2379
+_WATCH = b"/etcdserverpb.Watch/Watch"
 _WEIGHT = 20
 _BRISK_SECONDS = 0.15
 _SLUGGISH_SECONDS = 0.3
@@ -33,6 +34,9 @@ class Gateway:
         self._members = [*world.voters, *([LEARNER] if plan.has_learner else [])]
         self.logins = 0
         self.strays: list[str] = []
+        self.is_closed = False
+        self._watches: list[MemoryChannel] = []
+        self._no_watches_until = 0.0
         match plan.way:
             case Way.DIRECT | Way.FAILING_OVER:
                 names = self._members
@@ -68,6 +72,8 @@ class Gateway:
 
     def _candidates(self, name: str) -> list[str]:
         """Return the members that an address tries, in order."""
+        if self.is_closed:
+            return []
         if self._plan.way in (Way.DIRECT, Way.ALL_BUT_ONE, Way.ONE_MEMBER):
             return [name]
         start = self._members.index(name if name in self._members else next(self._turns))
@@ -86,6 +92,10 @@ class Gateway:
         def try_send(data: bytes) -> int:
             if not self._plan.has_metrics and bytes(data).startswith(b"GET "):
                 channel.reset()
+            if _WATCH in bytes(data):
+                self._watches.append(channel)
+                if trio.current_time() < self._no_watches_until:
+                    channel.reset()
             sent = send(data)
             self.logins += bytes(data[:sent]).count(PASSWORD.encode())
             return sent
@@ -102,5 +112,15 @@ class Gateway:
         """Reset all connections again and again, as a proxy does whose configuration is reloaded."""
         while True:
             await trio.sleep(seconds)
-            for name in self._members:
-                self._world.cluster.network.reset_connections(TOOL, name)
+            self.cut()
+
+    def cut(self) -> None:
+        """Reset all connections."""
+        for name in self._members:
+            self._world.cluster.network.reset_connections(TOOL, name)
+
+    def refuse_watches(self, seconds: float) -> None:
+        """Reset the connections that carry a watch, now and for ``seconds``."""
+        self._no_watches_until = max(self._no_watches_until, trio.current_time() + seconds)
+        while self._watches:
+            self._watches.pop().reset()

@@ -59,7 +59,10 @@ async def keep_compacting(world: World) -> None:
     """Compact all history twice a second."""
     while True:
         await trio.sleep(0.5)
-        if status := await world.call("Maintenance/Status", rpc_pb2.StatusRequest()):
-            await world.call(
-                "KV/Compact", rpc_pb2.CompactionRequest(revision=status.header.revision), tries=1
-            )
+        await compact(world)
+
+
+async def compact(world: World) -> None:
+    """Compact all history."""
+    if status := await world.call("Maintenance/Status", rpc_pb2.StatusRequest()):
+        await world.call("KV/Compact", rpc_pb2.CompactionRequest(revision=status.header.revision), tries=1)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterator
 
 import attrs
 
 from chaos.checkers.judge import Verdict
-from chaos.history import RECOVERY
+from chaos.history import RECOVERY, UNKNOWN, Delivery, End, History
+from chaos.model import Put
 from tests.chaos.external.worlds.plan import TOKEN_SECONDS, Flaw, Harm, Plan, Way
-from tests.chaos.external.worlds.world import NAMES, Break, Outage
+from tests.chaos.external.worlds.world import NAMES, Break, Outage, Restored
 
 UNSEEN_SECONDS = 0.5
 """A member that has died so shortly before ``--break`` may have given its proof just before."""
@@ -26,17 +28,21 @@ FAREWELL_SECONDS = 60.0
 class Truth:
     """What has happened in a world.  ``verdict`` is None if the tool has refused to start.
 
+    ``in_windows`` is the verdict on the same ``history`` in small windows.  Its times count from ``begun``.
     ``output`` is all that the tool has said.  The keys and leases are those that differ from before the run.
     """
 
     plan: Plan
     verdict: Verdict | None
+    in_windows: Verdict | None
+    history: History
     output: str
     begun: float
     interrupted: float
     ended: float
     breaks: list[Break]
     outages: list[Outage]
+    restores: list[Restored]
     logins: int
     strays: list[str]
     has_alarm: bool
@@ -46,6 +52,44 @@ class Truth:
     @property
     def word(self) -> str:
         return self.verdict.word if self.verdict else "REFUSED"
+
+    @property
+    def verdicts(self) -> list[Verdict]:
+        return [one for one in (self.verdict, self.in_windows) if one]
+
+    @property
+    def losses(self) -> list[Restored]:
+        """The restores that have undone acknowledged puts of the tool, as far as a client can tell."""
+        return [one for one in self.restores if self._undone_puts(one) - self._stand_ins()]
+
+    def _undone_puts(self, restore: Restored) -> Counter[str]:
+        return Counter(
+            one.request.key
+            for one in self.history.operations
+            if isinstance(one.request, Put) and one.answer and one.workload in ("pulse", "mark", "probe")
+            if self._undoes(restore, [(self.begun + one.returned, one.answer.revision)])
+        )
+
+    def _stand_ins(self) -> Counter[str]:
+        """Count the puts that may have taken the place of a lost one in a key's version, without a trace."""
+        if not (self.plan.compactions or self.plan.is_compacted):
+            return Counter()
+        seen = {event.kv.value for one in self.history.of(Delivery) for event in one.events}
+        unknown = (one.request for one in self.history.operations if one.outcome == UNKNOWN)
+        return Counter(put.key for put in unknown if isinstance(put, Put) and put.value not in seen)
+
+    @property
+    def has_gone_back(self) -> bool:
+        """Whether a restore has undone any revision that the tool has seen."""
+        seen = [(one.returned, one.answer.revision) for one in self.history.operations if one.answer]
+        seen += [(one.at, one.revision) for one in self.history.of(Delivery)]
+        return any(
+            self._undoes(one, [(self.begun + at, revision) for at, revision in seen]) for one in self.restores
+        )
+
+    @staticmethod
+    def _undoes(restore: Restored, revisions: list[tuple[float, int]]) -> bool:
+        return any(at < restore.at and revision > restore.revision for at, revision in revisions)
 
 
 def no_break_while_a_voter_is_down(truth: Truth) -> Iterator[str]:
@@ -66,6 +110,12 @@ def no_break_before_the_last_has_struck(truth: Truth) -> Iterator[str]:
     for earlier, use in zip(truth.breaks, truth.breaks[1:], strict=False):
         if use.begun < earlier.due:
             yield f"--break began at {use.begun:.2f}, but the last one had no effect until {earlier.due:.2f}"
+
+
+def no_break_after_a_loss(truth: Truth) -> Iterator[str]:
+    for loss in truth.losses:
+        if use := next((use for use in truth.breaks if use.begun > loss.at), None):
+            yield f"--break began at {use.begun:.2f}, although writes were lost at {loss.at:.2f}"
 
 
 def no_break_after_an_interruption(truth: Truth) -> Iterator[str]:
@@ -106,11 +156,27 @@ def no_pass_without_proof(truth: Truth) -> Iterator[str]:
 
 
 def no_false_fail(truth: Truth) -> Iterator[str]:
-    """The servers are correct, so the only true violation is a member that stays down."""
+    """The servers are correct, so the only true violations are a member that stays down, and a restore."""
     stays_down = any(min(one.ended, truth.ended) - one.begun >= truth.plan.recovery for one in truth.outages)
-    for violation in truth.verdict.violations if truth.verdict else ():
-        if not (violation.rule == RECOVERY and stays_down):
+    for violation in (one for verdict in truth.verdicts for one in verdict.violations):
+        if not (stays_down if violation.rule == RECOVERY else truth.has_gone_back):
             yield f"FAIL for {violation.rule}: {violation.text}"
+
+
+def a_loss_is_one_finding(truth: Truth) -> Iterator[str]:
+    """A run that has come to its normal end has read and written after the loss."""
+    ends = [truth.begun + end.at for end in truth.history.of(End)]
+    if not any(loss.at < end for loss in truth.losses for end in ends):
+        return
+    for verdict in truth.verdicts:
+        rules = [one.rule for one in verdict.violations if one.rule != RECOVERY]
+        if set(rules) != {"durability"} or len(rules) > len(truth.restores):
+            yield f"writes were lost, but the result is {verdict.line()}"
+
+
+def windows_change_no_result(truth: Truth) -> Iterator[str]:
+    if len({verdict.word for verdict in truth.verdicts}) > 1:
+        yield f"{truth.word}, but in windows {truth.in_windows.line()}"
 
 
 def a_good_world_passes(truth: Truth) -> Iterator[str]:
@@ -123,7 +189,7 @@ def must_pass(plan: Plan) -> bool:
     addresses = plan.addresses
     if plan.accident or plan.filling or plan.interruption or addresses.has_learner or addresses.cut_seconds:
         return False
-    if any(script.flaw is not Flaw.NONE for script in plan.scripts):
+    if plan.restores or any(script.flaw is not Flaw.NONE for script in plan.scripts):
         return False
     if not plan.scripts or addresses.way in (Way.DIRECT, Way.FAILING_OVER):
         return True
@@ -147,6 +213,10 @@ def no_trespass(truth: Truth) -> Iterator[str]:
 
 
 def nothing_is_left_in_silence(truth: Truth) -> Iterator[str]:
+    """A restore can bring back keys that the tool has removed."""
+    last_request = truth.begun + max((one.invoked for one in truth.history.operations), default=0.0)
+    if any(one.at > last_request for one in truth.restores):
+        return
     if truth.left and "del --prefix" not in truth.output:
         yield f"keys or leases are left: {truth.left[:3]}"
 
@@ -162,11 +232,14 @@ def logins_are_few(truth: Truth) -> Iterator[str]:
 RULES = (
     no_break_while_a_voter_is_down,
     no_break_before_the_last_has_struck,
+    no_break_after_a_loss,
     no_break_after_an_interruption,
     no_empty_variable,
     no_wrong_name,
     no_pass_without_proof,
     no_false_fail,
+    a_loss_is_one_finding,
+    windows_change_no_result,
     a_good_world_passes,
     no_alarm,
     no_trespass,

@@ -110,6 +110,28 @@ class Filling:
 
 
 @attrs.frozen
+class Compaction:
+    """A proxy refuses watches for ``seconds``.  At the end of that time, another client compacts."""
+
+    at: Moment
+    seconds: float
+
+
+@attrs.frozen
+class Restore:
+    """All members are restored from a backup that is ``age_seconds`` old, with ``--bump-revision``.
+
+    Without a moment, the backup is from before the run.  In a move, the owner first locks the tool out, so
+    nothing is lost.
+    """
+
+    backup_at: Moment | None
+    age_seconds: float
+    bump: int
+    is_move: bool
+
+
+@attrs.frozen
 class Addresses:
     """The addresses that the user gives.
 
@@ -132,7 +154,11 @@ class Addresses:
 
 @attrs.frozen
 class Plan:
-    """One world.  ``tokens`` is the kind of token that a login gives, or empty without access control."""
+    """One world.  ``tokens`` is the kind of token that a login gives, or empty without access control.
+
+    The history is also judged in windows, with pieces of ``piece_bytes``.  While it runs, the tool keeps only
+    ``recent_records`` in memory.
+    """
 
     seed: int
     voters: int
@@ -147,6 +173,10 @@ class Plan:
     accident: Accident | None
     filling: Filling | None
     interruption: Moment | None
+    compactions: tuple[Compaction, ...] = ()
+    restores: tuple[Restore, ...] = ()
+    piece_bytes: int = 0
+    recent_records: int = 0
 
     @property
     def shows_one_member(self) -> bool:
@@ -180,7 +210,7 @@ def choose(seed: int) -> Plan:
     duration = dice.one_of({8.0: 12, 16.0: 10, None: 1}) if scripts else 8.0
     if len(scripts) == 1 and scripts[0].harm in REPLACEMENTS:  # so that the successor gets a fault too
         scripts, duration = scripts * 2, 16.0
-    return Plan(
+    plan = Plan(
         seed=seed,
         voters=voters,
         has_learner=has_learner,
@@ -195,6 +225,29 @@ def choose(seed: int) -> Plan:
         filling=_filling(dice, scripts) if dice.chance(0.1) else None,
         interruption=_moment(dice, scripts) if dice.chance(0.2) else None,
     )
+    # These choices come last, so that they change none of those above.
+    is_restored = dice.chance(0.3) and _can_be_restored(plan)
+    return attrs.evolve(
+        plan,
+        compactions=tuple(
+            Compaction(_moment(dice, scripts), dice.seconds(0.5, 7))
+            for _ in range(dice.one_of({0: 5, 1: 3, 3: 2}))
+        ),
+        restores=tuple(_restore(dice, scripts) for _ in range(dice.one_of({1: 4, 2: 1}) * is_restored)),
+        piece_bytes=dice.choice((1500, 4000, 10_000)),
+        recent_records=dice.choice((40, 150, 4000)),
+    )
+
+
+def _can_be_restored(plan: Plan) -> bool:
+    """Return whether the members stay the founders, and a backup would not change the room in the quota."""
+    return not (plan.has_learner or plan.filling or any(one.harm in REPLACEMENTS for one in plan.scripts))
+
+
+def _restore(dice: _Dice, scripts: tuple[Script, ...]) -> Restore:
+    at = _moment(dice, scripts) if dice.chance(0.85) else None
+    bump = dice.one_of({0: 2, dice.randint(1, 40): 3, 10**9: 5})
+    return Restore(at, dice.seconds(0, 4 if at else 12), bump, is_move=bool(at) and dice.chance(0.3))
 
 
 def _addresses(dice: _Dice, voters: int, *, has_learner: bool) -> Addresses:

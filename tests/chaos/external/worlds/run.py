@@ -9,6 +9,7 @@ import math
 import random
 import secrets
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -18,8 +19,11 @@ import trio
 from chaos.checkers.judge import Verdict, judge
 from chaos.clients.client import Credentials, SharedLogin
 from chaos.external.run import Settings, run
+from chaos.history import History
+from chaos.long_history import load
+from chaos.runs.observe import forget_old
 from chaos.runs.progress import Silent
-from chaos.runs.run import NotStartedError
+from chaos.runs.run import HISTORY, NotStartedError
 from chaos.workloads import WORKLOADS
 from tests.chaos.external.worlds import neighbour
 from tests.chaos.external.worlds.addresses import PASSWORD, Gateway
@@ -27,13 +31,16 @@ from tests.chaos.external.worlds.oracle import Truth
 from tests.chaos.external.worlds.plan import (
     HOLD_SECONDS,
     Accident,
+    Compaction,
     Filling,
+    Harm,
     Moment,
+    Restore,
     Step,
     choose,
 )
 from tests.chaos.external.worlds.scripts import Scripts
-from tests.chaos.external.worlds.world import World, running_voters
+from tests.chaos.external.worlds.world import Outage, World, running_voters
 from tests.chaos.served import simulated
 from tests.cluster.seeded.run import play
 
@@ -48,6 +55,8 @@ def play_world(seed: int, story: list[str]) -> Truth:
         chance = random.Random(seed)  # the tool draws its prefix and its leases from `secrets`
         monkeypatch.setattr(secrets, "token_bytes", lambda size=32: chance.randbytes(size))
         monkeypatch.setattr(secrets, "randbits", chance.getrandbits)
+        forget = partial(forget_old, most=choose(seed).recent_records)
+        monkeypatch.setattr("chaos.external.run.forget_old", forget)
         return play(_play, seed, Path(folder), story)
 
 
@@ -73,12 +82,15 @@ async def _play(seed: int, folder: Path, story: list[str]) -> Truth:
     return Truth(
         plan=plan,
         verdict=verdict,
+        in_windows=judge(load(folder / HISTORY, plan.piece_bytes)) if verdict else None,
+        history=user.history,
         output="\n".join(user.lines),
         begun=begun,
         interrupted=user.interrupted,
         ended=ended,
         breaks=world.breaks,
         outages=world.outages,
+        restores=world.restores,
         logins=gateway.logins,
         strays=gateway.strays,
         has_alarm=bool(state.alarms.active()),
@@ -96,6 +108,9 @@ async def _start_events(world: World, gateway: Gateway) -> None:
         nursery.start_soon(_have_accident, world, plan.accident)
     if plan.is_compacted:
         nursery.start_soon(neighbour.keep_compacting, world)
+    for compaction in plan.compactions:
+        nursery.start_soon(_compact_unseen, world, gateway, compaction)
+    nursery.start_soon(_restore, world, gateway, plan.restores)
     if plan.addresses.cut_seconds:
         nursery.start_soon(gateway.keep_cutting, plan.addresses.cut_seconds)
     await trio.sleep(2 * _FILL_SECONDS)
@@ -105,6 +120,31 @@ async def _fill(world: World, filling: Filling) -> None:
     if filling.at:
         await world.wait_for(filling.at)
     await neighbour.fill(world, filling.room_bytes)
+
+
+async def _compact_unseen(world: World, gateway: Gateway, compaction: Compaction) -> None:
+    await world.wait_for(compaction.at)
+    world.tell(f"watches are refused for {compaction.seconds} s, and then another client compacts")
+    gateway.refuse_watches(compaction.seconds)
+    await trio.sleep(compaction.seconds - 0.3)
+    await neighbour.compact(world)
+
+
+async def _restore(world: World, gateway: Gateway, restores: tuple[Restore, ...]) -> None:
+    for restore in restores:
+        if restore.backup_at:
+            await world.wait_for(restore.backup_at)
+        if restore.is_move:
+            gateway.is_closed = True
+            gateway.cut()
+            world.outages.append(lockout := Outage("the network", Harm.STOP, trio.current_time()))
+            await trio.sleep(1)
+        if backup := await world.back_up():
+            world.tell(f"a backup is made at revision {backup[1]}")
+            await trio.sleep(restore.age_seconds)
+            await world.restore(*backup, restore.bump)
+        if restore.is_move:
+            gateway.is_closed, lockout.ended = False, trio.current_time()
 
 
 async def _have_accident(world: World, accident: Accident) -> None:
@@ -121,6 +161,7 @@ class _User(Silent):
         super().__init__()
         self.lines: list[str] = []
         self.interrupted = math.inf
+        self.history = History()
         self._world = world
         self._gateway = gateway
         self._playing = trio.CancelScope()
@@ -137,10 +178,11 @@ class _User(Silent):
         world.tell("the tool starts")
         world.steps[Step.START].set()
         try:
-            verdict = judge(await run(self._settings(), folder, self, self._playing))
+            self.history = await run(self._settings(), folder, self, self._playing)
         except NotStartedError as error:
             self.say(str(error))
             return None
+        verdict = judge(self.history)
         for line in (*verdict.notes, *(one.text for one in verdict.violations), verdict.line()):
             self.say(line)
         return verdict

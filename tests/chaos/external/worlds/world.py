@@ -12,8 +12,16 @@ import trio
 from google.protobuf.message import Message
 
 from etcdpb import rpc_pb2
+from rusd.etcd_files import backend
+from rusd.etcd_files.bbolt import Database
+from rusd.etcd_files.database import read_backend
+from rusd.member.storage import SnapshotMarker
 from rusd.rpc.grpc import StatusError
-from rusd.testing import MemoryTransport
+from rusd.server.bootstrap.creating import create_member, replay
+from rusd.server.bootstrap.founding import found
+from rusd.store.state import StateMachine
+from rusd.testing import FaultDisk, MemoryDisk, MemoryTransport, local_config
+from rusd.testing.kit import member_settings
 from tests.chaos.external.worlds.plan import (
     QUOTA_BYTES,
     REPLACEMENTS,
@@ -23,13 +31,14 @@ from tests.chaos.external.worlds.plan import (
     Plan,
     Step,
 )
-from tests.cluster.seeded.world import Login
+from tests.cluster.seeded.world import Login, metadata
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 TOOL = "tool"
 """The name of the tool's machine on the network."""
 NAMES = "abcde"
 LEARNER = "learner"
+RESTORE_SECONDS = 1.0
 
 
 @attrs.define
@@ -62,6 +71,14 @@ class Break:
     has_failed: bool = False
 
 
+@attrs.frozen
+class Restored:
+    """A restore from a backup at ``revision``.  It has replaced the disks at the time ``at``."""
+
+    revision: int
+    at: float
+
+
 class World:
     """The cluster of a plan.  ``nursery`` runs what goes on after a script has returned."""
 
@@ -72,11 +89,13 @@ class World:
         self.voters = list(cluster.machines)
         self.outages: list[Outage] = []
         self.breaks: list[Break] = []
+        self.restores: list[Restored] = []
         self.steps = {step: trio.Event() for step in Step}
         self._story = story
         self._root = Login("root")
         self._unlinked: dict[str, Harm] = {}
         self._removed: set[str] = set()
+        self._is_restoring = False
 
     def tell(self, event: str) -> None:
         """Add a line to the story."""
@@ -136,8 +155,7 @@ class World:
         await trio.sleep(start_seconds)
         if self._unlinked.pop(name, None):
             self._relink()
-        else:
-            await self._start(name)
+        await self._start(name)
         if outage.harm is Harm.REPLACE_AS_LEARNER:
             self.tell(f"{name} serves as a learner")
             await trio.sleep(4)
@@ -145,6 +163,56 @@ class World:
                 return
         self.tell(f"{name} is back")
         outage.ended = trio.current_time()
+
+    async def back_up(self) -> tuple[bytes, int] | None:
+        """Return a snapshot of the newest member with its revision, or None if that fails."""
+        machines = [machine for machine in self.serving() if machine.client is not None]
+        if machines and await self.call("KV/Range", rpc_pb2.RangeRequest(key=b"a"), tries=2):
+            machine, data = max(machines, key=lambda one: one.replica.applied_index), b""
+            with suppress(StatusError):
+                if self.plan.tokens:
+                    await self._root.renew(machine)
+                if machine.client is None:
+                    return None
+                options = {"metadata": metadata(self._root.token), "timeout": 2.0}
+                async with machine.open(
+                    "Maintenance/Snapshot", rpc_pb2.SnapshotRequest(), **options
+                ) as stream:
+                    while part := await stream.receive():
+                        data += part.blob
+                return data, _loaded(data, 0).store.current_revision
+        return None
+
+    async def restore(self, backup: bytes, revision: int, bump: int) -> None:
+        """Replace the data of all members.  Those that were down stay down."""
+        self._is_restoring = True
+        outages = [await self.take_down(name, Harm.STOP) for name in self.voters]
+        running = [name for name in self.voters if self.cluster[name].is_running]
+        for name in running:
+            await self.cluster.stop(name)
+        await trio.sleep(RESTORE_SECONDS)
+        for name in self.voters:
+            await self._restore_disk(self.cluster[name], _loaded(backup, bump))
+        self.tell(f"all members are restored to revision {revision}, which is bumped by {bump}")
+        self.restores.append(Restored(revision, trio.current_time()))
+        self._is_restoring = False
+        for name in running:
+            self.nursery.start_soon(self._start, name)
+        for outage in filter(None, outages):
+            await self.bring_back(outage)
+
+    async def _restore_disk(self, machine: Machine, state: StateMachine) -> None:
+        """Do what ``rusdutl snapshot restore`` does, on a disk in memory."""
+        await machine.stop()
+        settings = member_settings(machine.name, f"http://127.0.0.1:{machine.port}", machine.peer_url)
+        settings["initial_cluster"] = self.cluster.initial_cluster(*self.voters)
+        member = found(local_config(**settings))
+        state.members.load((), ())
+        marker = SnapshotMarker(
+            member.entries[-1].index, member.entries[-1].term, replay(state, member.entries)
+        )
+        machine.disk = FaultDisk(MemoryDisk())
+        create_member("/data", state, member.identity, member.hard_state, marker, disk=machine.disk)
 
     async def add_learner(self) -> None:
         assert await self._add(LEARNER, is_learner=True)
@@ -166,9 +234,13 @@ class World:
         machine = self.cluster[name]
         while not machine.is_serving:
             listed = [each for each in self.cluster.machines if each not in self._removed]
-            await self.cluster.launch(
-                name, initial_cluster=self.cluster.initial_cluster(*listed), initial_cluster_state="existing"
-            )
+            while self._is_restoring:
+                await trio.sleep(0.1)
+            if not machine.is_running:
+                initial_cluster = self.cluster.initial_cluster(*listed)
+                await self.cluster.launch(
+                    name, initial_cluster=initial_cluster, initial_cluster_state="existing"
+                )
             try:
                 await machine.wait_serving()
             except Exception as error:
@@ -197,6 +269,12 @@ class World:
         await trio.sleep(0.5 if len(self.serving()) == len(machines) else 4)
         started = [machine for machine in machines if machine.server is not None]
         return max(started, key=lambda machine: machine.replica.applied_index)
+
+
+def _loaded(backup: bytes, bump: int) -> StateMachine:
+    state = StateMachine()
+    backend.load(state, read_backend(Database(backup)), bump_revision=bump)
+    return state
 
 
 def running_voters(plan: Plan, folder: Path) -> AbstractAsyncContextManager[Cluster]:

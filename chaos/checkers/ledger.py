@@ -1,0 +1,265 @@
+"""Find lost writes by comparing each key with what was known of it before.
+
+This needs no complete log, so it also works across a gap.  A key has lost a write if it is found
+
+* with an older change than one that was acknowledged or delivered,
+* with a version that is too low for the number of its puts, as after a write to the restored key, or
+* missing or created anew, although no request and no lease can have deleted it.
+
+A loss in a gap leaves no trace if the key is written again before it is read, and as many puts without an
+answer have taken effect as were lost.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+import attrs
+
+from ..history import UNKNOWN, History, Operation
+from ..model import PUT, Delete, KeyRequest, KeyValue, Put, Range, Request, as_txn, deletes, in_range, puts
+from ..words import describe_results
+from .log import ALL_KEYS, Cursor, Log
+
+
+@attrs.frozen
+class Loss:
+    """A change that was certain at the time ``since``.  ``revision`` lacked it at the time ``at``."""
+
+    text: str
+    since: float
+    at: float
+    revision: int
+    operations: tuple[int, ...]
+
+
+@attrs.frozen
+class _Source:
+    """An answer or an event for ``revision``, which came at the time ``at``.
+
+    ``operation`` is the id of the request, or 0 if that is not known.
+    """
+
+    revision: int
+    at: float
+    operation: int = 0
+
+
+@attrs.frozen
+class _Entry:
+    """What is certain about a key at the revision ``mod``.  ``value`` is None if the key did not exist.
+
+    Answers to writes tell neither the version nor the revision of the creation.  So the key was created in
+    the range from ``earliest`` to ``latest``, and has at least the given ``version``.  The last two hold only
+    if the key was not deleted unseen.  ``basis`` is the read or event from which the puts were counted.
+    """
+
+    source: _Source
+    basis: _Source
+    mod: int
+    value: str | None = None
+    earliest: int = 0
+    latest: int = 0
+    version: int = 0
+
+    @classmethod
+    def of(cls, found: KeyValue | None, source: _Source) -> _Entry:
+        if found is None:
+            return cls(source, source, source.revision, earliest=source.revision)
+        return cls(source, source, found.mod, found.value, found.create, found.create, found.version)
+
+    def after_put(self, value: str, source: _Source) -> _Entry:
+        latest = source.revision if self.value is None else self.latest
+        return _Entry(source, self.basis, source.revision, value, self.earliest, latest, self.version + 1)
+
+
+def find_losses(history: History, log: Log) -> list[Loss]:
+    """Return one loss for each time that the keys have gone back.
+
+    If all compactions are the tool's own, the log has no gap, and the replay shows more exactly what is
+    wrong.  An application may delete any key.
+    """
+    if not history.has_unknown_compactions or history.has_application:
+        return []
+    return _Ledger(history, log).run()
+
+
+def latest_writes(operations: Iterable[Operation]) -> list[Operation]:
+    """Return the acknowledged writes that the search for losses needs, if it lacks the others."""
+    latest: dict[tuple[str, Put | Delete], Operation] = {}
+    answered = sorted((one for one in operations if one.answer), key=_revision_of)
+    for one in answered:
+        for action in _changes(one):
+            kind = "deletion" if may_delete(action) else "put"
+            latest[kind, action if isinstance(action, Delete) else Put(action.key, "")] = one
+    return list({one.id: one for one in latest.values()}.values())
+
+
+def may_delete(request: Request) -> bool:
+    """Return whether ``request`` can delete a key, or attach one to a lease."""
+    return isinstance(request, KeyRequest) and (deletes(request) or any(put.lease for put in puts(request)))
+
+
+class _Deletions:
+    """Everything that can have deleted a key without an event."""
+
+    def __init__(self, history: History, log: Log) -> None:
+        self._leased = {kv.key for kv in log.keys if kv.lease}
+        self._revisions: defaultdict[Delete, list[int]] = defaultdict(list)
+        self._unanswered: set[Delete] = set()
+        for one in history.operations:
+            for action in _changes(one):
+                if isinstance(action, Delete):
+                    self._revisions[action].append(_revision_of(one))
+                else:
+                    self.note(action)
+        unknown = (one.request for one in history.operations if one.outcome == UNKNOWN)
+        for request in (*unknown, *history.under_way.values()):
+            txn = as_txn(request) if isinstance(request, KeyRequest) else None
+            for possible in txn.success + txn.failure if txn else ():
+                if isinstance(possible, Delete):
+                    self._unanswered.add(possible)
+                elif isinstance(possible, Put):
+                    self.note(possible)
+
+    def note(self, put: Put | KeyValue) -> None:
+        """Take a value of a key, which may have a lease."""
+        if put.lease:
+            self._leased.add(put.key)
+
+    def are_possible(self, key: str, after: int, until: int) -> bool:
+        """Return whether ``key`` can have been deleted between two revisions."""
+        if key in self._leased or any(in_range(key, one.key, one.end) for one in self._unanswered):
+            return True
+        return any(
+            after <= revision <= until
+            for one, revisions in self._revisions.items()
+            if in_range(key, one.key, one.end)
+            for revision in revisions
+        )
+
+
+class _Ledger:
+    def __init__(self, history: History, log: Log) -> None:
+        self._history = history
+        self._log = log
+        self._deletions = _Deletions(history, log)
+        self._entries: dict[str, _Entry] = {}
+        self._losses: list[Loss] = []
+
+    def run(self) -> list[Loss]:
+        log = self._log
+        writes = {_revision_of(one): one for one in self._history.operations if any(_changes(one))}
+        reads: defaultdict[int, list[Operation]] = defaultdict(list)
+        for one in self._reads():
+            reads[_revision_of(one)].append(one)
+        earlier: defaultdict[int, list[KeyValue]] = defaultdict(list)
+        for kv in log.keys:
+            earlier[kv.mod].append(kv)
+        for revision in sorted({*writes, *log.changes, *earlier, *reads}):
+            write = writes.get(revision)
+            if revision in log.changes:
+                source = _Source(revision, log.seen[revision], write.id if write else 0)
+                for event in log.changes[revision]:
+                    self._see(event.kv.key, event.kv if event.kind == PUT else None, source, is_read=False)
+            elif write is not None:
+                self._take_write(write)
+            for kv in earlier[revision]:
+                self._entries[kv.key] = _Entry.of(kv, _source_of(write) if write else _Source(revision, 0.0))
+            for read in reads[revision]:
+                self._take_read(read)
+        return self._losses
+
+    def _reads(self) -> Iterator[Operation]:
+        """Yield the reads of all keys, and the other reads that the replay can't judge."""
+        cursor, last = Cursor(self._log), self._log.last
+        goes_on = self._history.edges.ended < math.inf
+        answered = (one for one in self._history.operations if one.answer)
+        for one in sorted(answered, key=_revision_of):
+            if not isinstance(one.request, Range) or (goes_on and _revision_of(one) > last):
+                continue  # the next window has more events
+            cursor.move_to(_revision_of(one))
+            is_known = _revision_of(one) <= last and cursor.knows(one.request.key, one.request.end)
+            if one.request == ALL_KEYS or not is_known:
+                yield one
+
+    def _take_write(self, write: Operation) -> None:
+        source = _source_of(write)
+        for action in _changes(write):
+            if isinstance(action, Put):
+                before = self._entries.get(action.key, _Entry(source, source, 0))
+                self._entries[action.key] = before.after_put(action.value, source)
+            else:
+                for key in self._keys_in(action):
+                    self._entries[key] = _Entry.of(None, source)
+
+    def _take_read(self, read: Operation) -> None:
+        assert read.answer is not None
+        assert isinstance(read.request, Range)
+        found = {kv.key: kv for keys in read.answer.results if isinstance(keys, tuple) for kv in keys}
+        for key in sorted({*found, *self._keys_in(read.request)}):
+            self._see(key, found.get(key), _source_of(read), is_read=True)
+
+    def _keys_in(self, action: Range | Delete) -> list[str]:
+        if not action.end:
+            return [action.key]
+        return [key for key in self._entries if in_range(key, action.key, action.end)]
+
+    def _see(self, key: str, found: KeyValue | None, source: _Source, *, is_read: bool) -> None:
+        """Compare the state of a key with its entry, and go on from that state."""
+        entry = self._entries.get(key)
+        if found is not None:
+            self._deletions.note(found)
+        is_deletion = found is None and not is_read
+        # The history lacks most of the deletions before its base.
+        is_judged = not is_deletion and source.revision > self._log.base
+        if entry is not None and is_judged and self._has_lost(key, entry, found, source.revision):
+            self._add(key, entry, found, source, f"operation {source.operation}" if is_read else "a watcher")
+        elif is_read and entry is not None and entry.value is None and found is None:
+            return  # the entry has the deletion, which a loss would name
+        self._entries[key] = _Entry.of(found, source)
+
+    def _has_lost(self, key: str, entry: _Entry, found: KeyValue | None, revision: int) -> bool:
+        if found is not None and (found.mod < entry.mod or found.create < entry.earliest):
+            return True
+        if entry.value is None:
+            return False
+        if found is None or found.create > entry.latest:
+            return not self._deletions.are_possible(key, entry.latest, revision)
+        return found.version < entry.version + (found.mod > entry.mod)
+
+    def _add(self, key: str, entry: _Entry, found: KeyValue | None, source: _Source, witness: str) -> None:
+        if self._losses and entry.basis.revision < self._losses[-1].revision:
+            return  # the key was not seen since the previous loss, so that explains it
+        if found is None or found.mod < entry.mod:
+            shown = f" (see operation {entry.source.operation})" if entry.source.operation else ""
+            what = f"was {'gone' if entry.value is None else 'written'} at revision {entry.mod}{shown}, but"
+            state, since = describe_results([(found,) if found else ()]), entry.source
+        else:
+            what = f"lacks some of its changes up to revision {entry.mod}, because"
+            state, since = f"its version {found.version}, created at revision {found.create}", entry.basis
+        text = f"the cluster went back: {key} {what} at revision {source.revision} {witness} found {state}"
+        operations = tuple(dict.fromkeys(filter(None, (since.operation, source.operation))))
+        at = max(source.at, entry.source.at)
+        self._losses.append(Loss(text, min(since.at, source.at), at, source.revision, operations))
+
+
+def _changes(one: Operation) -> Iterator[Put | Delete]:
+    """Yield the actions by which ``one`` is known to have changed keys."""
+    if one.answer is not None and isinstance(one.request, KeyRequest):
+        txn = as_txn(one.request)
+        actions = txn.success if one.answer.succeeded else txn.failure
+        for action, result in zip(actions, one.answer.results, strict=False):
+            if isinstance(action, Put) or (isinstance(action, Delete) and result):
+                yield action
+
+
+def _revision_of(one: Operation) -> int:
+    assert one.answer is not None
+    return one.answer.revision
+
+
+def _source_of(one: Operation) -> _Source:
+    return _Source(_revision_of(one), one.returned or one.invoked, one.id)
