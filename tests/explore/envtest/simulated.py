@@ -22,6 +22,8 @@ from rusd.testing import TrioClock
 from tests.support.inprocess import running
 
 APP = "apps/shop"
+POD = "pods/shop"
+OWNED = {"ownerReferences": [{"kind": "App", "name": "shop", "uid": "shop"}]}
 RESOURCES = ("apps", "pods", "secrets")
 
 
@@ -74,7 +76,7 @@ class Cluster:
         compare = {"key": _range(path)[0], "target": "MOD", "mod_revision": old.get("revision", 0)}
         request = rpc_pb2.TxnRequest(compare=[compare], success=[operation])
         if not (answer := await self._etcd.call("KV/Txn", request)).succeeded:
-            self._refused(path)
+            self._refused(path, "Conflict" if "revision" in old else "AlreadyExists")
             raise ConflictError(f'"{path.partition("/")[2]}": the object has been modified')
         return answer.header.revision
 
@@ -116,6 +118,8 @@ class Suite:
     tests: dict
     watched: tuple = RESOURCES
     status: int = 0
+    fixed_ports: tuple = ()
+    has_dumps: bool = True
     runs: list = attrs.Factory(list)  # the plan and the focus of each
 
     async def find_packages(self, only):
@@ -125,13 +129,14 @@ class Suite:
         clock, steps, reports, name = TrioClock(), defaultdict(list), {}, ""
         self.runs.append((plan, focus))
 
-        def refused(path):
+        def refused(path, error):
             step = KubeStep(trio.current_time(), Verb.REFUSE, path.split("/")[0], f"/registry/{path}")
-            steps[name].append(attrs.evolve(step, request="update", error="Conflict"))
+            steps[name].append(attrs.evolve(step, request="update", error=error))
 
         def dump():
-            reports[name].blocked_at = "suite_test.go:7" if cluster.is_in_pass else ""
-            reports[name].is_controller_writing = cluster.is_in_pass
+            if self.has_dumps:
+                reports[name].blocked_at = "suite_test.go:7" if cluster.is_in_pass else ""
+                reports[name].is_controller_writing = cluster.is_in_pass
             nursery.cancel_scope.cancel()
 
         faults = Faults(clock)
@@ -156,9 +161,14 @@ class Suite:
                     if reports[name].has_crashed:
                         break
             nursery.cancel_scope.cancel()
-        return SuiteRun(
-            {name: KubeHistory(name, each, steps[name]) for name, each in reports.items()}, self.watched
-        )
+        tests = {name: KubeHistory(name, each, steps[name]) for name, each in reports.items()}
+        return SuiteRun(tests, self.watched, self.fixed_ports, serves_metrics=8080 in self.fixed_ports)
+
+
+async def until(condition):
+    with trio.fail_after(5):
+        while not await condition():
+            await trio.sleep(0.25)
 
 
 async def creates(cluster):
@@ -186,8 +196,8 @@ async def search(reconcile, tests=None, **settings):
     return await search_suite(Suite(reconcile, tests or {"TestReady": gets_ready}), **settings)
 
 
-async def search_suite(suite, **settings):
-    result = SuiteResult(None, print)
+async def search_suite(suite, baseline=None, **settings):
+    result = SuiteResult(baseline, print, "explore --faults {}".format)
     await SuiteSearch(suite, Settings(**settings), result).run()
     return result
 

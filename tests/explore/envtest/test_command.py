@@ -3,11 +3,17 @@
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
+import trio
+import trio.testing
 
+from rusd.explore.frontends import envtest
+from rusd.explore.frontends.command import main
 from rusd.explore.frontends.flags import parse_flags
+from tests.explore.envtest import simulated
 from tests.support.tools import missing
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "kubernetes"
@@ -45,6 +51,58 @@ def test_it_says_why_it_can_judge_nothing(command, words, tmp_path):
     done = explore(command, tmp_path)
     assert done.returncode == 2
     assert words in done.stderr
+
+
+API_SERVER = """
+import base64, json, sys, urllib.request
+body = json.dumps({"key": base64.b64encode(sys.argv[2].encode()).decode()}).encode()
+opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+opener.open(sys.argv[1].partition("=")[2] + "/v3/kv/put", body, timeout=60)
+"""
+
+TESTS = """
+import os, pathlib, socket, subprocess, sys, time
+with socket.create_server(("127.0.0.1", 0)) as free:
+    address = free.getsockname()
+url = "http://%s:%d" % address
+flags = [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--listen-peer-urls=http://127.0.0.1:0"]
+etcd = subprocess.Popen([os.environ["TEST_ASSET_ETCD"], "--data-dir=data", *flags])
+while etcd.poll() is None:
+    with socket.socket() as probe:
+        if probe.connect_ex(address) == 0:
+            break
+    time.sleep(0.02)
+subprocess.run([sys.executable, "api_server.py", f"--etcd-servers={url}", sys.argv[1]])
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("prefix", "words"),
+    [("registry", "has started etcd, but --envtest needs tests in Go"), ("other", "--etcd-prefix")],
+)
+def test_an_api_server_that_writes_no_lease_is_not_said_to_have_failed(prefix, words, tmp_path):
+    (tmp_path / "api_server.py").write_text(API_SERVER)
+    (tmp_path / "tests.py").write_text(TESTS)
+    done = explore(
+        f"{sys.executable} tests.py /{prefix}/apiregistration.k8s.io/apiservices/v1.; true", tmp_path
+    )
+    assert words in done.stderr
+
+
+def test_the_command_that_goes_on_keeps_all_flags_but_the_duration(capsys, monkeypatch, tmp_path):
+    suite = simulated.Suite(simulated.ready, {"TestReady": simulated.gets_ready}, fixed_ports=(9443,))
+    monkeypatch.setattr(envtest, "Suite", lambda *_: suite)
+    monkeypatch.setattr(trio, "run", partial(trio.run, clock=trio.testing.MockClock(autojump_threshold=0)))
+    monkeypatch.chdir(tmp_path)
+    status = main(
+        ["--duration", "1.5", "--envtest", "make test", "--faults=conflict,relist", "--allow", "flaky"]
+    )
+    assert status == 0
+    assert (
+        "Go on with:  rusd explore --envtest 'make test' --allow flaky --faults relist\n"
+        in capsys.readouterr().out
+    )
 
 
 @pytest.fixture

@@ -179,3 +179,33 @@ def test_a_test_is_skipped_beside_those_that_the_user_skips():
 def test_the_choice_of_tests_is_kept_but_no_report_is_overwritten():
     flags = ["-test.coverprofile", "c.out", "-test.run", "A", "--ginkgo.junit-report=j", "-own", "1"]
     assert kept_flags(flags) == ["-test.run=A", "-own", "1"]
+
+
+def goroutine(*functions):
+    return "goroutine 7 [select]:\n" + "".join(f"{each}(0x1)\n\t/src/a.go:1 +0x1\n" for each in functions)
+
+
+REQUEST = "k8s.io/client-go/rest.(*Request).Do"
+CLIENT = "sigs.k8s.io/controller-runtime/pkg/client.(*client)"
+WORKER = "sigs.k8s.io/controller-runtime/pkg/internal/controller.(*Controller[...]).processNextWorkItem"
+RUNNABLE = "sigs.k8s.io/controller-runtime/pkg/manager.(*runnableGroup).reconcile.func1"
+TEST_READS = goroutine(REQUEST, f"{CLIENT}.Get", "testing.tRunner")
+TEST_WRITES = goroutine(REQUEST, f"{CLIENT}.Create", "testing.tRunner")
+WORKER_WRITES = goroutine(REQUEST, f"{CLIENT}.Create", WORKER)
+
+
+@pytest.mark.parametrize(
+    ("stacks", "is_controller"),
+    [
+        ([WORKER_WRITES, TEST_READS], True),
+        ([goroutine(REQUEST, f"{CLIENT}.Update", RUNNABLE)], True),
+        ([WORKER_WRITES, goroutine(REQUEST, "k8s.io/client-go/tools/record.recordEvent")], True),
+        ([TEST_WRITES, goroutine(REQUEST, f"{CLIENT}.List", WORKER)], False),
+        ([TEST_WRITES, WORKER_WRITES], False),
+        ([goroutine(REQUEST, f"{CLIENT}.Update", "example.com/app.fakeKubelet")], False),
+        ([TEST_READS, goroutine(REQUEST, "k8s.io/client-go/tools/leaderelection.renew", RUNNABLE)], None),
+    ],
+)
+def test_a_dump_proves_that_a_write_is_the_controllers_only_if_nothing_else_writes(stacks, is_controller):
+    tests = read("=== RUN   TestA\nSIGQUIT: quit\n\n" + "\n".join(stacks))
+    assert tests["TestA"].is_controller_writing is is_controller

@@ -2,7 +2,7 @@
 
 import pytest
 
-from rusd.explore.envtest.sources import obstacles
+from rusd.explore.envtest.sources import how_to_turn_off_metrics, obstacles
 
 SUITE = "testEnv = &envtest.Environment{\n}\n"
 SCAFFOLD = {
@@ -36,3 +36,7 @@ def test_the_line_that_downloads_another_etcd_is_named(tmp_path):
     text = SUITE + "\t// DownloadBinaryAssets: true\n\tDownloadBinaryAssets:  true,\nctrl.NewManager(cfg)"
     [text] = said(tmp_path, {"a/suite_test.go": text})
     assert text.startswith("a/suite_test.go:4: With DownloadBinaryAssets")
+
+
+def test_an_old_manager_gets_its_own_option_for_metrics():
+    assert how_to_turn_off_metrics(has_metrics_options=False)[-1].strip() == 'MetricsBindAddress: "0",'

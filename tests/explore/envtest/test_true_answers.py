@@ -11,16 +11,18 @@ import trio
 from rusd.explore.findings.baseline import Baseline
 from rusd.explore.rules.failure import Advice
 from rusd.rpc.grpc import StatusError
-from tests.explore.envtest.simulated import APP, checks, creates, gets_ready, ready, search, signs
-
-POD = "pods/shop"
-OWNED = {"ownerReferences": [{"kind": "App", "name": "shop", "uid": "shop"}]}
-
-
-async def until(condition):
-    with trio.fail_after(5):
-        while not await condition():
-            await trio.sleep(0.25)
+from tests.explore.envtest.simulated import (
+    APP,
+    OWNED,
+    POD,
+    checks,
+    creates,
+    gets_ready,
+    ready,
+    search,
+    signs,
+    until,
+)
 
 
 async def finalizes(cluster, _, *, trusts_cache=False, drops_error=False):

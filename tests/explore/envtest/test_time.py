@@ -1,0 +1,72 @@
+"""Searches whose time ends, and fixed ports, which make that likely."""
+
+import pytest
+import trio
+
+from rusd.explore.envtest.plan import KubeFault
+from rusd.explore.findings.summary import describe_result, last_line
+from tests.explore.envtest.simulated import Suite, checks, creates, gets_ready, ready, search_suite, signs
+
+
+@pytest.mark.parametrize("turns", [{"jobs": 1}, {"jobs": 4, "fixed_ports": (8080,)}], ids=["job", "port"])
+async def test_each_row_gets_a_run_before_any_gets_its_second(turns, autojump_clock):
+    suite = Suite(ready, {"TestReady": gets_ready}, fixed_ports=turns.get("fixed_ports", ()))
+    await search_suite(suite, jobs=turns["jobs"])
+    faults = [plan.fault for plan, _ in suite.runs if plan.fault]
+    assert sorted(faults[:5]) == ["conflict", "lag", "lag", "relist", "timeout.lost"]
+    assert {KubeFault.APPLIED, KubeFault.ECHO} <= {*faults[5:]}
+
+
+async def test_the_rows_that_were_left_out_are_named_with_the_command_that_tries_them(autojump_clock):
+    result = await search_suite(Suite(ready, {"TestReady": gets_ready}), seconds=1.5)
+    assert describe_result(result, has_table=False).splitlines() == [
+        "The time has ended before these faults were tried to the end:",
+        "  the cache of Apps lags",
+        "  the cache of Secrets lags",
+        "  a watch must list again",
+        "  a write times out",
+        "Go on with:  explore --faults lag,relist,timeout",
+        "",
+        (
+            "Not finished, with 4 of 5 faults still to try. No bug so far: 1 of 5 faults judged, in 3 runs; "
+            "the time ended the search"
+        ),
+    ]
+
+
+async def test_a_row_that_has_passed_one_of_its_plans_gets_no_tick_but_is_a_verdict(autojump_clock):
+    result = await search_suite(Suite(ready, {"TestReady": gets_ready}), faults=["timeout"], seconds=0.8)
+    [row] = result.rows()
+    assert (row.sign, result.has_judged_no_fault) == ("-", False)
+    assert row.text.endswith("; 1 write passed")
+
+
+async def test_a_row_that_has_seen_only_some_tests_is_not_finished(autojump_clock):
+    async def idles(cluster):
+        await cluster.create("pods/a")
+        await trio.sleep(45)
+
+    suite = Suite(ready, {"TestIdle": idles, "TestReady": gets_ready})
+    result = await search_suite(suite, faults=["conflict"], seconds=10)
+    assert signs(result) == {"✓"}
+    assert "  an update has a conflict, in 1 of 2 tests" in result.how_to_go_on()
+    assert last_line(result).startswith("Not finished")
+
+
+async def test_a_finished_search_leaves_nothing_out(autojump_clock):
+    result = await search_suite(Suite(ready, {"TestReady": gets_ready}), faults=["conflict"], seconds=60)
+    assert describe_result(result, has_table=False).startswith("Nothing was found: 1 of 1 fault judged")
+
+
+@pytest.mark.parametrize(("port", "is_for_metrics"), [(8080, True), (9443, False)])
+async def test_the_port_for_metrics_comes_with_the_line_that_closes_it(
+    port, is_for_metrics, capsys, autojump_clock
+):
+    async def gets_status(cluster):
+        await creates(cluster)
+        await checks(cluster)
+
+    result = await search_suite(Suite(ready, {"TestReady": gets_status}, fixed_ports=(port,)), seconds=1)
+    start, line = capsys.readouterr().out, 'Metrics: server.Options{BindAddress: "0"},'
+    assert f"fixed port {port}" in start
+    assert (line in start) == (line in "".join(result.how_to_go_on())) == is_for_metrics
