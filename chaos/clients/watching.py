@@ -35,6 +35,8 @@ class Watcher:
         The first revision that it has neither seen nor skipped.
     ``resumes_at``
         The next stream skips all revisions before this one, as after a compaction.
+    ``skips``
+        How many streams have done that.
     ``nap``
         For this many seconds after its creation, each stream is not read.  The server has
         to buffer the events.
@@ -60,6 +62,7 @@ class Watcher:
     impatient: bool = False
     member: int | None = None
     resumes_at: int = 0
+    skips: int = 0
     session: int = 0
     _stream: ClientStream | ConfinedStream | None = None
 
@@ -80,6 +83,7 @@ class Watcher:
                 if self.impatient:
                     await stream.send(_PROGRESS)
                 self.session += 1
+                self.skips += start > self.next
                 self.next = start  # only now, so that a run can't end before its history shows the gap
                 self.recorder.add(
                     Watch(

@@ -282,6 +282,7 @@ class _Running:
             self._note(f"left out: the last look at {away}, which did not answer at the end")
         await until(lambda: len(self._health.places_up(begun)) == self._remote.size, FRESH_SECONDS)
         places = self._health.places_up(begun)
+        skips = sum(watcher.skips for watcher in watchers)
         for place in places:
             with trio.move_on_after(FAREWELL_SECONDS):
                 async with self._remote.client(place) as client:
@@ -296,10 +297,13 @@ class _Running:
         # Another tool may still cause faults, which excuse a watcher.
         is_calm = not self._health.outages.since(begun)
         due = [watchers[place].name for place in places if is_calm or watchers[place].next > revision]
-        if due:
-            self._recorder.add(End(self._now(), revision, tuple(due)))
-        else:
+        has_new_gap = sum(watcher.skips for watcher in watchers) > skips
+        if not due:
             self._problems.append("the cluster stopped answering before the watchers had all events")
+        elif has_new_gap and not await self._marks.read_all(FAREWELL_SECONDS, self._health.best_place):
+            self._problems.append(f"the keys could not be read after a compaction: {self._marks.error}")
+        else:
+            self._recorder.add(End(self._now(), revision, tuple(due)))
 
     def _warn(self, text: str) -> None:
         """Note something that the user must repair."""
