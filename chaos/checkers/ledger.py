@@ -12,14 +12,26 @@ answer have taken effect as were lost.
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 import attrs
 
 from ..history import UNKNOWN, History, Operation
-from ..model import PUT, Delete, KeyRequest, KeyValue, Put, Range, Request, as_txn, deletes, in_range, puts
+from ..model import (
+    PUT,
+    Delete,
+    KeyRequest,
+    KeyValue,
+    Put,
+    Range,
+    Request,
+    Txn,
+    as_txn,
+    deletes,
+    in_range,
+    puts,
+)
 from ..words import describe_results
 from .log import ALL_KEYS, Cursor, Log
 
@@ -117,12 +129,15 @@ class _Deletions:
                     self.note(action)
         unknown = (one.request for one in history.operations if one.outcome == UNKNOWN)
         for request in (*unknown, *history.under_way.values()):
-            txn = as_txn(request) if isinstance(request, KeyRequest) else None
-            for possible in txn.success + txn.failure if txn else ():
-                if isinstance(possible, Delete):
-                    self._unanswered.add(possible)
-                elif isinstance(possible, Put):
-                    self.note(possible)
+            if isinstance(request, KeyRequest):
+                self._note_unanswered(as_txn(request))
+
+    def _note_unanswered(self, txn: Txn) -> None:
+        for action in txn.success + txn.failure:
+            if isinstance(action, Delete):
+                self._unanswered.add(action)
+            elif isinstance(action, Put):
+                self.note(action)
 
     def note(self, put: Put | KeyValue) -> None:
         """Take a value of a key, which may have a lease."""
@@ -175,11 +190,9 @@ class _Ledger:
     def _reads(self) -> Iterator[Operation]:
         """Yield the reads of all keys, and the other reads that the replay can't judge."""
         cursor, last = Cursor(self._log), self._log.last
-        goes_on = self._history.edges.ended < math.inf
-        answered = (one for one in self._history.operations if one.answer)
-        for one in sorted(answered, key=_revision_of):
-            if not isinstance(one.request, Range) or (goes_on and _revision_of(one) > last):
-                continue  # the next window has more events
+        reads = (one for one in self._history.operations if one.answer and isinstance(one.request, Range))
+        for one in sorted(reads, key=_revision_of):
+            assert isinstance(one.request, Range)
             cursor.move_to(_revision_of(one))
             is_known = _revision_of(one) <= last and cursor.knows(one.request.key, one.request.end)
             if one.request == ALL_KEYS or not is_known:
@@ -213,8 +226,7 @@ class _Ledger:
         if found is not None:
             self._deletions.note(found)
         is_deletion = found is None and not is_read
-        # The history lacks most of the deletions before its base.
-        is_judged = not is_deletion and source.revision > self._log.base
+        is_judged = not is_deletion and source.revision > self._log.base  # most older requests are forgotten
         if entry is not None and is_judged and self._has_lost(key, entry, found, source.revision):
             self._add(key, entry, found, source, f"operation {source.operation}" if is_read else "a watcher")
         elif is_read and entry is not None and entry.value is None and found is None:

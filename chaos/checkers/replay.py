@@ -21,6 +21,7 @@ After a gap in the log, the model executes only the requests whose keys it knows
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable
@@ -96,7 +97,8 @@ class _Replay:
         self._has_other_keys = history.is_external
         self._found = Replayed()
         self._store = Cursor(log)
-        self._last = log.last
+        # A read after a gap may come later than the last event that the run has waited for.
+        self._last_judged = log.last if history.has_unknown_compactions else math.inf
         operations = [one for one in history.operations if isinstance(one.request, KeyRequest)]
         self._answered = [one for one in operations if one.outcome == OK and one.answer is not None]
         self._unknown = [
@@ -140,21 +142,17 @@ class _Replay:
         self._store.move_to(revision - 1)
         if writers:
             self._writers[revision] = writers[0]
-        if events is not None and writers:
-            self._check_writer(revision, events, writers[0])
-        elif events is not None:
-            if self._store.knows_all or any(event.kind == PUT for event in events):
-                self._causes[revision] = self._possible_causes(revision, events)
-        elif self._log.hides(revision):
-            pass
-        elif writers:
-            self._make_up_for(revision, writers[0])
-        elif not self._has_other_keys:
-            text = f"revision {revision} is missing: no watcher and no request has seen it"
-            self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
-            return False
-        elif revision > self._last:  # a lease may have ended, after the last event that the run waited for
-            return True
+        if events is not None:
+            self._check_change(revision, events, writers)
+        elif not self._log.hides(revision):
+            if writers:
+                self._make_up_for(revision, writers[0])
+            elif revision > self._last_judged:
+                return True
+            elif not self._has_other_keys:
+                text = f"revision {revision} is missing: no watcher and no request has seen it"
+                self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
+                return False
         for other in writers[1:]:
             self._add(
                 "linearizability",
@@ -164,6 +162,13 @@ class _Replay:
         self._store.move_to(revision)
         self._check_reads(revision, [one for one in here if one not in writers])
         return True
+
+    def _check_change(self, revision: int, events: tuple[Event, ...], writers: list[Operation]) -> None:
+        """Check the cause of ``events``.  If the keys are not known, any lease may explain a deletion."""
+        if writers:
+            self._check_writer(revision, events, writers[0])
+        elif self._store.knows_all or any(event.kind == PUT for event in events):
+            self._causes[revision] = self._possible_causes(revision, events)
 
     def _make_up_for(self, revision: int, writer: Operation) -> None:
         """Report that the events of ``writer`` are missing, and go on with those that it should have had."""

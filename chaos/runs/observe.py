@@ -141,9 +141,8 @@ def _forget(history: History, most: int) -> None:
     def is_needed(record: Record) -> bool:
         match record:
             case Operation():
-                return record.id in writes or (
-                    record.outcome == UNKNOWN and ledger.may_delete(record.request)
-                )
+                may_still_delete = record.outcome == UNKNOWN and ledger.may_delete(record.request)
+                return may_still_delete or record.id in writes
             case Watch():
                 return (record.watcher, record.session) not in closed
         return not isinstance(record, FREQUENT)
