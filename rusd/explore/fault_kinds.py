@@ -1,7 +1,8 @@
 """The table of the faults that the explorer can cause.  Sans-IO.
 
-A fault is a row here, and a class in :mod:`rusd.explore.runs.faults`.  Other code decides by the traits in
-the row, never by the name.  To add a fault, see docs/internals/architecture.md.
+A fault is a row here, and a class in :mod:`rusd.explore.runs.faults` that causes it.  Other code asks the
+row, and never decides by the name.  What several faults share is a field of the row.  What only one fault
+needs is a method that its own subclass overrides.  To add a fault, see docs/internals/architecture.md.
 """
 
 from __future__ import annotations
@@ -45,6 +46,15 @@ class Leases(Enum):
     """They end at once, so the actor's next writes need a fence.  Renewals are moves too."""
 
 
+class When(Enum):
+    """When the explorer causes a fault without being asked for it."""
+
+    ALWAYS = auto()
+    WITHOUT_CHECK = auto()
+    """Only in the command, and only without a check, which might rely on the revisions that it shifts."""
+    NEVER = auto()
+
+
 @attrs.frozen
 class FaultKind:
     """A row of the table.  The traits without a default decide verdicts, so each row must state them."""
@@ -64,10 +74,7 @@ class FaultKind:
     """Whether it hits all actors.  Only the services that it hits must show that they have recovered."""
 
     # -- when it is tried
-    is_default: bool = True
-    """Whether it runs without being asked for."""
-    is_default_without_check: bool = False
-    """Whether the command adds it if there is no check, which might rely on the revisions that it shifts."""
+    by_default: When = When.ALWAYS
     pauses: bool = False
     """Whether the other actors go first afterwards."""
     promising: tuple[str, ...] = ()
@@ -87,32 +94,89 @@ class FaultKind:
     advice: Advice | None = None
     """The repair for a service that does not recover, if that does not depend on what the service lacks."""
 
-    # -- what else it does
-    is_outage: bool = False
-    """Whether etcd is down for all.  Clients must back off, and a new leader gives leases their full time."""
-    is_at_member: bool = False
-    """Whether one address keeps failing, so that a retry is hopeless there."""
-    times_out_later: bool = False
-    """Whether the first request that it meets fails only after seconds.  The recovery begins then."""
-    hits_at_renewal: bool = False
-    """Whether it counts as a hit only when a later renewal fails."""
-    ends_login: bool = False
-    """Whether the login expires.  Each method may log in again by itself, so each is promising."""
-    rewrites: bool = False
-    """Whether it writes a watched key again, which needs such a key.  It is tried before the first event."""
-    restores: bool = False
-    """Whether the revision goes back, for which the run needs a backup."""
-
     # -- further forms, which a token names as ``outage.refused``
     other_errors: tuple[str, ...] = ()
     """The forms that differ only in the error that the client gets."""
     variants: Mapping[str, Mapping[str, Any]] = attrs.Factory(dict)
-    """The other forms, each with the traits in which it differs from this row."""
+    """The other forms, each with the fields in which it differs from this row."""
 
     @property
     def times_out(self) -> bool:
         """Whether it only fails one call, with a timeout or with one of its other errors."""
         return self.answer in (Answer.LOST, Answer.APPLIED, Answer.LATE)
+
+    def form(self, name: str) -> FaultKind:
+        """Return the row of one of its further forms."""
+        return attrs.evolve(self, **self.variants.get(name, {}))
+
+    # -- the usual answers, which the subclasses below change
+
+    @property
+    def takes_longest(self) -> bool:
+        """Whether a survey tries it after the other faults of the same rank."""
+        return False
+
+    @property
+    def needs_watched_key(self) -> bool:
+        """Whether it shows nothing unless a key exists that the service watches."""
+        return False
+
+    def is_promising_at(self, method: str) -> bool:
+        """Return whether to try it early at the calls of this method."""
+        return method in self.promising
+
+    def threatens_renewals(self, *, is_at_rest: bool) -> bool:
+        """Return whether a run must see the next renewal of each lease after this fault."""
+        return self.leases is not Leases.KEPT
+
+    def advice_after(self, failed_calls: int) -> Advice | None:
+        """Return the repair for a service that does not recover, after the fault has failed so many calls."""
+        return self.advice
+
+
+class OutageKind(FaultKind):
+    """The row of ``outage``."""
+
+    @property
+    def takes_longest(self) -> bool:
+        """It lasts seconds, and mostly shows what a broken watch or a lost lease shows at once."""
+        return True
+
+
+class TokenKind(FaultKind):
+    """The row of ``token``."""
+
+    def is_promising_at(self, method: str) -> bool:
+        """Each method needs its own new login.  Example: a library has that for reads, but not locks."""
+        return True
+
+    def threatens_renewals(self, *, is_at_rest: bool) -> bool:
+        """At a call, the service logs in again before it renews.  So only an idle service is at risk."""
+        return is_at_rest
+
+
+class BadMemberKind(FaultKind):
+    """The row of ``bad-member``."""
+
+    def advice_after(self, failed_calls: int) -> Advice | None:
+        """A service that gives up at the first error needs a retry, before it needs another address."""
+        return self.advice if failed_calls > 1 else None
+
+
+class BystanderKind(FaultKind):
+    """The row of ``bystander``, whose only further form writes a watched key again."""
+
+    def form(self, name: str) -> FaultKind:
+        return RewriteKind(**attrs.asdict(super().form(name), recurse=False))
+
+
+class RewriteKind(FaultKind):
+    """The row of ``bystander.rewrite``."""
+
+    @property
+    def needs_watched_key(self) -> bool:
+        """It writes a key again with the same value, so it can't create one."""
+        return True
 
 
 _TIMES_OUT = "a call times out"
@@ -144,45 +208,45 @@ _ROWS = (
     FaultKind("crash", "it is killed", "a thread can't be killed (see processes=True)",
               Answer.ERROR, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
               pauses=True, family="error"),
-    FaultKind("outage", "etcd is down for a while", "it makes no call",
+    OutageKind("outage", "etcd is down for a while", "it makes no call",
               Answer.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
-              family="error", shows_as=("stream", "error"), is_outage=True,
+              family="error", shows_as=("stream", "error"),
               variants={"refused": {}, "silent": {}, "long": {"shows_as": ("stream", "error", "expire")}}),
     FaultKind("break-renewals", "its renewals fail", "it renews no lease",
               Answer.USUAL, Leases.UNRENEWED, ends_watches=False, is_slow=True, hits_all=False,
-              shows_as=("stream", "error"), hits_at_renewal=True),
-    FaultKind("token", "its login expires", "it doesn't log in (see --auth)",
+              shows_as=("stream", "error")),
+    TokenKind("token", "its login expires", "it doesn't log in (see --auth)",
               Answer.USUAL, Leases.UNRENEWED, ends_watches=True, is_slow=False, hits_all=False,
-              upsets_recovery=True, is_named_in_baseline=True, advice=Advice.LOGIN, ends_login=True),
-    FaultKind("bad-member", "its member keeps failing", "it has one address (see --endpoints)",
+              upsets_recovery=True, is_named_in_baseline=True, advice=Advice.LOGIN),
+    BadMemberKind("bad-member", "its member keeps failing", "it has one address (see --endpoints)",
               Answer.ERROR, Leases.UNRENEWED, ends_watches=True, is_slow=True, hits_all=False,
-              shows_as=("stream", "error"), advice=Advice.MEMBER, is_at_member=True, times_out_later=True,
-              variants={"stuck": {"leases": Leases.AT_RISK, "times_out_later": False,
+              shows_as=("stream", "error"), advice=Advice.MEMBER,
+              variants={"stuck": {"leases": Leases.AT_RISK,
                                   "promising": ("put", "txn", "range", "rangestream")}}),
     # A rewrite is promising in the gap between a read and a watch, or between two pages.
-    FaultKind("bystander", "another client writes", "it makes no call",
+    BystanderKind("bystander", "another client writes", "it makes no call",
               Answer.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
-              is_default=False, is_default_without_check=True,
-              variants={"rewrite": {"rewrites": True, "upsets_recovery": True,
+              by_default=When.WITHOUT_CHECK,
+              variants={"rewrite": {"upsets_recovery": True,
                                     "promising": ("watch", "range", "rangestream")}}),
     FaultKind("delete", "another client deletes a key", "it watches no key that exists (see --setup)",
               Answer.USUAL, Leases.KEPT, ends_watches=False, is_slow=False, hits_all=False,
-              is_default=False),
+              by_default=When.NEVER),
     FaultKind("restore", "etcd is restored from a backup", "it never becomes idle",
               Answer.ERROR, Leases.AT_RISK, ends_watches=True, is_slow=True, hits_all=True,
-              is_default=False, is_named_in_baseline=True, restores=True),
+              by_default=When.NEVER, is_named_in_baseline=True),
 )
 # fmt: on
 
 KINDS = {row.name: row for row in _ROWS}
 
-FAULTS = tuple(row.name for row in _ROWS if row.is_default)
+FAULTS = tuple(row.name for row in _ROWS if row.by_default is When.ALWAYS)
 """A tuple with the names of the faults that the explorer causes by default, such as "lost" and "expire".
 docs/explore.md#faults explains each.
 """
 
 FORMS = {
-    f"{row.name}.{form}".removesuffix("."): attrs.evolve(row, **row.variants.get(form, {}))
+    f"{row.name}.{form}" if form else row.name: row.form(form) if form else row
     for row in _ROWS
     for form in ("", *row.other_errors, *row.variants)
 }

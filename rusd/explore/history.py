@@ -6,6 +6,7 @@ Every run records its history.  The rules and the story only read it.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum, auto
 from typing import Literal, NamedTuple, TypeVar
 
 import attrs
@@ -28,6 +29,21 @@ class Change(NamedTuple):
     is_deletion: bool
     lease: int = 0
     is_same_value: bool = False
+
+
+class Obstacle(Enum):
+    """A state that a fault has left behind, and that fails the calls which meet it."""
+
+    OUTAGE = auto()
+    LEADERLESS_MEMBER = auto()
+    """One of the client's addresses has no leader.  The first request there times out only after seconds."""
+    STUCK_MEMBER = auto()
+    BROKEN_RENEWAL = auto()
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the call would succeed at another address."""
+        return self in (Obstacle.LEADERLESS_MEMBER, Obstacle.STUCK_MEMBER)
 
 
 @attrs.frozen
@@ -53,14 +69,19 @@ class Call(Record):
     """Whether the call has failed for its client before, and is carried out only now."""
     is_background: bool = False
     """Whether the call went on at once, and was no move of the schedule."""
-    met: str = ""
-    """The lasting fault, such as an outage, that has failed it."""
+    met: Obstacle | None = None
+    """The obstacle that has failed it."""
 
     @property
     def call(self) -> SeenCall:
         """The method, with the request."""
         assert self.entry.call is not None
         return self.entry.call
+
+    @property
+    def is_of_keys(self) -> bool:
+        """Whether this is a read or a write of etcd's service for keys, and no watch, lock or election."""
+        return self.call.startswith("KV/")
 
     @property
     def is_answered(self) -> bool:
@@ -131,7 +152,7 @@ class End(Record):
 
 
 @attrs.frozen
-class Output(Record):
+class Printed(Record):
     """Lines that an actor has printed."""
 
     lines: Sequence[str]
@@ -195,6 +216,10 @@ class History:
         """Yield the records of one kind, from the index ``since`` on."""
         return (record for record in self.records[since:] if isinstance(record, kind))
 
+    def calls_of(self, actor: str) -> list[Call]:
+        """Return the calls of one actor, in all its lives."""
+        return [call for call in self.of(Call) if call.actor == actor]
+
     def frozen(self, entry: Entry) -> Entry:
         """Return a copy of ``entry`` as it is now, because a call that is late or queued changes again."""
         copy = attrs.evolve(entry, source=None, gave_up=entry.gave_up, settled=None)
@@ -208,4 +233,4 @@ _SMALL_BYTES = 1024
 """Smaller messages are always kept, because the rules read the answers for leases and watches."""
 
 
-Strike = FaultBegan  # its name in earlier releases
+Strike, Output = FaultBegan, Printed  # their names in earlier releases

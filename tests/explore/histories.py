@@ -5,7 +5,20 @@ from rusd.control.calls import KeyRange, SeenCall
 from rusd.control.methods import RENEWAL
 from rusd.control.timeline import Entry
 from rusd.explore.history import Call, Change, End, Event, FaultBegan, History, Holding, Incident, Start
+from rusd.explore.rules.failure import Suspicion
 from rusd.explore.rules.routines import Activity, Routine
+from rusd.explore.schedules.names import MoveName
+from rusd.explore.schedules.schedule import Move
+
+
+def move(name, *fields, **named):
+    """Return the move with a name such as ``a.put.1``."""
+    return Move(MoveName.parse(name), *fields, **named)
+
+
+def failures(concerns):
+    """Return the failures that a rule suspects, without its mere waits."""
+    return [each.failure for each in concerns if isinstance(each, Suspicion)]
 
 
 def keys(text):

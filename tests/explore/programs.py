@@ -2,12 +2,18 @@
 
 import json
 from base64 import b64decode, b64encode
+from contextlib import suppress
+from http.client import HTTPException
 
-from tests.explore.simulated import connect
+from tests.explore.simulated import connect, pause
 
 
 class EtcdError(Exception):
     pass
+
+
+ERRORS = (EtcdError, OSError, HTTPException)
+"""All that a call can raise."""
 
 
 def encode(text):
@@ -61,8 +67,23 @@ def create(address, key, value, lease=0):
     return put_if(address, {"key": encode(key), "target": "CREATE", "create_revision": 0}, key, value, lease)
 
 
-def grant(address):
-    return post(address, "lease/grant", TTL=5)["ID"]
+def grant(address, ttl=5):
+    return post(address, "lease/grant", TTL=ttl)["ID"]
+
+
+def renew(address, lease):
+    """Renew a lease, and return whether it still exists."""
+    answer = post(address, "lease/keepalive", ID=lease)
+    if "error" in answer:
+        raise EtcdError(answer["error"]["message"])
+    return "TTL" in answer["result"]
+
+
+def keep_alive(address, lease, seconds=1.5):
+    """Renew a lease every so many seconds, until it is gone."""
+    pause(seconds)
+    while renew(address, lease):
+        pause(seconds)
 
 
 def lock(address, name, lease):
@@ -115,3 +136,34 @@ def counter(actor, **options):
         assert 2 - len(run.gave_up) <= total <= 2, f"Two increments gave {total}"
 
     return test
+
+
+def rest(address):
+    """Wait for ever."""
+    list(watch(address, "nothing"))
+
+
+def follower(after_error):
+    """Return a service that watches k.  After an error, it does what ``after_error`` says."""
+
+    def serve(address):
+        start = read(address, "k")[1] + 1
+        while True:
+            with suppress(*ERRORS):
+                for response in watch(address, "k", start):
+                    if response.get("canceled"):
+                        break
+            if after_error == "sleep":
+                rest(address)
+            elif after_error == "exit":
+                return
+            elif after_error == "typo":
+                raise NameError("log2")
+            elif after_error == "read":
+                start = read(address, "k")[1] + 1
+            elif after_error == "now":
+                start = 0
+            else:
+                pause(0.5)
+
+    return serve

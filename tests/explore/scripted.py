@@ -16,7 +16,8 @@ from rusd.explore.rules.routines import Activity, Routine
 from rusd.explore.runs.judge import Episode, Reference
 from rusd.explore.runs.outcome import TIME_IS_UP, Cutoff, Mode, Outcome
 from rusd.explore.schedules.equivalence import EVERYTHING, Step, Trace
-from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, shifted
+from rusd.explore.schedules.names import IDLE_LABEL, Label, MoveName
+from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler
 
 AT_CALLS = ("lost", "applied")
 """These faults strike calls.  The others strike idle services."""
@@ -204,13 +205,13 @@ class World:
     def _calls(self, names, episode):
         faults = tuple(each for each in self._options.faults if each in AT_CALLS)
         return tuple(
-            Move(shifted(f"{name}.put.k.1", episode), name, faults=faults, text="put k") for name in names
+            Move(MoveName(name, Label("put", "k"), 1, episode), faults=faults, text="put k") for name in names
         )
 
     def _idle_moves(self, episode):
         faults = tuple(each for each in self._options.faults if each not in AT_CALLS)
         return tuple(
-            Move(shifted(f"{name}.idle.1", episode), name, Kind.IDLE, faults) for name in self._services
+            Move(MoveName(name, IDLE_LABEL, 1, episode), Kind.IDLE, faults) for name in self._services
         )
 
     def _with_waits(self, outcome, mode):

@@ -1,9 +1,9 @@
 """Whole explorations on simulated time: the real explorer and the real server, with simulated programs.
 
 A program is a plain function of an address.  It talks HTTP through :func:`connect`, and waits with
-:func:`pause` or :func:`sleep`.  Its thread runs only while the event loop stands still, so no result depends on
-the speed of the machine, and a wait of 45 s takes a moment.  Outside a simulation, the same functions use real
-sockets and real time.
+:func:`pause` or :func:`sleep`.  Its thread runs only while the event loop stands still, so no result depends
+on the speed of the machine, and a wait of 45 s takes a moment.  Outside a simulation, the same functions use
+real sockets and real time.
 """
 
 import io
@@ -182,10 +182,10 @@ class _Etcd(Member, Explorable, WithBlock):
         clock = TrioClock()
         clock.monotonic = host.monotonic  # the test's thread reads it too
         with (
-            mock.patch("rusd.testing.member.RealClock", lambda: clock),
-            mock.patch("rusd.testing.faulty.RealClock", lambda: clock),
+            mock.patch("rusd.testing.member.RealClock", return_value=clock),
+            mock.patch("rusd.testing.faulty.RealClock", return_value=clock),
         ):
-            super().__init__(host.loop, host.network, settings | {"bcrypt_cost": 4})
+            super().__init__(host.loop, host.network, settings | {"bcrypt_cost": 4, "log_level": "error"})
 
     async def _open(self):
         await self.start()
@@ -273,6 +273,7 @@ class _Thread:
     def __init__(self, life):
         self.life = life
         self._requests, self._answers = queue.SimpleQueue(), queue.SimpleQueue()
+        self._planned = []
         self._is_killed = False
         self._result = self._error = None
 
@@ -282,12 +283,8 @@ class _Thread:
         thread.start()
         try:
             while request := self._requests.get():
-                self.life.turns += 1
-                try:
-                    answer = await request[0](*request[1:]), None
-                except OSError as error:
-                    answer = None, error
-                self._answers.put(answer)
+                self._answers.put(await self._serve(request))
+            await self._serve(self._planned)
         finally:
             self._is_killed = True
             self._answers.put((None, SystemExit()))
@@ -296,11 +293,26 @@ class _Thread:
             raise self._error
         return self._result
 
+    async def _serve(self, calls):
+        self.life.turns += 1
+        result = None
+        try:
+            for function, *arguments in calls:
+                result = await function(*arguments)
+        except OSError as error:
+            return None, error
+        return result, None
+
+    def plan(self, function, *arguments):
+        """In the thread: let the next :meth:`call` await ``function`` first, which saves a switch of threads."""
+        self._planned.append((function, *arguments))
+
     def call(self, function, *arguments):
         """In the thread: await ``function`` in the event loop."""
         if self._is_killed:
             sys.exit()
-        self._requests.put((function, *arguments))
+        calls, self._planned = [*self._planned, (function, *arguments)], []
+        self._requests.put(calls)
         result, error = self._answers.get()
         if error is not None:
             raise error
@@ -324,22 +336,23 @@ class _Socket:
 
     def __init__(self, thread, host, port, timeout):
         self._life, self._timeout, self._users = thread.life, timeout or math.inf, 1
-        self._channel = thread.call(self._connect, host, port)
+        self._thread, self._channel = thread, None
+        thread.plan(self._connect, host, port)
 
     async def _connect(self, host, port):
         await self._life.compute(self._life.host.call_seconds)
-        self._life.channels.append(channel := await self._life.host.network.connect(host, port))
-        return channel
+        self._channel = await self._life.host.network.connect(host, port)
+        self._life.channels.append(self._channel)
 
     def sendall(self, data):
-        _current.thread.call(self._send, bytes(data))
+        self._thread.plan(self._send, bytes(data))
 
     async def _send(self, data):
         while data := data[self._channel.try_send(data) :]:
             await self._channel.wait_writable()
 
     def receive(self, most):
-        return _current.thread.call(self._receive, most)
+        return self._thread.call(self._receive, most)
 
     async def _receive(self, most):
         with trio.move_on_after(self._timeout):
@@ -354,9 +367,8 @@ class _Socket:
 
     def close(self):
         self._users -= 1
-        if not self._users and getattr(_current, "thread", None) and _current.thread.life is self._life:
-            with suppress(SystemExit):  # the end of the program closes its connections anyway
-                _current.thread.call(self._close)
+        if not self._users and self._channel is not None:
+            self._thread.plan(self._close)
 
     async def _close(self):
         self._life.channels.remove(self._channel)

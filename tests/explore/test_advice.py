@@ -9,7 +9,7 @@ from rusd.api.services import errors
 from rusd.explore import Finding
 from rusd.explore.findings.narrator import narrate
 from rusd.explore.findings.story import Line, shortened
-from rusd.explore.history import Incident
+from rusd.explore.history import Incident, Obstacle
 from rusd.explore.rules.failure import Advice, Failure
 from rusd.explore.rules.lapses import late_renewals
 from rusd.explore.rules.mistakes import find_mistakes, missed_events
@@ -49,9 +49,9 @@ def test_a_watch_from_the_last_page_needs_the_revision_of_the_first(start, advic
 @pytest.mark.parametrize(
     ("error", "met", "advice"),
     [
-        (errors.TIMEOUT, "bad-member", Advice.MEMBER),
-        (errors.COMPACTED, "", Advice.COMPACTED),
-        (errors.LEASE_NOT_FOUND, "", Advice.LEASE),
+        (errors.TIMEOUT, Obstacle.STUCK_MEMBER, Advice.MEMBER),
+        (errors.COMPACTED, None, Advice.COMPACTED),
+        (errors.LEASE_NOT_FOUND, None, Advice.LEASE),
     ],
 )
 def test_an_endless_retry_gets_the_advice_for_its_error(error, met, advice):

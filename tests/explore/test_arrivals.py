@@ -6,46 +6,32 @@ import pickle
 import queue
 import socket
 import ssl
-import threading
 
 import pytest
 
-from rusd.explore import ExploreError
-from rusd.explore.findings.exploration import Exploration
-from rusd.explore.findings.memory import Memory
+from rusd.explore import ExploreError, run_test
 from rusd.explore.findings.summary import describe_result
-from rusd.explore.frontends.progress import Progress
-from rusd.explore.frontends.script import conduct, player
 from tests.explore.programs import EtcdError, get, put
-
-
-def result_of(*actors, tls=False, **options):
-    def test(etcd):
-        etcd.explore(*actors, **{"patience": 0.2, "depth": 1, "faults": "lost", "first": False} | options)
-
-    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
-    return conduct(exploration, player(exploration, test, {"tls": tls}, None), None)
+from tests.explore.simulated import pause, result_of
 
 
 def rest(_=None):
     while True:
-        threading.Event().wait(0.05)  # the explorer can't end a thread in an endless wait
+        pause(0.5)
 
 
-@pytest.mark.full
 def test_a_service_without_calls_beside_one_with_calls_is_not_waited_for():
     def serve(address):
         with contextlib.suppress(EtcdError):
             get(address, "k")
         rest()
 
-    result = result_of(services=[serve, rest])
+    result = result_of(services=[serve, rest], faults="lost")
     assert (result.findings, list(result.routines)) == ([], ["a"])
     assert [row.sign for row in result.rows()] == ["✓"]
     assert "b makes no call to etcd" in describe_result(result)
 
 
-@pytest.mark.full
 def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
     answers = queue.Queue()
 
@@ -57,10 +43,12 @@ def test_an_actor_that_only_sends_requests_may_get_the_error_of_a_fault():
         rest()
 
     def ask(_):
+        while answers.empty():
+            pause(0.1)
         if error := answers.get():
             raise error
 
-    result = result_of(ask, services=[serve])
+    result = result_of(ask, services=[serve], faults="lost")
     assert (result.findings, [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
@@ -72,7 +60,7 @@ def test_a_service_that_keeps_failing_is_given_up_with_its_output_and_without_ot
         raise OSError
 
     with pytest.raises(
-        ExploreError, match=r"5 times with OSError\n  a  \| no such module, life 5\n"
+        ExploreError, match=r"(\d) times with OSError\n  a  \| no such module, life \1\n"
     ) as caught:
         result_of(services=[die])
     assert "address" not in str(caught.value)
@@ -94,4 +82,4 @@ def handshake(address):
 )
 def test_a_failed_handshake_is_named(tls, connect, message):
     with pytest.raises(ExploreError, match=message):
-        result_of(services=[connect], tls=tls)
+        run_test(lambda etcd: etcd.explore(services=[connect], patience=0.2), tls=tls, remember=False)

@@ -3,27 +3,28 @@
 import itertools
 import random
 import string
-import threading
-import time
 from contextlib import suppress
 
 import pytest
 
-from rusd.explore import ExploreError, Finding, run_test
+from rusd.explore import ExploreError, Finding
 from rusd.explore.findings.result import Result
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.schedule import Plan
-from tests.explore.programs import EtcdError, encode, get, grant, post, put, read, watch
-from tests.explore.test_verdicts import ERRORS, QUICK, follower, result_of, verdicts
-
-
-def pause(seconds):
-    """Sleep as the program under test does between its calls."""
-    threading.Event().wait(seconds)
-
-
-def rest(address):
-    list(watch(address, "nothing"))
+from tests.explore.programs import (
+    ERRORS,
+    EtcdError,
+    encode,
+    follower,
+    get,
+    grant,
+    post,
+    put,
+    read,
+    rest,
+    watch,
+)
+from tests.explore.simulated import pause, result_of, run_test, sleep, verdicts
 
 
 def fragile(address):
@@ -36,7 +37,6 @@ def fragile(address):
     rest(address)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(("goes_on", "expected"), [(False, [("no-recovery", False)]), (True, [])])
 def test_a_poller_must_go_on_after_an_error(goes_on, expected):
     def serve(address):
@@ -46,14 +46,13 @@ def test_a_poller_must_go_on_after_an_error(goes_on, expected):
             except EtcdError:
                 if not goes_on:
                     rest(address)
-            pause(0.02)
+            pause(0.6)
 
-    result = result_of(services=[serve], faults="lost", runs=2, patience=0.4)
+    result = result_of(services=[serve], faults="lost", runs=2)
     assert verdicts(result) == expected
     assert all("--patience lengthens" in str(each) for each in result.findings)
 
 
-@pytest.mark.full
 def test_a_key_that_a_service_gives_up_by_itself_need_not_come_back():
     def serve(address):
         with suppress(EtcdError):
@@ -61,38 +60,35 @@ def test_a_key_that_a_service_gives_up_by_itself_need_not_come_back():
             for _ in range(30):
                 if "TTL" not in post(address, "lease/keepalive", ID=lease)["result"]:
                     break
-                pause(0.02)
+                pause(0.6)
             post(address, "lease/revoke", ID=lease)
         rest(address)
 
-    assert verdicts(result_of(services=[serve], faults="expire", runs=3, patience=0.4)) == []
+    assert verdicts(result_of(services=[serve], faults="expire", runs=3)) == []
 
 
-@pytest.mark.full
 def test_a_watch_that_begins_late_meets_faults_and_its_token_says_how_long_to_observe():
     def serve(address):
         get(address, "config")
-        pause(1.5)
+        pause(30)
         follower("sleep")(address)
 
-    options = QUICK | {"services": [serve], "faults": "break-watch", "patience": 0.6}
+    options = {"depth": 1, "services": [serve], "faults": "break-watch"}
     (finding,) = result_of(**options).failures
     assert finding.headline == "a never watches k again"
     with pytest.raises(Finding, match="a never watches k again"):
         run_test(lambda etcd: etcd.explore(**options), replay=finding.replay)
 
 
-@pytest.mark.full
 def test_a_service_that_fails_later_without_a_fault_is_a_finding():
     def serve(address):
         get(address, "k")
-        pause(0.8)
+        pause(24)
         raise RuntimeError("it is too old")
 
-    assert verdicts(result_of(services=[serve], faults="break-watch", patience=0.4)) == [("error", False)]
+    assert verdicts(result_of(services=[serve], faults="break-watch")) == [("error", False)]
 
 
-@pytest.mark.full
 def test_a_suspicion_that_no_control_run_settles_is_no_pass():
     lives = itertools.count()
 
@@ -107,10 +103,9 @@ def test_a_suspicion_that_no_control_run_settles_is_no_pass():
         rest(address)
 
     with pytest.raises(ExploreError, match="it is not clear whether a never watches k again"):
-        result_of(services=[serve], faults="break-watch", runs=2, patience=0.4)
+        result_of(services=[serve], faults="break-watch", runs=2)
 
 
-@pytest.mark.full
 def test_random_names_are_masked_in_schedules_and_tokens():
     def work(address):
         put(address, "nodes/" + "".join(random.choices(string.ascii_lowercase[6:], k=8)), "up")
@@ -120,23 +115,21 @@ def test_random_names_are_masked_in_schedules_and_tokens():
         assert etcd.items(), "it is missing"
 
     with pytest.raises(Finding) as caught:
-        run_test(test, remember=False)
+        run_test(test)
     with pytest.raises(Finding, match="it is missing"):
         run_test(test, replay=caught.value.replay)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize(("wait", "seconds"), [(time.sleep, 1.1), (pause, 2.5)], ids=["sleep", "like a hang"])
+@pytest.mark.parametrize(("wait", "seconds"), [(sleep, 1.1), (pause, 2.5)], ids=["sleep", "like a hang"])
 def test_a_lease_counts_down_for_a_program_that_looks_at_it(wait, seconds):
     def work(address):
         lease = post(address, "lease/grant", TTL=600)["ID"]
         wait(seconds)
         assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 599
 
-    assert verdicts(result_of(work, faults=[], patience=12)) == []
+    assert verdicts(result_of(work, faults=[])) == []
 
 
-@pytest.mark.full
 def test_a_run_with_leases_by_the_clock_does_not_excuse_another_failure():
     lives = itertools.count()
 
@@ -146,30 +139,27 @@ def test_a_run_with_leases_by_the_clock_does_not_excuse_another_failure():
         assert int(post(address, "lease/timetolive", ID=lease)["TTL"]) < 600
 
     with pytest.raises(ExploreError, match="it comes by chance"):
-        result_of(work, faults=[], patience=12)
+        result_of(work, faults=[])
 
 
-@pytest.mark.full
 def test_a_failure_after_a_pause_that_looks_like_a_hang_is_a_finding():
     def work(address):
         put(address, "k", 1)
         pause(1.5)
         assert get(address, "k") is None
 
-    assert verdicts(result_of(work, faults=[], patience=12)) == [("assertion", False)]
+    assert verdicts(result_of(work, faults=[])) == [("assertion", False)]
 
 
-@pytest.mark.full
 def test_a_lease_runs_out_without_a_fault():
     def work(address):
         put(address, "k", 1, post(address, "lease/grant", TTL=2)["ID"])
-        time.sleep(3)
+        sleep(3)
         assert get(address, "k") is None
 
-    assert verdicts(result_of(work, faults=[], patience=12)) == []
+    assert verdicts(result_of(work, faults=[])) == []
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("is_pinned", [True, False])
 def test_a_list_in_pages_must_be_read_at_one_revision(is_pinned):
     def serve(address):
@@ -182,18 +172,16 @@ def test_a_list_in_pages_must_be_read_at_one_revision(is_pinned):
     assert verdicts(result) == [("missed-events", False)] * (not is_pinned)
 
 
-@pytest.mark.full
 def test_a_call_without_a_timeout_is_a_warning():
     def serve(address):
         while True:
             with suppress(*ERRORS):
                 get(address, "k")
-            pause(0.03)
+            pause(0.6)
 
-    assert verdicts(result_of(services=[serve], faults="outage", patience=0.8)) == [("no-timeout", True)]
+    assert verdicts(result_of(services=[serve], faults="outage")) == [("no-timeout", True)]
 
 
-@pytest.mark.full
 def test_each_way_of_not_recovering_has_its_own_story():
     result = result_of(services=[follower("sleep")], faults="break-watch,compact")
     assert [each.faults for each in result.failures] == [["break-watch"], ["compact"]]
@@ -208,7 +196,6 @@ def test_a_row_whose_runs_mostly_had_no_verdict_is_not_passed(undecided, sign):
     assert [row.sign for row in result.rows()] == [sign]
 
 
-@pytest.mark.full
 def test_each_fault_that_a_finding_needs_is_marked():
     result = result_of(services=[fragile], faults="lost,break-watch", depth=2)
     assert [each.faults for each in result.failures] == [["break-watch", "lost"]]
@@ -221,8 +208,7 @@ def test_a_search_that_ends_before_the_verdict_on_its_first_fault_has_judged_not
     assert result.has_judged_no_fault
 
 
-@pytest.mark.full
 def test_an_earlier_token_with_two_faults_at_a_service_replays():
     token = "a.idle.1=break-watch,a.after1.range.3d2.1=lost"
     with pytest.raises(Finding, match="a never watches k again"):
-        run_test(lambda etcd: etcd.explore(services=[fragile], patience=0.2), replay=token)
+        run_test(lambda etcd: etcd.explore(services=[fragile]), replay=token)

@@ -1,10 +1,11 @@
 """Each fault finds the bug that it is for, and lets the repaired program pass."""
 
 from contextlib import suppress
+from functools import partial
 
 import pytest
 
-from rusd.explore import Finding, run_test
+from rusd.explore import Finding
 from tests.explore.programs import (
     EtcdError,
     blind_increment,
@@ -14,6 +15,7 @@ from tests.explore.programs import (
     get,
     grant,
     increment,
+    keep_alive,
     lock,
     post,
     put,
@@ -22,18 +24,17 @@ from tests.explore.programs import (
     retrying_increment,
     watch,
 )
-
-QUICK = {"patience": 0.2, "depth": 1}
+from tests.explore.simulated import pause, run_test, spawn
 
 
 def finding_of(test, **options):
     with pytest.raises(Finding) as caught:
-        run_test(test, remember=False, **options)
+        run_test(test, **options)
     return caught.value
 
 
 def passes(test):
-    coverage = run_test(test, remember=False)
+    coverage = run_test(test)
     return coverage.runs > 1 and coverage.full_depth >= 1
 
 
@@ -43,7 +44,6 @@ def test_an_order_loses_an_update():
     assert finding.hints == ["a overwrites b's update of n, which it has not read"]
 
 
-@pytest.mark.full
 def test_applied_finds_a_repeated_write():
     finding = finding_of(counter(retrying_increment))
     assert (finding.headline, finding.faults) == ("Two increments gave 3", ["applied"])
@@ -78,7 +78,6 @@ def test_late_finds_a_write_that_overtakes_the_next_one():
     assert finding.hints == ["this write had failed for a, and replaces a later one"]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("fault", ["applied", "late"])
 def test_a_write_that_only_follows_another_one_gets_no_hint(fault):
     def report(address):
@@ -111,12 +110,11 @@ def locked_counter(is_fenced):
     return work
 
 
-@pytest.mark.full
 def test_expire_finds_a_lock_without_fencing():
     def test(is_fenced):
         def run(etcd):
             etcd.put("n", "0")
-            run = etcd.explore(*[locked_counter(is_fenced)] * 2, faults=["expire"], **QUICK)
+            run = etcd.explore(*[locked_counter(is_fenced)] * 2, faults=["expire"], depth=1)
             assert int(etcd.get("n")) >= 2 - len(run.gave_up)
 
         return run
@@ -128,7 +126,6 @@ def test_expire_finds_a_lock_without_fencing():
     assert passes(test(is_fenced=True))
 
 
-@pytest.mark.full
 def test_expire_strikes_before_a_renewal():
     def renew(address):
         lease = grant(address)
@@ -141,7 +138,7 @@ def test_expire_strikes_before_a_renewal():
 
 
 def waiting_for_ready(waiter, faults):
-    return lambda etcd: etcd.explore(waiter, lambda address: put(address, "ready", 1), faults=faults, **QUICK)
+    return lambda etcd: etcd.explore(waiter, lambda address: put(address, "ready", 1), faults=faults, depth=1)
 
 
 def wait_carefully(address):
@@ -153,7 +150,6 @@ def wait_carefully(address):
             next(watch(address, "ready", revision + 1))
 
 
-@pytest.mark.full
 def test_an_order_puts_a_change_between_a_read_and_a_watch():
     def wait(address):
         if not get(address, "ready"):
@@ -166,7 +162,6 @@ def test_an_order_puts_a_change_between_a_read_and_a_watch():
     ]
 
 
-@pytest.mark.full
 def test_break_watch_finds_a_watch_that_begins_anew():
     def wait(address):
         value, revision = read(address, "ready")
@@ -179,7 +174,6 @@ def test_break_watch_finds_a_watch_that_begins_anew():
     assert finding_of(waiting_for_ready(wait, ["break-watch"])).faults == ["break-watch"]
 
 
-@pytest.mark.full
 def test_compact_finds_a_watch_that_goes_on_after_the_gap():
     def wait(address):
         value, revision = read(address, "ready")
@@ -190,7 +184,6 @@ def test_compact_finds_a_watch_that_goes_on_after_the_gap():
     assert finding_of(waiting_for_ready(wait, ["compact"])).faults == ["compact"]
 
 
-@pytest.mark.full
 def test_a_careful_watcher_bears_both_faults_of_watches():
     assert passes(waiting_for_ready(wait_carefully, ["break-watch", "compact"]))
 
@@ -208,20 +201,19 @@ def test_stale_strikes_only_serializable_reads(serializable):
     if serializable:
         assert finding_of(test).faults == ["stale"]
     else:
-        assert run_test(test, remember=False).complete
+        assert run_test(test).complete
 
 
 def polling_lock(has_lease):
     def work(address):
         lease = grant(address) if has_lease else 0
         while not create(address, "lock", "", lease):
-            pass
+            pause(0.5)
         delete(address, "lock")
 
-    return lambda etcd: etcd.explore(work, work, faults=["crash"], processes=True, **QUICK)
+    return lambda etcd: etcd.explore(work, work, faults=["crash"], processes=True, depth=1)
 
 
-@pytest.mark.full
 def test_crash_finds_a_lock_without_a_lease():
     finding = finding_of(polling_lock(has_lease=False))
     assert (finding.headline, finding.faults) == ("b waits for ever", ["crash"])
@@ -229,7 +221,6 @@ def test_crash_finds_a_lock_without_a_lease():
     assert "more times" in str(finding)
 
 
-@pytest.mark.full
 def test_the_leases_of_a_crashed_actor_run_out_before_anything_counts_as_a_hang():
     assert passes(polling_lock(has_lease=True))
 
@@ -238,7 +229,7 @@ def test_the_lease_that_the_server_grants_for_a_lock_runs_out_too():
     def work(address):
         post(address, "lock/unlock", key=lock(address, "lock", 0)["key"])
 
-    assert passes(lambda etcd: etcd.explore(work, work, faults=["applied"], **QUICK))
+    assert passes(lambda etcd: etcd.explore(work, work, faults=["applied"], depth=1))
 
 
 @pytest.mark.parametrize("is_own", [False, True])
@@ -248,22 +239,20 @@ def test_a_lease_that_nothing_renews_runs_out_before_a_wait_counts_as_a_hang(is_
             lock(address if is_own else etcd, "lock", grant(address if is_own else etcd))
             lock(address, "lock", grant(address))
 
-        etcd.explore(work, depth=0, patience=0.1)
+        etcd.explore(work, depth=0)
 
-    assert run_test(test, remember=False).complete
+    assert run_test(test).complete
 
 
 def test_a_lease_that_is_renewed_does_not_end_a_deadlock():
     def work(address):
         for _ in range(2):
             post(address, "lease/keepalive", ID=(lease := grant(address)))
+            spawn(partial(keep_alive, address, lease))
             lock(address, "lock", lease)
 
-    assert finding_of(lambda etcd: etcd.explore(work, depth=0, patience=0.1)).kind == "hang"
+    assert finding_of(lambda etcd: etcd.explore(work, depth=0)).kind == "hang"
 
 
 def test_threads_are_not_crashed():
-    assert (
-        run_test(lambda etcd: etcd.explore(lambda a: put(a, "k", 1), faults="crash"), remember=False).runs
-        == 1
-    )
+    assert run_test(lambda etcd: etcd.explore(lambda a: put(a, "k", 1), faults="crash")).runs == 1

@@ -1,11 +1,10 @@
-"""The waiting, the supervisor, the choice of faults and the survey, without processes and real time."""
+"""The supervisor, the choice of faults and the survey, without processes and real time."""
 
 import select
 import socket
 import subprocess
 import sys
 from subprocess import PIPE
-from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -15,168 +14,14 @@ from rusd.control.calls import SeenCall
 from rusd.environment.system.sharing import is_self_contained
 from rusd.explore.fault_kinds import FORMS, KINDS
 from rusd.explore.findings.result import Result
-from rusd.explore.runs.actor_state import Life, Reaction
-from rusd.explore.runs.faults import CLASSES, Target, faults_for
+from rusd.explore.runs.faults import CLASSES, Site, faults_for
 from rusd.explore.runs.judge import Episode
 from rusd.explore.runs.outcome import Outcome
 from rusd.explore.runs.supervisor import Supervisor
-from rusd.explore.runs.waiting import Demands, LearnedTimings, Limits, State, Waiting
 from rusd.explore.schedules.equivalence import Step, Trace
-from rusd.explore.schedules.schedule import Kind, Move, Plan, Scheduler, shifted
+from rusd.explore.schedules.schedule import Kind, Plan, Scheduler
 from rusd.explore.schedules.survey import Rank, Survey
-
-LIMITS = Limits(patience=12, idle=0, stall=60, is_patient=True)
-CALL = Move("a.put.1", "a")
-
-
-def actor(**changes):
-    life, reaction = Life(is_live=True), Reaction(last_move="put")
-    for part in (life, reaction):
-        for name in changes.keys() & attrs.fields_dict(type(part)).keys():
-            setattr(part, name, changes.pop(name))
-    usual = dict.fromkeys(("is_service", "is_routine", "has_new_call"), False)
-    usual |= {"name": "a", "life": life, "reaction": reaction}
-    usual |= {"offers": [], "awaited": [], "is_in_sleep": lambda: False}
-    return SimpleNamespace(**usual | changes)
-
-
-def never():
-    return False
-
-
-def asleep_for(seconds, **changes):
-    times = dict.fromkeys(("silence", "stall", "slept", "elapsed", "since_progress"), seconds)
-    return SimpleNamespace(
-        **times | {"is_still": True, "is_served": True, "sleeps_on": never, "has_woken": never} | changes
-    )
-
-
-def awake_for(seconds):
-    return asleep_for(0, is_still=False, elapsed=seconds, since_progress=seconds)
-
-
-@pytest.mark.parametrize(
-    ("client", "threads", "has_settled"),
-    [
-        (actor(offers=["put"]), asleep_for(0), True),
-        (actor(awaited=["k"]), asleep_for(0), True),
-        (actor(awaited=["k"], expects_retry=True), asleep_for(0.9), False),
-        (actor(), asleep_for(0.9), False),
-        (actor(), asleep_for(1), True),
-        (actor(last_move=""), asleep_for(3.9), False),
-        (actor(is_in_sleep=lambda: True), asleep_for(3.9), False),
-        (actor(), awake_for(4.9), False),
-        (actor(), awake_for(5.1), True),
-        (actor(is_service=True, offers=["get"] * 7), awake_for(0), False),
-        (actor(is_service=True, offers=["get"] * 8), awake_for(0), True),
-        (actor(is_service=True, offers=["get"] * 8), asleep_for(0, is_still=False, is_served=False), False),
-        (actor(was_crashed=True), asleep_for(59), False),
-        (actor(was_crashed=True), asleep_for(61), True),
-    ],
-)
-def test_the_others_wait_for_an_actor_as_long_as_it_may_still_come(client, threads, has_settled):
-    assert Waiting([client], LIMITS, LearnedTimings(), {}).has_settled(threads, lambda: False) == has_settled
-
-
-def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
-    waiting = Waiting([actor(is_service=True)], LIMITS, LearnedTimings(), {})
-    waiting.hurries = True
-    waiting.note_move(CALL, "expire", 0)
-    assert not waiting.has_settled(asleep_for(0), lambda: False)
-    waiting.note_move(Move("a.leasekeepalive.1", "a", Kind.RENEWAL), "", 0)
-    assert waiting.has_settled(asleep_for(0), lambda: False)
-
-
-@pytest.mark.parametrize(("has_faults_left", "state"), [(True, State.IDLE), (False, State.BLOCKED)])
-def test_a_replay_waits_long_only_after_its_last_fault(has_faults_left, state):
-    waiting = Waiting([actor(is_service=True)], attrs.evolve(LIMITS, idle=12), LearnedTimings(), {})
-    waiting.hurries, waiting.has_faults_left = True, has_faults_left
-    assert waiting.decide(asleep_for(1), [], 0, Demands()) is state
-
-
-def test_a_run_does_not_end_while_work_waits_that_a_poll_has_found():
-    poll = Move("a.range.1", "a")
-    waiting = Waiting([actor(is_service=True)], LIMITS, LearnedTimings(), {}, periodic=["a.range"])
-    waiting.hurries = True
-    for _ in range(2):
-        waiting.note_move(poll, "", 0)
-    assert waiting.decide(asleep_for(0), [poll], 0, Demands()) is State.IDLE
-    assert waiting.decide(asleep_for(0), [CALL], 0, Demands()) is State.READY
-    waiting.note_departure()
-    assert waiting.decide(asleep_for(0), [poll], 0, Demands()) is State.READY
-
-
-@pytest.mark.parametrize("has_short_timeouts", [False, True])
-def test_a_sleeping_service_does_not_keep_an_impatient_one_waiting(has_short_timeouts):
-    services = [actor(is_service=True), actor(is_service=True, offers=["put"])]
-    waiting = Waiting(services, LIMITS, LearnedTimings(has_short_timeouts=has_short_timeouts), {})
-    assert waiting.has_settled(asleep_for(0.5), lambda: False) == has_short_timeouts
-
-
-def test_a_wait_that_was_in_vain_is_not_repeated():
-    timings = LearnedTimings()
-    assert Waiting([actor()], LIMITS, timings, {}).has_settled(asleep_for(1), lambda: False)
-    assert Waiting([actor()], LIMITS, timings, {}).has_settled(asleep_for(0), lambda: False)
-
-
-@pytest.mark.parametrize(
-    ("clients", "threads", "moves", "state"),
-    [
-        ([actor()], asleep_for(0), [CALL], State.READY),
-        ([actor()], asleep_for(11), [], State.BLOCKED),
-        ([actor()], asleep_for(12), [], State.STUCK),
-        ([actor()], asleep_for(12, sleeps_on=lambda: True), [], State.BLOCKED),
-        ([actor()], asleep_for(12, has_woken=lambda: True), [], State.BLOCKED),
-        ([actor()], awake_for(59), [], State.BLOCKED),
-        ([actor()], awake_for(61), [], State.STALLED),
-        ([actor(awaited=["k"]), actor(is_live=False, orphans=[7])], asleep_for(0), [], State.ORPHANED),
-        ([actor(is_service=True), actor(is_live=False, orphans=[7])], asleep_for(0), [], State.IDLE),
-    ],
-)
-def test_a_run_that_has_settled_has_one_state(clients, threads, moves, state):
-    assert Waiting(clients, LIMITS, LearnedTimings(), {}).decide(threads, moves, 0, Demands()) is state
-
-
-@pytest.mark.parametrize(
-    ("client", "threads", "moves", "demands", "state"),
-    [
-        (actor(), asleep_for(0), [CALL], Demands(is_over=lambda: True), State.OVER),
-        (actor(), asleep_for(0), [CALL], Demands(is_suspended=lambda: True), State.READY),
-        (actor(), asleep_for(12), [], Demands(is_suspended=lambda: True), State.BLOCKED),
-        (actor(), awake_for(61), [], Demands(is_suspended=lambda: True), State.BLOCKED),
-        (actor(is_service=True), asleep_for(0), [], Demands(is_suspended=lambda: True), State.AWAITING),
-        (actor(is_service=True), asleep_for(0), [], Demands(needs_more_time=lambda: True), State.AWAITING),
-        (actor(is_service=True), asleep_for(0), [CALL], Demands(has_fault_first=True), State.IDLE),
-    ],
-)
-def test_the_plan_and_the_rules_have_a_say_in_the_state(client, threads, moves, demands, state):
-    assert Waiting([client], LIMITS, LearnedTimings(), {}).decide(threads, moves, 0, demands) is state
-
-
-def test_a_failure_that_shows_at_rest_ends_the_run():
-    failures = []
-    demands = Demands(is_over=lambda: bool(failures), needs_more_time=lambda: failures.append("no-recovery"))
-    waiting = Waiting([actor(is_service=True)], LIMITS, LearnedTimings(), {})
-    assert waiting.decide(asleep_for(0), [], 0, demands) is State.OVER
-
-
-def test_a_move_of_the_plan_is_expected_for_a_moment():
-    waiting = Waiting([actor()], LIMITS, LearnedTimings(), {})
-    assert waiting.decide(asleep_for(0.5), [CALL], 0, Demands(lacks_move=True)) is State.EXPECTING
-    assert waiting.decide(asleep_for(1), [CALL], 0, Demands(lacks_move=True)) is State.READY
-
-
-@pytest.mark.parametrize(
-    ("client", "steps", "state"),
-    [(actor(), 2000, State.TOO_LONG), (actor(is_service=True, is_routine=True), 8, State.IDLE)],
-)
-def test_calls_do_not_go_on_for_ever(client, steps, state):
-    waiting = Waiting([client], LIMITS, LearnedTimings(), {})
-    for _ in range(steps):
-        assert waiting.decide(asleep_for(0), [CALL], 0, Demands()) is State.READY
-        waiting.note_move(CALL, "", 0)
-    assert waiting.decide(asleep_for(0), [CALL], 0, Demands()) is state
-
+from tests.explore.histories import move
 
 # -- the supervisor
 
@@ -224,29 +69,29 @@ def test_each_fault_has_a_row_and_a_class():
 
 
 @pytest.mark.parametrize(
-    ("target", "faults"),
+    ("site", "faults"),
     [
-        (Target(Kind.CALL, PUT), "lost applied late"),
-        (Target(Kind.SPIN, PUT), ""),
-        (Target(Kind.CALL, STALE_GET, has_logged_in=True), "lost stale token"),
+        (Site(Kind.CALL, PUT), "lost applied late"),
+        (Site(Kind.SPIN, PUT), ""),
+        (Site(Kind.CALL, STALE_GET, has_logged_in=True), "lost stale token"),
         (
-            Target(Kind.CALL, WATCH, can_crash=True),
+            Site(Kind.CALL, WATCH, can_crash=True),
             "break-watch compact crash bystander bystander.rewrite delete",
         ),
-        (Target(Kind.RENEWAL, RENEW, is_first=True, can_crash=True, has_leases=True), "expire"),
+        (Site(Kind.RENEWAL, RENEW, is_first=True, can_crash=True, has_leases=True), "expire"),
         (
-            Target(Kind.CALL, PUT, is_first=True, has_endpoints=True),
+            Site(Kind.CALL, PUT, is_first=True, has_endpoints=True),
             "lost applied late outage bad-member bad-member.stuck",
         ),
-        (Target(Kind.EVENT), "break-watch compact"),
-        (Target(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
-        (Target(Kind.IDLE, has_leases=True, has_logged_in=True), "expire outage.long break-renewals token"),
-        (Target(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite delete"),
-        (Target(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
+        (Site(Kind.EVENT), "break-watch compact"),
+        (Site(Kind.IDLE, has_leases=True), "expire outage.long break-renewals"),
+        (Site(Kind.IDLE, has_leases=True, has_logged_in=True), "expire outage.long break-renewals token"),
+        (Site(Kind.IDLE, has_watches=True), "break-watch compact bystander.rewrite delete"),
+        (Site(Kind.IDLE, is_first=True), "outage outage.refused outage.silent restore"),
     ],
 )
-def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
-    assert faults_for(target, KINDS) == tuple(faults.split())
+def test_a_fault_strikes_only_where_etcd_can_cause_it(site, faults):
+    assert faults_for(site, KINDS) == tuple(faults.split())
 
 
 @pytest.mark.parametrize(
@@ -268,8 +113,8 @@ def test_a_fault_strikes_only_where_etcd_can_cause_it(target, faults):
     ],
 )
 def test_a_call_gets_the_errors_that_etcd_has_for_it(call, requires_leader, faults):
-    target = Target(Kind.CALL, call, is_first_of_kind=True, requires_leader=requires_leader)
-    assert faults_for(target, ["lost", "applied"]) == tuple(faults.split())
+    site = Site(Kind.CALL, call, is_first_of_kind=True, requires_leader=requires_leader)
+    assert faults_for(site, ["lost", "applied"]) == tuple(faults.split())
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -341,18 +186,18 @@ def test_services_that_bear_a_timeout_of_a_held_call_have_passed(changes, has_ve
 def run_service(plan, fails_at="", recovers=True):
     """Return the trace of a service that puts two keys at its start, and again after each fault."""
     scheduler, steps, episode = Scheduler(plan.departures, ["a"]), [], 0
-    calls = [Move(f"a.put.{key}.1", "a", faults=("lost", "applied")) for key in "xy"]
-    routine = [*calls, Move("a.idle.1", "a", Kind.IDLE, ("expire", "break-watch"))]
+    calls = [move(f"a.put.{key}.1", faults=("lost", "applied")) for key in "xy"]
+    routine = [*calls, move("a.idle.1", Kind.IDLE, ("expire", "break-watch"))]
     left = list(routine)
     while left:
-        move, fault = scheduler.choose(left[:1])
+        made, fault = scheduler.choose(left[:1])
         del left[0]
-        if fault and move.kind is Kind.IDLE:
+        if fault and made.kind is Kind.IDLE:
             episode += 1
-            left = [Move(shifted(each.name, episode), "a", each.kind, each.faults) for each in routine]
+            left = [attrs.evolve(each, name=each.name.shifted(episode)) for each in routine]
             left = left if recovers else left[-1:]
         left = [] if fault and fault == fails_at else left
-        steps.append(Step(move, fault, frozenset(), frozenset(), tuple(left[:1])))
+        steps.append(Step(made, fault, frozenset(), frozenset(), tuple(left[:1])))
     return Trace(("a",), (routine[0],), tuple(steps))
 
 
@@ -401,21 +246,21 @@ def test_a_survey_tries_each_fault_at_each_kind_of_call_before_it_repeats_one():
     assert (survey.targets.left(["lost", "applied", "expire"]), survey.coverage.runs) == ([], 8)
 
 
-def test_a_tour_that_is_put_back_comes_again_and_counts_once():
+def test_a_joined_plan_that_is_put_back_comes_again_and_counts_once():
     survey = begun_survey(3)
-    survey.put_back(tour := survey.next_plan())
-    assert next_plans(survey, 2) == [tour]
+    survey.put_back(joined := survey.next_plan())
+    assert next_plans(survey, 2) == [joined]
 
 
 def test_schedules_that_wait_for_their_verdict_count_against_the_budget():
     survey = begun_survey(3)
-    (tour,) = next_plans(survey)
-    assert len(survey.split(tour, run_service(tour))) == 2
+    (joined,) = next_plans(survey)
+    assert len(survey.split(joined, run_service(joined))) == 2
     assert next_plans(survey) == []
 
 
 def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
-    survey, tokens = begun_survey(longest_tour=1), []
+    survey, tokens = begun_survey(most_episodes=1), []
     while plans := next_plans(survey):
         # After the first runs, the service no longer makes the calls of its recovery.
         recovers = all(each.is_at_rest for each in plans[0].departures)
@@ -428,7 +273,7 @@ def test_a_fault_whose_call_has_not_come_again_is_next_tried_at_the_start():
     ]
 
 
-def test_the_faults_that_a_failed_tour_has_not_reached_get_another_start():
+def test_the_faults_that_a_failed_run_has_not_reached_get_another_start():
     coverage, _, tokens = survey_all(fails_at="expire")
     assert (coverage.failed, coverage.unrepeated, coverage.complete) == (1, 0, False)
     assert "a.idle.1=break-watch,a.after1.put.y.1=lost" in tokens

@@ -1,27 +1,30 @@
 """A replay puts each fault where the story has it, however fast the program is."""
 
 from contextlib import closing, suppress
-from http.client import HTTPConnection
 
 import pytest
 
-from rusd.explore import Finding, run_test
+from rusd.explore import Finding
 from rusd.explore.programs import remarks
 from rusd.explore.runs.places import FaultPlaces
-from rusd.explore.schedules.schedule import Kind, Move, Plan
+from rusd.explore.schedules.schedule import Kind, Plan
+from tests.explore.histories import move
 from tests.explore.programs import EtcdError, get, watch
-from tests.explore.test_control import pause
+from tests.explore.simulated import connect, pause, run_test
 
 READ, RETRY = "a.after1.range.75d.1", "a.after1.range.75d.2"
 FIRST = f"a.idle.1=break-watch,{READ}=lost"
 
 
 def test_a_token_names_the_last_move_before_a_fault_that_does_not_come_by_the_clock():
-    places, plan = FaultPlaces((), ["a.put"]), Plan.from_token(f"{FIRST},a.after1.idle.1=outage")
-    places.note_move(Move("a.idle.1", "a", Kind.IDLE), "break-watch")
-    places.note_move(Move(READ, "a"), "lost")
-    places.note_move(Move("a.after1.put.1", "a"), "")
-    places.note_move(Move("a.after1.idle.1", "a", Kind.IDLE), "outage")
+    places, plan = (
+        FaultPlaces((), [move("a.put.1").name.series]),
+        Plan.from_token(f"{FIRST},a.after1.idle.1=outage"),
+    )
+    places.note_move(move("a.idle.1", Kind.IDLE), "break-watch", 0)
+    places.note_move(move(READ), "lost", 0)
+    places.note_move(move("a.after1.put.1"), "", 0)
+    places.note_move(move("a.after1.idle.1", Kind.IDLE), "outage", 0)
     token = Plan(plan.departures, places=tuple(places.found)).token
     assert token == f"{plan.token}:after:{READ}" == Plan.from_token(token).token
 
@@ -32,7 +35,7 @@ def replay(token, seconds, *, is_fragile=False):
     def serve(address):
         with suppress(EtcdError):
             list(watch(address, "k"))
-        with closing(HTTPConnection(address.host, address.port)) as stream:
+        with closing(connect(address.host, address.port)) as stream:
             stream.request("POST", "/v3/watch", '{"create_request": {"key": "aw=="}}')
             with stream.getresponse() as events:
                 events.readline()
@@ -45,11 +48,12 @@ def replay(token, seconds, *, is_fragile=False):
         assert not is_fragile, "the second watch has broken"
         list(watch(address, "k"))
 
-    return run_test(lambda etcd: etcd.explore(services=[serve], patience=0.3), replay=token, remember=False)
+    return run_test(lambda etcd: etcd.explore(services=[serve]), replay=token)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize(("place", "seconds", "reads"), [(READ, 0, 1), (READ, 0.2, 1), (RETRY, 1.3, 2)])
+@pytest.mark.parametrize(
+    ("place", "seconds", "reads"), [(READ, 0, 1), (READ, 0.2, 1), (RETRY, 1.3, 2), (RETRY, 9, 2)]
+)
 def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(place, seconds, reads):
     with pytest.raises(Finding) as found:
         replay(f"{FIRST},a.after1.idle.1=break-watch:after:{place}", seconds, is_fragile=True)
@@ -58,7 +62,6 @@ def test_a_second_fault_comes_before_or_after_a_retry_as_in_the_story(place, sec
     assert sum(line.text == "get k" for line in lines[:last_fault]) == reads
 
 
-@pytest.mark.full
 def test_a_replay_in_another_order_says_so_and_tries_again():
     heard = []
     with remarks.told_to(heard.append):

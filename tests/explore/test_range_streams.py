@@ -8,7 +8,15 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.control.timeline import KEPT_BYTES
 from tests.explore.programs import put, watch
-from tests.explore.test_faults import QUICK, finding_of, passes
+from tests.explore.test_runs import explore, finding_of
+
+QUICK = {"patience": 0.2, "depth": 1}
+
+
+def passes(test):
+    coverage = explore(test)
+    return coverage.runs > 1 and coverage.full_depth >= 1
+
 
 KEYS = 12
 """A stream has two chunks, and only the second one has the last key and the revision."""

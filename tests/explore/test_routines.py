@@ -7,18 +7,19 @@ import pytest
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
 from rusd.explore.findings.shrinking import shrink
-from rusd.explore.history import Incident, Start
+from rusd.explore.history import Incident, Obstacle, Start
 from rusd.explore.rules.claims import is_borne_out
 from rusd.explore.rules.leaks import leaks_after_faults, leaks_without_faults
 from rusd.explore.rules.mistakes import find_mistakes, missed_events, reread_pause, unproven_mistakes
-from rusd.explore.rules.recovery import disturbed_at, missing_routines
+from rusd.explore.rules.recovery import missing_routines
+from rusd.explore.rules.recovery.aftermath import disturbed_at
 from rusd.explore.rules.routines import routines_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
 from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.schedules.keys import pattern, use_masks, without_ids
 from rusd.explore.schedules.masks import MOST_USES, Use, learn_masks
 from rusd.explore.schedules.schedule import Plan
-from tests.explore.histories import Play, keys, routine
+from tests.explore.histories import Play, failures, keys, routine
 
 
 def control(seconds, each_second, services="a"):
@@ -35,7 +36,7 @@ def poller(period, until=1000):
 
 
 def suspected(play, routines):
-    return [each.failure for each in missing_routines(play.history, routines) if each.failure]
+    return failures(missing_routines(play.history, routines))
 
 
 # -- activities
@@ -80,7 +81,7 @@ def test_the_time_to_recover_begins_at_the_first_timeout_of_a_member():
     play.strike("a", "bad-member")
     for second in (6, 9):
         play.now = second
-        play.get("a", "k", error=errors.TIMEOUT(), met="bad-member")
+        play.get("a", "k", error=errors.TIMEOUT(), met=Obstacle.LEADERLESS_MEMBER)
     assert disturbed_at(play.history) == 6
 
 
@@ -204,7 +205,7 @@ def test_a_mere_wait_does_not_hide_an_open_suspicion():
     play.hold("b", "leader")
     play.expire("a", 7, "leader")
     assert judge.review(play.now, is_at_rest=True)
-    assert judge.waits_for.failure.brief == "never writes leader again"
+    assert judge.suspected.brief == "never writes leader again"
 
 
 # -- warnings
@@ -245,7 +246,7 @@ def test_a_former_owner_must_not_delete_the_lock_of_the_next(lease, rules):
 
 
 def leaks(play, routines):
-    return [each.failure.brief for each in leaks_after_faults(play.history, routines) if each.failure]
+    return [each.brief for each in failures(leaks_after_faults(play.history, routines))]
 
 
 @pytest.mark.parametrize("renews_old", [True, False])
@@ -269,7 +270,7 @@ def test_leases_that_keep_coming_do_not_put_off_the_verdict():
     play.strike("a", "break-watch")
     for lease in range(8, 108):
         play.grant("a", lease)
-    assert all(each.since < 30 for each in leaks_after_faults(play.history, routines))
+    assert all(each.until < 30 for each in leaks_after_faults(play.history, routines))
 
 
 def test_a_second_watch_leaks_only_in_the_episode_that_has_added_it():
@@ -329,13 +330,13 @@ def test_a_lease_runs_out_only_in_the_time_in_which_its_owner_is_free():
         play.renew("a", 9, ttl=2)
         timers.tick(tick / 2, [7, 9])
     assert timers.due([7, 8, 9]) == [7]
-    play.strike("a", "outage")
+    timers.refill()
     assert timers.due([7]) == []
 
 
-def test_a_tour_keeps_only_the_faults_that_its_failure_needs():
+def test_a_joined_plan_keeps_only_the_faults_that_its_failure_needs():
     faults = ["expire", "compact", *["outage"] * 18, "break-watch"]
-    tour = Plan.from_token(
+    joined = Plan.from_token(
         ",".join(f"a.{f'after{i}.' * (i > 0)}idle.1={each}" for i, each in enumerate(faults))
     )
 
@@ -344,7 +345,7 @@ def test_a_tour_keeps_only_the_faults_that_its_failure_needs():
         return {"compact", "break-watch"} <= {each.fault for each in plan.departures}
 
     def tries():
-        smallest = yield from shrink(tour, still_fails)
+        smallest = yield from shrink(joined, still_fails)
         assert smallest.token == "a.idle.1=compact,a.after1.idle.1=break-watch"
 
     assert len(list(tries())) < len(faults)

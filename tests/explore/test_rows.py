@@ -22,7 +22,6 @@ OTHER_MEANINGS = {
 
 SECOND_PARTS = {
     "bad-error-path": {"envtest/rules.py"},  # a controller that panics
-    "outage": {"runs/client.py"},  # it fails the calls that stand still
 }
 """The further files that implement a rule or a fault."""
 

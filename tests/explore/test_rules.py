@@ -6,8 +6,9 @@ import pytest
 
 from etcdpb import rpc_pb2
 from rusd.api.services import errors
-from rusd.explore.history import Incident, Start, Wait
+from rusd.explore.history import Incident, Obstacle, Start, Wait
 from rusd.explore.rules.endings import judge_end, programming_error
+from rusd.explore.rules.failure import Unprovable
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.harm import data_of, judge_data
 from rusd.explore.rules.leaders import two_leaders
@@ -16,7 +17,7 @@ from rusd.explore.rules.recovery import keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, missing_backoff
 from rusd.explore.rules.routines import have_own_routines, routines_of
 from rusd.explore.runs.judge import Judge, Reference, Waits
-from tests.explore.histories import Play, keys, routine
+from tests.explore.histories import Play, failures, keys, routine
 
 TRACEBACK = "Traceback (most recent call last):"
 
@@ -168,7 +169,7 @@ def test_writes_with_a_lost_lease_are_excused_until_its_next_renewal():
 def test_only_calls_without_a_pause_lack_a_backoff(pause, warns):
     play = Play(pace=pause)
     for _ in range(50):
-        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.NO_LEADER(), met="outage")
+        play.call("a", "KV/Put", rpc_pb2.PutRequest(key=b"k"), error=errors.NO_LEADER(), met=Obstacle.OUTAGE)
     assert [each.brief for each in missing_backoff(play.history)] == ["500 calls per second"] * warns
 
 
@@ -177,7 +178,7 @@ def test_only_calls_without_a_pause_lack_a_backoff(pause, warns):
 
 def lacks(play, **routines):
     found = missing_routines(play.history, routines)
-    return [(each.failure.brief, each.failure.is_warning) for each in found if each.failure]
+    return [(each.brief, each.is_warning) for each in failures(found)]
 
 
 WATCHER = routine(watch="jobs/*")
@@ -271,7 +272,7 @@ def test_the_long_lease_of_another_key_does_not_put_off_the_verdict():
     play.grant("a", 8, ttl=3600)
     play.strike("a", "expire")
     play.add(Incident, "a", "", "expire", play.change("a", "leader", is_deletion=True, lease=7), [7, 8])
-    assert [each.doubt for each in missing_routines(play.history, {"a": LEADER})] == [""]
+    assert lacks(play, a=LEADER) == [("never writes leader again", False)]
 
 
 @pytest.mark.parametrize(
@@ -307,8 +308,8 @@ def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change
             play.put_if(name, "work", "work")
         else:
             play.put(name, "work")
-    failures = [each.failure for each in two_leaders(play.history, routines, play.now) if each.failure]
-    found = [each.headline for each in failures if not each.is_warning]
+    suspected = failures(two_leaders(play.history, routines, play.now))
+    found = [each.headline for each in suspected if not each.is_warning]
     assert found == ["a and b keep writing work in turns, which only the leader writes"] * fails
 
 
@@ -364,7 +365,7 @@ def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
     (suspicion,) = missing_routines(play.history, {"a": LEADER})
     assert suspicion.since == play.now
     (suspicion,) = missing_routines(leader_without_lease(ttl=3600).history, {"a": LEADER})
-    assert (suspicion.failure, "shorter lease" in suspicion.doubt) == (None, True)
+    assert isinstance(suspicion, Unprovable) and "shorter lease" in suspicion.reason
 
 
 def test_a_run_waits_for_the_next_renewal_until_the_lease_has_run_out():
@@ -374,7 +375,7 @@ def test_a_run_waits_for_the_next_renewal_until_the_lease_has_run_out():
     play.hold("a", leader=7)
     play.strike("a", "break-renewals")
     (suspicion,) = missing_routines(play.history, {"a": LEADER})
-    assert (suspicion.failure, suspicion.since > play.now + 10) == (None, True)
+    assert suspicion.until > play.now + 10
     play.renew("a", 7)
     assert not list(missing_routines(play.history, {"a": LEADER}))
 

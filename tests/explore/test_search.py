@@ -5,8 +5,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rusd.explore.schedules.equivalence import Step, Trace, actor_span, keys_span
+from rusd.explore.schedules.names import Label, MoveName
 from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, Scheduler
 from rusd.explore.schedules.search import Search
+from tests.explore import histories
 
 KEYS = "xyz"
 OPERATIONS = ("get", "put", "swap", "delete", "oldest", "skip if set", "wait until set")
@@ -35,7 +37,7 @@ class Model:
 
     def moves(self):
         return tuple(
-            Move(f"{actor}.call.{place}", actor, faults=self.faults)
+            Move(MoveName(actor, Label("call"), place), faults=self.faults)
             for actor, place in self.places.items()
             if place < len(self.code[actor]) and actor not in self.waits
         )
@@ -198,26 +200,33 @@ def test_a_program_that_does_not_repeat_itself_is_counted():
 
 def test_actors_that_poll_let_the_others_go_first():
     scheduler = Scheduler([], ["a", "b"])
-    poll, call = Move("a.range.2", "a", Kind.POLL), Move("b.put.1", "b")
+    poll, call = histories.move("a.range.2", Kind.POLL), histories.move("b.put.1")
     assert scheduler.choose([poll, call]) == (call, "")
-    assert scheduler.choose([poll, Move("b.put.2", "b", Kind.POLL)]) == (poll, "")
+    assert scheduler.choose([poll, histories.move("b.put.2", Kind.POLL)]) == (poll, "")
 
 
 @pytest.mark.parametrize(
-    "plan",
+    "token",
     [
-        Plan(),
-        Plan(
-            (Departure("a.txn.3f2.1", "break-watch"), Departure("a.event.2@2", "b.put.1")),
-            timers=(("a", 0.05),),
-        ),
+        "default",
+        "a.txn.3f2.1=break-watch,a.event.2@2=b.put.123.1,a=50ms",
+        "a.put.75d.1=late,a.put.75d.1.late=b.range.75d.2.on",
+        "a.idle.1=outage.long,a.after1.idle.1=expire:after:a.after1.leases.1,observe=66s",
     ],
 )
-def test_a_token_gives_its_plan_back(plan):
-    assert Plan.from_token(plan.token) == plan
+def test_a_plan_gives_its_token_back(token):
+    assert Plan.from_token(token).token == token
 
 
-@pytest.mark.parametrize("token", ["", "a.txn.1", "a.txn.1=melt", "a.txn.1=lost,", "a=fast"])
+def test_the_name_of_a_move_has_fields():
+    departure = Departure.parse("b.after2.put.123.4.late@2=a.event.1")
+    assert departure.at == MoveName("b", Label("put", "123"), number=4, episode=2, is_late=True)
+    assert (departure.visit, departure.instead) == (2, MoveName("a", Label("event")))
+
+
+@pytest.mark.parametrize(
+    "token", ["", "a.txn.1", "a.txn.1=melt", "a.txn.1=lost,", "a=fast", "a.txn.1@x=lost"]
+)
 def test_a_wrong_token_is_refused(token):
     with pytest.raises(ValueError, match="no schedule to replay"):
         Plan.from_token(token)

@@ -20,9 +20,13 @@ from rusd.explore.frontends import command, jobs
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import player
 from rusd.explore.schedules.coverage import Stop
-from tests.explore.programs import EtcdError, get, put
-from tests.explore.test_control import pause, rest
-from tests.explore.test_verdicts import QUICK, follower, result_of, verdicts
+from tests.explore.programs import EtcdError, follower, get, put, rest
+from tests.explore.simulated import (
+    SimulatedHost,
+    pause,
+    result_of,
+    verdicts,
+)
 
 
 class Search:
@@ -31,11 +35,13 @@ class Search:
     def __init__(self, *services, baseline=None, before=lambda mode: None, in_background=False, **options):
         self.runs, self.screen = [], io.StringIO()
         progress = Progress(self.screen, writes_lines=True, tells_stories=True)
-        exploration = Exploration(Memory(None, ""), "replay {}".format, progress, baseline=baseline)
+        exploration = Exploration(
+            Memory(None, ""), "replay {}".format, progress, baseline=baseline, host=SimulatedHost()
+        )
         self.result = exploration.result
 
         def test(etcd):
-            etcd.explore(services=services, first=False, **QUICK | options)
+            etcd.explore(services=services, first=False, **{"depth": 1} | options)
 
         def play(plan, mode):
             before(mode)
@@ -55,7 +61,6 @@ class Search:
             exploration.finish(play(*exploration.beginning), play, workers if in_background else None)
 
 
-@pytest.mark.full
 def test_faults_wait_neither_for_the_control_run_nor_for_a_confirmation():
     search = Search(follower("sleep"), faults="lost,break-watch", in_background=True)
     assert verdicts(search.result) == [("no-recovery", False)]
@@ -65,21 +70,19 @@ def test_faults_wait_neither_for_the_control_run_nor_for_a_confirmation():
     assert sorted(news, key=search.screen.getvalue().index) == news
 
 
-@pytest.mark.full
 def test_a_run_that_has_passed_before_the_routine_was_known_is_made_again():
     def serve(address):
         with suppress(EtcdError):
             while True:
                 get(address, "k")
-                pause(0.02)
+                pause(0.6)
         rest(address)
 
-    search = Search(serve, faults="lost", runs=2, patience=0.4, in_background=True)
+    search = Search(serve, faults="lost", runs=2, in_background=True)
     assert search.runs[:3] == ["default", "lost", "control"]
     assert verdicts(search.result) == [("no-recovery", False)]
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("is_control", [False, True])
 def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
     errors = [ExploreError("the port is taken")]
@@ -92,7 +95,6 @@ def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
     assert (errors, [row.sign for row in search.result.rows()]) == ([], ["✓"])
 
 
-@pytest.mark.full
 def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
     def interrupt(mode):
         if mode.confirms:
@@ -103,7 +105,6 @@ def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():
     assert "? its watch breaks" in text and "No verdict, with 1 open suspicion" in text
 
 
-@pytest.mark.full
 def test_a_suspicion_that_does_not_come_again_is_withdrawn():
     modes = []
 
@@ -115,7 +116,6 @@ def test_a_suspicion_that_does_not_come_again_is_withdrawn():
     assert "withdrawn after" in search.screen.getvalue()
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("runs", "sign", "text"),
     [(2, "?", '1 kind of call left, such as "put k"; that needs more --runs'), (3, "✓", "2 places")],
@@ -131,7 +131,6 @@ def test_a_fault_has_passed_only_after_each_kind_of_call(runs, sign, text):
     assert row.sign == sign and text in row.text
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("known", ["", "b", "ab"])
 def test_a_bug_of_two_copies_is_one_finding_and_the_line_of_either_accepts_it(known):
     baseline = Baseline("known", entries={f"no-recovery: {name} watches k": 1 for name in known})
@@ -191,5 +190,5 @@ signal.pause()
 """
     service = shlex.join([sys.executable, "-c", code]) + "; true"
     exploration = Exploration(Memory(None, ""), str, Progress(None))
-    play = player(exploration, lambda etcd: etcd.explore(services=[service], **QUICK), {}, None)
+    play = player(exploration, lambda etcd: etcd.explore(services=[service]), {}, None)
     assert play(*exploration.beginning).cpu_seconds >= 1

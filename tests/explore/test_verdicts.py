@@ -1,30 +1,27 @@
 """Whole explorations without a check: each rule tells a bad program from its repair."""
 
 import re
-import threading
 from contextlib import closing, nullcontext, suppress
-from http.client import HTTPConnection
 from xml.etree import ElementTree
 
 import pytest
 
 from etcdpb import rpc_pb2
 from rusd.control import SeenCall
-from rusd.explore import ExploreError, Finding, run_test
-from rusd.explore.findings.exploration import Exploration
+from rusd.explore import ExploreError, Finding
 from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.summary import describe_result
-from rusd.explore.frontends.progress import Progress
-from rusd.explore.frontends.script import conduct, player
 from rusd.explore.schedules.keys import label
 from rusd.explore.schedules.schedule import Plan
 from rusd.testing.ports import free_port
 from tests.explore.programs import (
+    ERRORS,
     EtcdError,
     blind_increment,
     counter,
+    follower,
     get,
     grant,
     increment,
@@ -34,52 +31,9 @@ from tests.explore.programs import (
     retrying_increment,
     watch,
 )
-
-QUICK = {"patience": 0.2, "depth": 1}
-ERRORS = (EtcdError, OSError)
+from tests.explore.simulated import connect, explore, pause, result_of, run_test, verdicts
 
 
-def result_of(*actors, values=(), **options):
-    """Explore to the end, and return the whole result."""
-
-    def test(etcd):
-        for key in values:
-            etcd.put(key, "0")
-        etcd.explore(*actors, **QUICK | {"first": False} | options)
-
-    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None))
-    return conduct(exploration, player(exploration, test, {}, None), None)
-
-
-def verdicts(result):
-    return [(finding.kind, finding.is_warning) for finding in result.findings]
-
-
-def follower(after_error):
-    """Return a service that watches k.  After an error, it does what ``after_error`` says."""
-
-    def serve(address):
-        start = read(address, "k")[1] + 1
-        while True:
-            with suppress(*ERRORS):
-                for response in watch(address, "k", start):
-                    if response.get("canceled"):
-                        break
-            if after_error == "sleep":
-                list(watch(address, "nothing"))
-            elif after_error == "exit":
-                return
-            elif after_error == "typo":
-                raise NameError("log2")
-            elif after_error == "read":
-                start = read(address, "k")[1] + 1
-            elif after_error == "now":
-                start = 0
-
-    return serve
-
-
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("after_error", "faults", "expected"),
     [
@@ -98,7 +52,6 @@ def test_a_service_must_come_back_to_its_watch(after_error, faults, expected):
     assert ("✗" in describe_result(result)) == bool(expected)
 
 
-@pytest.mark.full
 def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     service, faults = follower("sleep"), "lost,expire,break-watch"
     result = result_of(services=[service], faults=faults)
@@ -112,12 +65,11 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     ]
     with pytest.raises(Finding, match="a never watches k again \\(replayed"):
         run_test(
-            lambda etcd: etcd.explore(services=[service], faults=faults, **QUICK),
+            lambda etcd: etcd.explore(services=[service], faults=faults),
             replay=result.failures[0].replay,
         )
 
 
-@pytest.mark.full
 def test_a_gap_before_the_first_watch_needs_no_other_fault():
     def serve(address):
         while True:
@@ -129,37 +81,33 @@ def test_a_gap_before_the_first_watch_needs_no_other_fault():
     assert [(each.kind, each.faults) for each in result.failures] == [("missed-events", ["bystander"])]
 
 
-@pytest.mark.full
 def test_a_bystander_without_a_key_to_write_again_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[follower("read")], faults="bystander").rows()] == ["-"]
 
 
 def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
     def test(etcd):
-        etcd.explore(services=[follower("sleep")], faults="break-watch", patience=600, time=0.3)
+        etcd.explore(services=[follower("sleep")], faults="break-watch", time=3)
 
     memory = Memory(tmp_path, "")
     memory.keep(plan := Plan.from_token("a.idle.1=break-watch"))
-    exploration = Exploration(memory, lambda token: token, Progress(None), seconds=0.3)
     with pytest.raises(ExploreError, match="the time was up while the last finding was tried again"):
-        conduct(exploration, player(exploration, test, {}, None), None)
+        explore(test, memory=memory, seconds=3)
     assert memory.recall() == plan
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("fault", ["outage", "restore"])
 def test_a_careful_service_bears_the_faults_that_last(fault):
     def serve(address):
         while True:
             with suppress(*ERRORS, ValueError):
                 list(watch(address, "k", read(address, "k")[1] + 1))
-            threading.Event().wait(0.03)
+            pause(0.5)
 
-    result = result_of(services=[serve], values=["k"], faults=fault, patience=0.4)
+    result = result_of(services=[serve], values=["k"], faults=fault)
     assert (verdicts(result), [row.sign for row in result.rows()]) == ([], ["✓"])
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("fault", ["outage", "bad-member", "bad-member.partitioned"])
 def test_a_member_without_a_leader_keeps_a_watch_and_answers_what_it_knows(fault):
     runs, ends = [], []
@@ -184,7 +132,7 @@ def test_a_member_without_a_leader_keeps_a_watch_and_answers_what_it_knows(fault
                 seen.add((name, str(error)))
 
     def test(etcd):
-        etcd.explore(probe, services=[follow], endpoints=3, patience=2)
+        etcd.explore(probe, services=[follow], endpoints=3)
         assert ends == []
 
     token = f"a.{label(SeenCall('KV/Put', rpc_pb2.PutRequest(key=b'p')))}.1={fault}"
@@ -215,7 +163,6 @@ def test_an_error_that_is_not_the_usual_timeout_can_hide_a_write():
         run_test(test)
 
 
-@pytest.mark.full
 def test_a_login_can_time_out():
     def serve(address):
         while True:
@@ -224,7 +171,7 @@ def test_a_login_can_time_out():
             except EtcdError as error:
                 raise NameError("log2") from error
             post(address, "kv/range", answer["token"], key="aw==")
-            threading.Event().wait(0.02)
+            pause(0.5)
 
     result = result_of(services=[serve], faults="lost", auth=True, first=True)
     assert [finding.replay for finding in result.failures] == ["a.authenticate.1=lost"]
@@ -244,26 +191,24 @@ def test_a_cache_must_forget_a_key_that_another_client_deletes(heeds_deletions):
                         cache.clear()
 
         etcd.put("k", "0")
-        etcd.explore(services=[serve], faults="delete", **QUICK)
+        etcd.explore(services=[serve], faults="delete", depth=1)
         assert bool(cache) == (etcd.get("k") is not None)
 
     with nullcontext() if heeds_deletions else pytest.raises(Finding, match="which deletes k"):
         run_test(test)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(("grants_again", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_registration_must_outlive_its_lease(grants_again, expected):
     def serve(address):
         while True:
             put(address, "nodes/a", "", lease := grant(address))
             while "TTL" in post(address, "lease/keepalive", ID=lease)["result"] or not grants_again:
-                threading.Event().wait(0.02)
+                pause(0.5)
 
     assert verdicts(result_of(services=[serve], faults="expire", runs=2)) == expected
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(("moves_on", "expected"), [(False, [("endless-retry", False)]), (True, [])])
 def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
     def write(address):
@@ -273,17 +218,17 @@ def test_a_client_must_leave_a_member_that_keeps_failing(moves_on, expected):
             with suppress(EtcdError):
                 return put(address, "k", 1)
             urls = urls[moves_on:]
+            pause(0.5)
 
     assert verdicts(result_of(write, faults="bad-member", endpoints=3, first=True)) == expected
 
 
-@pytest.mark.full
 def test_a_client_may_leave_a_member_without_a_leader_after_a_timeout_of_its_own():
     timeouts = []
 
     def write(address):
         first, second = (int(url.rpartition(":")[2]) for url in address.urls[:2])
-        with closing(HTTPConnection(address.host, first, timeout=1)) as connection:
+        with closing(connect(address.host, first, timeout=5)) as connection:
             connection.request("POST", "/v3/kv/put", '{"key": "aw=="}')
             with pytest.raises(TimeoutError):
                 connection.getresponse()
@@ -292,13 +237,12 @@ def test_a_client_may_leave_a_member_without_a_leader_after_a_timeout_of_its_own
         put(address, "k", 1)
 
     def test(etcd):
-        etcd.explore(write, endpoints=3, patience=60)
+        etcd.explore(write, endpoints=3)
 
-    run_test(test, replay="a.put.75d.1=bad-member", remember=False)
+    run_test(test, replay="a.put.75d.1=bad-member")
     assert timeouts
 
 
-@pytest.mark.full
 def test_a_client_must_also_leave_a_member_whose_requests_time_out():
     def write(address):
         urls = list(address.urls)
@@ -308,6 +252,7 @@ def test_a_client_must_also_leave_a_member_whose_requests_time_out():
                 return put(address, "k", 1)
             except EtcdError as error:
                 urls = urls["timed out" not in str(error) :]
+            pause(0.5)
 
     (finding,) = result_of(write, faults="bad-member", endpoints=3).findings
     assert (finding.kind, finding.replay.partition("=")[2]) == ("endless-retry", "bad-member.stuck")
@@ -323,11 +268,11 @@ def test_a_client_must_log_in_again(logs_in_again, expected):
                     return post(address, "kv/put", token, key="aw==")
                 if logs_in_again:
                     break
+                pause(0.5)
 
     assert verdicts(result_of(write, faults="token", auth=True)) == expected
 
 
-@pytest.mark.full
 def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
     lost = result_of(blind_increment, blind_increment, values=["n"], faults=[])
     assert verdicts(lost) == [("lost-update", False)]
@@ -338,7 +283,6 @@ def test_the_data_show_a_lost_update_and_a_write_that_counts_twice():
     assert verdicts(result_of(increment, increment, values=["n"], faults="applied")) == []
 
 
-@pytest.mark.full
 def test_a_check_that_passes_turns_harm_to_the_data_into_a_warning():
     def test(strict):
         def run(etcd):
@@ -346,7 +290,7 @@ def test_a_check_that_passes_turns_harm_to_the_data_into_a_warning():
             etcd.explore(blind_increment, blind_increment, faults=[], depth=1, strict=strict)
             assert etcd.get("n")
 
-        return run_test(run, remember=False)
+        return run_test(run)
 
     assert [warning.kind for warning in test(strict=False).warnings] == ["lost-update"]
     with pytest.raises(Finding, match="lost-update"):
@@ -380,10 +324,9 @@ def test_an_allowed_rule_does_not_hide_the_check():
         assert etcd.get("k"), "it is missing"
 
     with pytest.raises(Finding, match="it is missing"):
-        run_test(test, remember=False)
+        run_test(test)
 
 
-@pytest.mark.full
 def test_a_warning_does_not_hide_a_failure_in_the_same_place():
     def serve(address):
         with suppress(EtcdError):
@@ -394,7 +337,6 @@ def test_a_warning_does_not_hide_a_failure_in_the_same_place():
     assert verdicts(result) == [("no-recovery", False)]
 
 
-@pytest.mark.full
 def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
     def serve(address):
         list(watch(address, "k", read(address, "k", serializable=True)[1] + 1))
@@ -402,7 +344,6 @@ def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
     assert [row.sign for row in result_of(services=[serve], values=["k"], faults="stale").rows()] == ["-"]
 
 
-@pytest.mark.full
 def test_waiting_for_a_peer_that_has_given_up_only_warns():
     def consume(address):
         value, revision = read(address, "k")
@@ -414,7 +355,6 @@ def test_waiting_for_a_peer_that_has_given_up_only_warns():
     ]
 
 
-@pytest.mark.full
 def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
     def work(address):
         while True:
@@ -422,7 +362,7 @@ def test_the_search_goes_on_after_a_finding_and_reports_each_cause_once():
                 return blind_increment(address)
 
     with pytest.raises(Finding) as caught:
-        run_test(counter(work, faults="applied", depth=1, first=False), remember=False)
+        run_test(counter(work, faults="applied", depth=1, first=False))
     assert [each.faults for each in (caught.value, *caught.value.others)] == [[], ["applied"]]
 
 
@@ -451,9 +391,8 @@ def test_a_service_that_dies_at_its_start_shows_its_error_when_the_time_is_up():
         print("no such module")
         raise OSError
 
-    exploration = Exploration(Memory(None, ""), lambda token: token, Progress(None), seconds=1)
     with pytest.raises(ExploreError, match=r"before the first call of the service a(?s:.*)no such module"):
-        conduct(exploration, player(exploration, test, {}, None), None)
+        explore(test, seconds=1)
 
 
 def test_a_program_can_have_a_fixed_port():
@@ -480,7 +419,6 @@ def test_no_update_is_lost_if_all_write_the_value_that_they_have_read(value, rul
     assert [each.kind for each in result_of(write, write, values=["k"], faults=[]).findings] == rules
 
 
-@pytest.mark.full
 def test_a_second_row_with_the_same_bug_points_to_its_story():
     result = result_of(services=[follower("typo")], faults="break-watch,compact")
     assert (len(result.failures), [row.sign for row in result.rows()]) == (1, ["✗", "✗"])

@@ -5,7 +5,6 @@ control run, shrink it, repeat it, and try it on a real etcd.  :mod:`.examiner` 
 from __future__ import annotations
 
 import contextlib
-import itertools
 import math
 from collections.abc import Callable
 
@@ -13,13 +12,11 @@ import attrs
 
 import rusd
 from rusd.explore.findings.control import Control
-from rusd.explore.findings.driver import Case, Driver, Lane, Run, WaitFor, Work
+from rusd.explore.findings.driver import Case, Driver, Lane, RunRequest, WaitFor, Work
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.shrinking import shrink
 from rusd.explore.options import ExploreError
-from rusd.explore.rules.failure import MOST_PATIENT, RULES, Evidence, Failure
-from rusd.explore.rules.harm import Data, judge_data, view
-from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.rules.failure import MOST_PATIENT, Evidence, Failure
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.waits import CONFIRMATION
@@ -35,9 +32,9 @@ TRIES = 3
 REPEATS = 2
 
 _MOST_IN_OVERTIME = 2
-"""When the time is up, shrinking tries no more departures than this, because a tour would take minutes."""
-_MOST_TURNS = 24
-_MOST_DATA = 1000
+"""When the time is up, shrinking tries no more departures than this, because a joined plan would take
+minutes.
+"""
 
 
 class Confirmation:
@@ -54,9 +51,6 @@ class Confirmation:
         self._mode = Mode(settles=True, deadline=driver.deadline)
         self._passed: set[Plan] = set()
         self._in_background: set[tuple[Plan, str]] = set()  # the plans and rules of careful runs
-        self._base: Outcome | None = None
-        self._undisturbed: list[Data] = []
-        self._serial: list[Data | None] | None = None
 
     @property
     def mode(self) -> Mode:
@@ -67,11 +61,6 @@ class Confirmation:
         """Return ``mode`` with what is known about the program."""
         control, by_clock = self._control, self._mode.leases_by_clock
         return attrs.evolve(mode, reference=control.reference, masks=control.masks, leases_by_clock=by_clock)
-
-    def take_base(self, outcome: Outcome) -> None:
-        """Take note of the run without departures."""
-        self._base = outcome
-        self._control.take_base(outcome)
 
     def take_passed(self, case: Case) -> None:
         """Take note if a single fault has passed, so that shrinking need not try it."""
@@ -86,11 +75,6 @@ class Confirmation:
     def start_over(self) -> None:
         """Forget all schedules, because the search begins again."""
         self._passed, self._in_background = set(), set()
-
-    def take_data(self, data: Data) -> None:
-        """Take note of the data after a run without faults."""
-        if data not in self._undisturbed and len(self._undisturbed) < _MOST_DATA:
-            self._undisturbed.append(data)
 
     def careful_mode(self, failure: Failure) -> Mode:
         """Return the mode for a run that confirms or refutes ``failure``, however late it is."""
@@ -120,15 +104,12 @@ class Confirmation:
         a lease has left, or which sleeps until it has run out.
         """
         plan, outcome = case
-        is_undisturbed = outcome.has_leases and not any(each.fault for each in plan.departures)
-        if not is_undisturbed or self._mode.leases_by_clock or not outcome.failure:
+        if outcome.failure is None or self._mode.leases_by_clock or not _may_be_due_to_lease_time(case):
             return None
-        if outcome.failure.rule.is_slow or outcome.failure.rule.evidence is Evidence.HANG:
-            return None
-        again = yield Run(plan, attrs.evolve(self.careful_mode(outcome.failure), leases_by_clock=True))
+        again = yield RunRequest(plan, attrs.evolve(self.careful_mode(outcome.failure), leases_by_clock=True))
         if again.failure is not None or again.doubt or not again.has_departed:
             return None
-        if not fails_alike((yield Run(plan, self.careful_mode(outcome.failure))), outcome.failure):
+        if not fails_alike((yield RunRequest(plan, self.careful_mode(outcome.failure))), outcome.failure):
             return None  # it passes or fails by chance
         self._mode = attrs.evolve(self._mode, leases_by_clock=True, waits_for_actors=True)
         return again
@@ -157,7 +138,7 @@ class Confirmation:
         self._in_background.add(key)
         version, outcome = self._control.version, None
         with contextlib.suppress(ExploreError):  # the program may refuse to start beside its other copy
-            outcome = yield Run(case.pinned, self.careful_mode(suspected), Lane.CONFIRMATION)
+            outcome = yield RunRequest(case.pinned, self.careful_mode(suspected), Lane.CONFIRMATION)
             has_claims = any(each.claims for each in _shown_by(outcome))
             yield WaitFor.ALL_CONTROL_RUNS if has_claims else WaitFor.FIRST_CONTROL_RUN
         if outcome is None or (outcome.failure is not None and not may_overlap(outcome.failure)):
@@ -198,7 +179,7 @@ class Confirmation:
         If the control run knows better, the run is made again with that knowledge, so ``mode`` is a function.
         """
         for _ in range(TRIES):
-            outcome, made = made or (yield Run(plan, mode())), None
+            outcome, made = made or (yield RunRequest(plan, mode())), None
             if is_borne_out := (yield from self._control.bears_out(_shown_by(outcome))):
                 return outcome
             if is_borne_out is None or self.is_too_late:
@@ -216,19 +197,21 @@ class Confirmation:
         waits_for_actors = self._mode.waits_for_actors or suspected.rule.evidence is Evidence.HANG
         self._mode = attrs.evolve(self._mode, waits_for_actors=waits_for_actors, grace=grace)
 
-    def with_earlier_faults(self, tour: Plan | None, suspected: Failure) -> Work[Case | None]:
-        """Return a careful run with those faults of a tour that ``suspected`` needs, if it comes again.
-
-        A service may recover only once, so the faults before the last one may matter.
+    def with_earlier_faults(self, joined: Plan | None, suspected: Failure) -> Work[Case | None]:
+        """Return a careful run with those faults of a joined plan that ``suspected`` needs, if it comes
+        again.
         """
-        if tour is None or self.is_too_late or not (whole := (yield from self._try_briefly(tour, suspected))):
+        if joined is None or self.is_too_late:
+            return None
+        whole = yield from self._try_briefly(joined, suspected)
+        if whole is None:
             return None
         smallest = yield from self.shrink(whole, suspected)
         return Case(smallest.plan, (yield from self.run_again(smallest, suspected)))
 
     def _try_briefly(self, plan: Plan, failure: Failure, lane: Lane | None = None) -> Work[Case | None]:
         """Return a brief run, if it follows ``plan`` and shows ``failure``."""
-        outcome = yield Run(plan, attrs.evolve(self.mode, deadline=math.inf), lane)
+        outcome = yield RunRequest(plan, attrs.evolve(self.mode, deadline=math.inf), lane)
         return Case(plan, outcome) if outcome.has_departed and shows(outcome, failure) else None
 
     def shrink(self, case: Case, failure: Failure, lane: Lane | None = None) -> Work[Case]:
@@ -256,88 +239,54 @@ class Confirmation:
         self._note("repeating")
         mode, repeats = attrs.evolve(self.mode, waits_for_actors=False, deadline=math.inf), 0
         for _ in range(REPEATS):
-            outcome = yield Run(case.pinned, mode)
+            outcome = yield RunRequest(case.pinned, mode)
             seems_to_hang = outcome.failure is not None and outcome.failure.rule.evidence is Evidence.HANG
             if seems_to_hang and not fails_alike(outcome, failure):  # the failure may come after a pause
-                outcome = yield Run(case.pinned, attrs.evolve(mode, waits_for_actors=True))
+                outcome = yield RunRequest(case.pinned, attrs.evolve(mode, waits_for_actors=True))
             repeats += fails_alike(outcome, failure)
         return repeats
 
     def try_on_etcd(self, case: Case, failure: Failure) -> Work[tuple[bool | None, str]]:
         """Return whether a real etcd shows the failure too, and a sentence that says what was repeated."""
         self._note("replaying on etcd")
-        has_faults = any(each.fault for each in case.plan.departures)
-        # The run on rusd has already shown that no timer of the program ends a hang.
-        plain = Mode(waits_for_services=True, grace=self._mode.grace)
-        mode = self.careful_mode(failure) if failure.rule.is_slow else plain
-        mode = attrs.evolve(self.informed(mode), on_etcd=True)
-        mode = attrs.evolve(mode, leases_by_clock=mode.leases_by_clock or not has_faults)
+        has_faults = bool(case.plan.faults)
+        mode = self._mode_on_etcd(failure, has_faults=has_faults)
         done = (
             "caused these faults and has ordered the calls" if has_faults else "put the calls in this order"
         )
         setting = f"behind a proxy that has {done}"
         for _ in range(TRIES):
             try:
-                outcome = yield Run(case.pinned, mode)
+                outcome = yield RunRequest(case.pinned, mode)
             except (rusd.StartError, ExploreError, ValueError) as error:
                 return None, f"It could not be replayed on a real etcd: {error}"
             if not outcome.on_etcd:
                 return None, "It was not replayed on a real etcd, because the test makes its own server."
-            # No rule fails a run in which a mistake has only changed the data.
-            is_same_data = bool(case.outcome.mistakes) and outcome.data == case.outcome.data
-            is_alike = shows(outcome, failure) or (case.outcome.failure is None and is_same_data)
-            if is_alike and outcome.has_departed:
+            if _repeats(outcome, case.outcome, failure):
                 return True, f"The same happens on a real etcd, {setting}."
         advice = "If the program does not depend on timing, report this."
         return False, f"It does NOT happen on a real etcd, {setting}. {advice}"
 
-    # -- harm to the data
-
-    def judge_mistake(self, outcome: Outcome, mistake: Mistake) -> Work[Failure]:
-        """Return the verdict on the data of a run with ``mistake``, in which all actors have succeeded."""
-        assert outcome.data is not None
-        needs_turns = RULES[mistake.rule].evidence is Evidence.SERIAL_DATA
-        references = [] if needs_turns else list(self._undisturbed)
-        if references:  # if they show no harm, the actors need not take turns
-            verdict = judge_data(mistake, outcome.data, references, is_complete=True)
-            if not verdict.details:
-                return verdict
-        serial = yield from self._serial_data(outcome)
-        references += [data for data in serial if data is not None]
-        is_complete = bool(references)
-        if needs_turns:  # services never end, so they can't take turns
-            is_complete &= None not in serial and not {mistake.actor, mistake.victim} & {*outcome.services}
-        return judge_data(mistake, outcome.data, references, is_complete=is_complete)
-
-    def is_stable(self, mistake: Mistake, outcome: Outcome, again: Outcome) -> Work[bool]:
-        """Return whether the keys of a mistake hold no ids or times, which differ in every run.
-
-        They must be the same in the two runs with the mistake, and also in two runs without departures.
-        """
-        is_service = self._base is not None and mistake.actor in self._base.services
-        seconds = outcome.options.patience if is_service else 0.0  # a service may write by the clock
-        base = yield Run(Plan(), attrs.evolve(self.mode, observes=seconds, deadline=math.inf))
-        return _have_same_data(mistake, outcome, again) and _have_same_data(mistake, self._base, base)
-
-    def _serial_data(self, outcome: Outcome) -> Work[list[Data | None]]:
-        """Return the data for each order in which the actors can take turns, or None where unknown."""
-        if self._serial is None:
-            self._note("letting the actors take turns")
-            actors = [name for name in outcome.trace.actors if name not in outcome.services]
-            self._serial = []
-            for turns in itertools.islice(itertools.permutations(actors), _MOST_TURNS):
-                run = yield Run(Plan(), attrs.evolve(self.mode, turns=turns))
-                has_ended = not run.doubt and run.passes_but_for_check
-                self._serial.append(run.data if has_ended else None)
-            if math.factorial(len(actors)) > _MOST_TURNS:
-                self._serial.append(None)
-        return self._serial
+    def _mode_on_etcd(self, failure: Failure, *, has_faults: bool) -> Mode:
+        # The run on rusd has already shown that no timer of the program ends a hang.
+        plain = Mode(waits_for_services=True, grace=self._mode.grace)
+        mode = self.informed(self.careful_mode(failure) if failure.rule.is_slow else plain)
+        return attrs.evolve(mode, on_etcd=True, leases_by_clock=mode.leases_by_clock or not has_faults)
 
 
-def _have_same_data(mistake: Mistake, one: Outcome | None, other: Outcome) -> bool:
-    if one is None or one.data is None or other.data is None:
+def _repeats(again: Outcome, first: Outcome, failure: Failure) -> bool:
+    """Return whether a run has followed its plan, and has gone wrong as the ``first`` did."""
+    # No rule fails a run in which a mistake has only changed the data.
+    has_same_harm = first.failure is None and bool(first.mistakes) and again.data == first.data
+    return again.has_departed and (shows(again, failure) or has_same_harm)
+
+
+def _may_be_due_to_lease_time(case: Case) -> bool:
+    """Return whether a program with leases has failed at once and without a fault."""
+    plan, outcome = case
+    if plan.faults or not outcome.has_leases or outcome.failure is None:
         return False
-    return view(mistake, one.data) == view(mistake, other.data)
+    return not outcome.failure.rule.is_slow and outcome.failure.rule.evidence is not Evidence.HANG
 
 
 def _shown_by(outcome: Outcome) -> list[Failure]:

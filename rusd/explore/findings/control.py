@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from rusd.explore.findings.driver import Driver, Lane, Run, Work
+from rusd.explore.findings.driver import Driver, Lane, RunRequest, Work
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.claims import is_borne_out
 from rusd.explore.rules.failure import Failure
@@ -64,7 +64,7 @@ class Control:
         """Start the program once more to learn its random names, and return whether there are new ones."""
         if self._has_compared_names:
             return False
-        self._learn_names((yield Run(Plan(), Mode(masks=self.masks))))
+        self._learn_names((yield RunRequest(Plan(), Mode(masks=self.masks))))
         return self.take_news()
 
     def take_news(self) -> bool:
@@ -110,9 +110,9 @@ class Control:
             return self.seconds >= seconds
         self._note(f"observing the services for {seconds:.0f} s without faults")
         self.must_repeat_alone = False
-        outcome = yield Run(Plan(), Mode(observes=seconds, masks=self.masks))
+        outcome = yield RunRequest(Plan(), Mode(observes=seconds, masks=self.masks))
         if not _has_lasted(outcome):
-            again = yield Run(Plan(), Mode(observes=seconds, masks=self.masks, has_story=True))
+            again = yield RunRequest(Plan(), Mode(observes=seconds, masks=self.masks, has_story=True))
             if not _has_lasted(again):
                 # A service that dies twice in the same way without a fault has a bug of its own.
                 if again.fails and outcome.failure and again.failure:
@@ -156,7 +156,7 @@ class Control:
     def _observe_in_background(self, seconds: float, lane: Lane) -> Work[None]:
         """Make a control run beside the search, and take it unless another copy may have disturbed it."""
         try:
-            outcome = yield Run(Plan(), Mode(observes=seconds, masks=self.masks), lane)
+            outcome = yield RunRequest(Plan(), Mode(observes=seconds, masks=self.masks), lane)
         except ExploreError:  # the program has refused to start beside its other copy
             return
         self.must_repeat_alone = outcome.failure is not None and not _has_lasted(outcome)

@@ -1,8 +1,8 @@
 """Makes the runs that the other parts of this package ask for.
 
-Each piece of work that needs runs is a generator, which says ``outcome = yield Run(plan, mode)``.  So it
-reads from top to bottom, although several pieces may be under way at once.  They are not threads, because the
-workers are forked.
+Each piece of work that needs runs is a generator, which says ``outcome = yield RunRequest(plan, mode)``.  So
+it reads from top to bottom, although several pieces may be under way at once.  They are not threads, because
+the workers are forked.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class WaitFor(Enum):
     END_OF_SEARCH = auto()
 
 
-class Run(NamedTuple):
+class RunRequest(NamedTuple):
     """Asks for a run, whose error is raised at the ``yield``.
 
     With a ``lane``, a worker makes the run, and other work goes on meanwhile.  Without one, all other work
@@ -97,7 +97,7 @@ class Run(NamedTuple):
     lane: Lane | None = None
 
 
-Work = Generator[Run | WaitFor, Outcome, T]
+Work = Generator[RunRequest | WaitFor, Outcome, T]
 """Work that needs runs, and returns a ``T``."""
 
 
@@ -198,7 +198,7 @@ class Driver:
             if each.running is not None:
                 each.running.cancel()
 
-    def _advance(self, work: Work[object], ended: Running | None) -> Run | WaitFor:
+    def _advance(self, work: Work[object], ended: Running | None) -> RunRequest | WaitFor:
         """Make the runs of ``work`` until it pauses.  Raises :class:`StopIteration` at its end."""
         answer: Callable[[], Any] = ended.outcome if ended else lambda: None
         while True:

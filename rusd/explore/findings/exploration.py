@@ -15,19 +15,22 @@ from rusd.explore.findings.baseline import Baseline
 from rusd.explore.findings.confirmation import CAREFUL, REPEATS, TRIES, Confirmation
 from rusd.explore.findings.control import Control
 from rusd.explore.findings.copies import Copies
-from rusd.explore.findings.driver import Case, Driver, Run, Work, Workers
+from rusd.explore.findings.data_harm import DataHarm
+from rusd.explore.findings.driver import Case, Driver, RunRequest, Work, Workers
 from rusd.explore.findings.driver import Play as Play  # noqa: PLC0414 - its earlier path
-from rusd.explore.findings.examiner import Examiner, Listener, Origin, StopSearchError
+from rusd.explore.findings.examiner import Examiner
+from rusd.explore.findings.listener import Listener
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.misfit import describe_misfit
+from rusd.explore.findings.reporter import Origin, Reporter, StopSearchError
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.surveyor import NewStartError, Surveyor
-from rusd.explore.options import ExploreError
+from rusd.explore.options import ExploreError, Options
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.remarks import remark
+from rusd.explore.runs.limits import LearnedTimings
 from rusd.explore.runs.outcome import Cutoff, Mode, Outcome
 from rusd.explore.runs.trial import Trial
-from rusd.explore.runs.waiting import LearnedTimings
 from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
@@ -103,18 +106,12 @@ class Exploration:
     def finish(self, first: Outcome, play: Play, workers: Workers | None = None) -> Result:
         """Go on after the run of :attr:`beginning`.  Raises :class:`ExploreError`."""
         self.result.copies = Copies({name: first.commands[name] for name in first.services})
-        options, show = first.options, self._listener.show
-        budget = options.time or (SURVEY_SECONDS if first.is_survey else None)
+        budget = first.options.time or (SURVEY_SECONDS if first.is_survey else None)
         deadline = self._began + budget if budget and self._replay is None else math.inf
-        driver = Driver(play, workers, self._clock, deadline)
-        control = Control(driver, show, options.patience)
-        confirmation = Confirmation(driver, control, self.result, show)
-        examiner = Examiner(
-            driver, control, confirmation, self.result, options, self._listener, self._command, self._has_etcd
-        )
+        examiner = self._make_examiner(Driver(play, workers, self._clock, deadline), first.options)
         try:
             if self._replay is not None:
-                driver.finish(self._finish_replay(Case(self._replay, first), examiner))
+                examiner.driver.finish(self._finish_replay(Case(self._replay, first), examiner))
             else:
                 self._search(first, budget, examiner)
             if self.result.unsettled and not self.result.failures:
@@ -122,16 +119,31 @@ class Exploration:
         except StopSearchError:
             self.result.coverage.stopped_by = Stop.FIRST_FAILURE
         finally:
-            for suspicion in self.result.open_suspicions:
-                for plan in suspicion.commands:
-                    self.result.note_unfinished(plan, suspicion.failure)
-            use_masks(())
-            self.result.seconds = self._clock() - self._began
-            self.result.coverage.warnings = [*self.result.warnings]
-            self.result.coverage.failed_tests = self.result.failed_tests.names
-            if self._replay is None and (failures := self.result.failures):
-                self._memory.keep(Plan.from_token(failures[0].replay))
+            self._close_result()
         return self.result
+
+    def _make_examiner(self, driver: Driver, options: Options) -> Examiner:
+        result, listener = self.result, self._listener
+        control = Control(driver, listener.show, options.patience)
+        confirmation = Confirmation(driver, control, result, listener.show)
+        reporter = Reporter(
+            driver, control, confirmation, result, options, listener, self._command, self._has_etcd
+        )
+        return Examiner(
+            driver, control, confirmation, result, reporter, DataHarm(confirmation, reporter, result)
+        )
+
+    def _close_result(self) -> None:
+        result = self.result
+        for suspicion in result.open_suspicions:
+            for plan in suspicion.commands:
+                result.note_unfinished(plan, suspicion.failure)
+        use_masks(())
+        result.seconds = self._clock() - self._began
+        result.coverage.warnings = [*result.warnings]
+        result.coverage.failed_tests = result.failed_tests.names
+        if self._replay is None and result.failures:
+            self._memory.keep(Plan.from_token(result.failures[0].replay))
 
     def _finish_replay(self, case: Case, examiner: Examiner) -> Work[None]:
         plan, outcome = yield from examiner.complete(case)
@@ -142,15 +154,11 @@ class Exploration:
             if not is_faithful:
                 remark(f"Trying again, because {_OTHER_ORDER}.")
             outcome = yield from examiner.confirmation.run_with_story(plan)
-        # A repair may add calls before a fault at a call.  But for an idle service, only the place says when.
-        misplaced = None if outcome.fails else outcome.misplaced
-        if (not outcome.fails and not outcome.has_departed) or (misplaced and misplaced.is_at_rest):
-            raise ExploreError(describe_misfit(plan.token, outcome.trace))
-        if not outcome.fails and outcome.doubt:
-            raise ExploreError(outcome.doubt)
-        self.result.coverage = Replayed(
-            len(plan.departures), runs=TRIES if misplaced else 1, is_in_other_order=bool(misplaced)
-        )
+        if not outcome.fails:
+            _check_replay_has_verdict(plan, outcome)
+        is_in_other_order = not outcome.fails and outcome.misplaced is not None
+        runs = TRIES if is_in_other_order else 1
+        self.result.coverage = Replayed(len(plan.departures), runs=runs, is_in_other_order=is_in_other_order)
         self.result.replayed = outcome.lines if outcome.options.verbose else ()
         yield from examiner.report_known(Case(plan, outcome), Origin.REPLAY, REPEATS)
 
@@ -201,28 +209,34 @@ class Exploration:
     def _try_all(self, first: Outcome, examiner: Examiner) -> Work[None]:
         """Search programs that end, or that have a check."""
         first = yield from self._observe(first, examiner)
-        options, timers = first.options, dict[str, float]()
-        while True:  # again if the program has timers or random names, because they change the schedules
-            search = Search(options.runs, options.depth, skip_equivalent=options.skip_equivalent)
-            self._begin(search, first, examiner)
-            for case in self._cases(search, first, timers, examiner):
-                outcome = case.outcome
-                if new := outcome.timers.keys() - timers.keys():
-                    timers |= {name: outcome.timers[name] for name in new}
-                    if outcome.failure is not None:
-                        yield from examiner.examine(case, search)
-                    break
-                has_missed_its_move = not outcome.has_departed and not outcome.fails
-                if has_missed_its_move and (yield from examiner.control.compare_starts()):
-                    break
-                yield from examiner.examine(case, search)
-                if search.coverage.runs == 1 and not timers:
-                    self._listener.estimate(first, search.expected_runs, options.time)
-                examiner.show_rows()
-            else:
-                return
+        timers: dict[str, float] = {}
+        while not (yield from self._try_schedules(first, timers, examiner)):
             mode = attrs.evolve(examiner.confirmation.mode, deadline=math.inf)
-            first = yield Run(Plan(timers=tuple(timers.items())), mode)
+            first = yield RunRequest(Plan(timers=tuple(timers.items())), mode)
+
+    def _try_schedules(self, first: Outcome, timers: dict[str, float], examiner: Examiner) -> Work[bool]:
+        """Return whether the search has come to its end.
+
+        It must begin again if the program has timers or random names, because they change the schedules.
+        """
+        options = first.options
+        search = Search(options.runs, options.depth, skip_equivalent=options.skip_equivalent)
+        self._begin(search, first, examiner)
+        for case in self._cases(search, first, timers, examiner):
+            outcome = case.outcome
+            if new := outcome.timers.keys() - timers.keys():
+                timers |= {name: outcome.timers[name] for name in new}
+                if outcome.failure is not None:
+                    yield from examiner.examine(case, search)
+                return False
+            has_missed_its_move = not outcome.has_departed and not outcome.fails
+            if has_missed_its_move and (yield from examiner.control.compare_starts()):
+                return False
+            yield from examiner.examine(case, search)
+            if search.coverage.runs == 1 and not timers:
+                self._listener.estimate(first, search.expected_runs, options.time)
+            examiner.reporter.show_rows()
+        return True
 
     def _begin(self, search: Search | Survey, first: Outcome, examiner: Examiner) -> None:
         self.result.coverage, self.result.targets = search.coverage, search.targets
@@ -236,7 +250,7 @@ class Exploration:
         examiner.begin(first)
         yield from examiner.control.observe(examiner.control.first_seconds)
         if examiner.control.take_news():
-            again = yield Run(Plan(), attrs.evolve(examiner.confirmation.mode, deadline=math.inf))
+            again = yield RunRequest(Plan(), attrs.evolve(examiner.confirmation.mode, deadline=math.inf))
             return first if again.overrun else again
         return first
 
@@ -277,3 +291,13 @@ class Exploration:
                     coverage.stopped_by = Stop.TIME
                 else:
                     yield Case(plan, outcome)
+
+
+def _check_replay_has_verdict(plan: Plan, outcome: Outcome) -> None:
+    """Raise :class:`ExploreError` if a replay without a failure says nothing about the story of its token."""
+    # A repair may add calls before a fault at a call.  But for an idle service, only the place says when.
+    has_missed_place = outcome.misplaced is not None and outcome.misplaced.is_at_rest
+    if not outcome.has_departed or has_missed_place:
+        raise ExploreError(describe_misfit(plan, outcome.trace))
+    if outcome.doubt:
+        raise ExploreError(outcome.doubt)

@@ -1,19 +1,30 @@
 """Tells why a replay token does not fit a run."""
 
-import re
+from __future__ import annotations
+
+from collections.abc import Iterator
 
 from rusd.explore.schedules.equivalence import Trace
+from rusd.explore.schedules.names import MoveName
+from rusd.explore.schedules.schedule import Plan
 
-_MOVE = re.compile(r"(?P<actor>[a-z]+)\.(after\d+\.)?(?P<method>\w+)(\.\w+)*\.\d+\b")  # as in a.txn.3f2.1
 
-
-def describe_misfit(token: str, trace: Trace) -> str:
-    """Return the error for a run that has not followed ``token``.  It names the first missing call."""
-    came = {move.name for step in trace.steps for move in (step.move, *step.after)}
+def describe_misfit(plan: Plan, trace: Trace) -> str:
+    """Return the error for a run that has not followed ``plan``.  It names the first missing call."""
+    came = {move.name for move in trace.moves}
     reason = "they have come in another order, or can't get its faults"
-    if missing := next((move for move in _MOVE.finditer(token) if move[0] not in came), None):
-        reason = f"it waits for {missing[0]} ({missing['method']} of {missing['actor']}), which has not come"
+    if missing := next((name for name in _named_moves(plan) if name not in came), None):
+        reason = f"it waits for {missing} ({missing.label.method} of {missing.actor}), which has not come"
     return (
         f"the schedule to replay does not fit the calls of the program: {reason}. A repair that removes or "
         "changes a call can be the reason. To check the repair, explore the program again without the token"
     )
+
+
+def _named_moves(plan: Plan) -> Iterator[MoveName]:
+    for departure in plan.departures:
+        yield departure.at
+        if departure.instead is not None:
+            yield departure.instead
+    for _, place in plan.places:
+        yield place

@@ -15,7 +15,7 @@ from rusd.control.describing import describe_outcome, describe_request
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.fault_kinds import Answer, traits_of
 from rusd.explore.findings.story import Line
-from rusd.explore.history import Call, End, Event, History, Incident, Output, Record, Wait
+from rusd.explore.history import Call, End, Event, History, Incident, Printed, Record, Wait
 from rusd.explore.rules.mistakes import Mistake, find_mistakes
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.retries import is_hopeless
@@ -77,7 +77,7 @@ def _lines(record: Record, history: History) -> Iterator[Line]:
             yield Line(name, describe_request(entry, values=True), describe_outcome(entry), record.fault)
         case Incident():
             yield Line(name, record.text + _deletions(record), fault=record.fault)
-        case Output():
+        case Printed():
             yield from (Line(name, text[:_OUTPUT_CHARACTERS], is_output=True) for text in record.lines)
         case Wait():
             keys = ", ".join(dict.fromkeys(map(str, record.awaited)))

@@ -4,78 +4,25 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from enum import StrEnum
 
 import attrs
 
 from rusd.base.printable import printable
-from rusd.explore.fault_kinds import FORMS, KINDS, OTHER_ERRORS, traits_of
+from rusd.explore.fault_kinds import FORMS, KINDS, FaultKind, traits_of
 from rusd.explore.findings.baseline import Baseline, entry_of, subject_of
 from rusd.explore.findings.copies import Copies
 from rusd.explore.findings.failed_tests import FailedTests
 from rusd.explore.findings.story import Finding, Line
 from rusd.explore.findings.suspicions import OpenSuspicion
+from rusd.explore.findings.table import Mark, Tally
+from rusd.explore.findings.table import Row as Row  # noqa: PLC0414 - its earlier path
+from rusd.explore.findings.table import Sign as Sign  # noqa: PLC0414 - its earlier path
 from rusd.explore.rules.failure import RULES, Evidence, Failure
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.schedule import Plan
 from rusd.explore.schedules.targets import Targets
-
-
-@attrs.define
-class Tally:
-    """How the schedules with one kind of fault have gone.
-
-    ``marks`` has a text for the signature of each finding, and whether that is only a warning.
-    """
-
-    passed: int = 0
-    failed: int = 0
-    undecided: int = 0
-    has_missed: bool = False
-    """Whether the fault was aimed at an idle service, and had nothing to hit."""
-    has_rewritten: bool | None = None
-    """Whether it has found a watched key to write again, or None until that was tried."""
-    suspicion: str = ""
-    fleeting: list[str] = attrs.Factory(list)
-    """The doubts that need not keep the row from passing.  See :meth:`Result.note_suspicion`."""
-    slowest: float | None = None
-    has_restarts: bool = False
-    marks: dict[tuple[str, str], tuple[bool, str]] = attrs.Factory(dict)
-
-    def count_pass(self, plan: Plan, episodes: Sequence[Episode], *, is_single_fault: bool) -> None:
-        """Count a schedule that has passed.  After several faults, a recovery may be from any."""
-        # The row counts places, and a fault that only varies the error strikes a place that was counted.
-        if not (self.passed and any(each.fault in OTHER_ERRORS for each in plan.departures)):
-            self.passed += 1
-        if is_single_fault:
-            self.has_restarts |= any(episode.has_restarts for episode in episodes)
-            times = [self.slowest, *(episode.recovery_seconds for episode in episodes)]
-            self.slowest = max((each for each in times if each is not None), default=None)
-
-
-class Sign(StrEnum):
-    """The verdict in a row of the table."""
-
-    PASSED = "✓"
-    BUG = "✗"
-    WARNING = "!"
-    UNDECIDED = "?"
-    UNTRIED = "-"
-
-
-def _as_sign(text: str) -> Sign:
-    return Sign(text)
-
-
-@attrs.frozen
-class Row:
-    """A row of the table for services."""
-
-    sign: Sign = attrs.field(converter=_as_sign)
-    title: str
-    text: str
 
 
 @attrs.frozen
@@ -187,25 +134,28 @@ class Result:
     # -- causes
 
     def find(self, failure: Failure, plan: Plan, hints: frozenset[str] = frozenset()) -> Finding | None:
-        """Return the finding that has the same cause as ``failure``.
-
-        Most rules name the mistake themselves.  A check can fail for many reasons, so there the mistakes in
-        the story must be the same, or else the kinds of departures.  A service has different code for each
-        kind of error, so it can fail to recover in as many ways.
-        """
-        traits, rule = hints | _families(plan), failure.rule
-        is_per_error = rule.evidence is Evidence.ROUTINE and not failure.is_warning
+        """Return the finding that has the same cause as ``failure``."""
+        signature = self.copies.signature(failure)
         for known in self._known:
-            if not (known.is_proven or failure.is_warning):
-                continue  # a warning must not hide a failure in the same place
-            if self.baseline and rule.has_own_words and subject_of(failure) != known.subject:
-                continue  # an accepted bug must not hide a new one
-            if is_per_error and not known.errors <= _errors(plan):
-                continue  # the service may lack the code for another kind of error too
-            is_same_cause = not rule.has_own_words or known.cause <= traits
-            if is_same_cause and self.copies.signature(failure) in known.signatures:
+            if signature in known.signatures and self._has_same_cause(known, failure, plan, hints):
                 return known.finding
         return None
+
+    def _has_same_cause(self, known: _Known, failure: Failure, plan: Plan, hints: frozenset[str]) -> bool:
+        """Return whether a failure in the same place as a ``known`` one needs the same repair."""
+        if not known.is_proven and not failure.is_warning:  # a warning must not hide a failure
+            return False
+        if failure.rule.has_own_words:
+            if (
+                self.baseline and subject_of(failure) != known.subject
+            ):  # nor must an accepted bug hide a new one
+                return False
+            # A check can fail for many reasons.  So it needs the same mistakes, or kinds of departures.
+            return known.cause <= hints | _families(plan)
+        if failure.rule.evidence is Evidence.ROUTINE and not failure.is_warning:
+            # A service has other code for each kind of error.  It may lack that for a compaction too.
+            return known.errors <= _errors(plan)
+        return True
 
     def add(self, finding: Finding, failures: Sequence[Failure], plan: Plan, hints: frozenset[str]) -> None:
         """Add a finding that stands for all these ``failures``.  It replaces a warning about the same."""
@@ -227,11 +177,7 @@ class Result:
         hits = [kind for episode in episodes for kind in episode.hits]
         self._has_caused_faults |= bool(hits)
         if is_decided and len(plan.departures) == 1 and plan.departures[0].is_at_rest:
-            for kind in _kinds(plan):
-                tally = self._tallies[kind]
-                tally.has_missed |= not hits
-                if FORMS[plan.departures[0].fault].rewrites:
-                    tally.has_rewritten = tally.has_rewritten or kind in hits
+            self._count_try_at_rest(FORMS[plan.departures[0].fault], hits)
         for kind in {*hits} if is_decided else {*_kinds(plan)}:
             tally = self._tallies[kind]
             if not is_decided:
@@ -243,6 +189,12 @@ class Result:
         self.coverage.untested = tuple(
             kind for kind, each in self._tallies.items() if each.undecided and not each.passed + each.failed
         )
+
+    def _count_try_at_rest(self, fault: FaultKind, hits: Sequence[str]) -> None:
+        tally = self._tallies[fault.name]
+        tally.has_missed |= not hits
+        if fault.needs_watched_key:
+            tally.has_found_watched_key = tally.has_found_watched_key or fault.name in hits
 
     def note_suspicion(self, plan: Plan, text: str, *, is_fleeting: bool = False) -> None:
         """Keep the last fault of ``plan`` from being shown as passed, because a suspicion is still open.
@@ -272,22 +224,26 @@ class Result:
 
     def mark(self, failure: Failure, plan: Plan, trace: Trace, finding: Finding) -> None:
         """Show ``failure`` in the row of the first fault of ``plan``.  ``finding`` tells its story."""
-        if not (kinds := _kinds(plan)):
+        if not plan.faults:
             return
-        title, signature = KINDS[kinds[0]].title, self.copies.signature(failure)
+        first, *later = _kinds(plan)
+        title, signature = KINDS[first].title, self.copies.signature(failure)
         brief = failure.brief if failure.brief and len(self.routines) == 1 else failure.headline
-        text = printable(f"{failure.kind}: {_condition(trace)}{brief}")
-        told = [KINDS[kind].title for kind in _kinds(Plan.from_token(finding.replay))]
-        if told[:1] != [title]:
-            text += f'; the same story as for "{told[0]}"' if told else "; the same story as without a fault"
-        suffix = " (accepted)" if finding in self.accepted else ""
-        is_warning, marks = finding.is_warning or finding in self.accepted, self._tallies[kinds[0]].marks
-        if signature not in marks or marks[signature][0]:  # a bug replaces a warning, but not the reverse
-            marks[signature] = is_warning, text + suffix
-        for kind in kinds[1:]:  # the finding needs these too
+        mark = self._mark(finding, f"{failure.kind}: {_condition(trace)}{brief}{_story_note(finding, title)}")
+        marks = self._tallies[first].marks
+        if (
+            signature not in marks or marks[signature].is_warning
+        ):  # a bug replaces a warning, but not the reverse
+            marks[signature] = mark
+        for kind in later:  # the finding needs these too
             if KINDS[kind].title != title:
-                later = printable(f'{failure.kind}: after "{title}", {brief}')
-                self._tallies[kind].marks.setdefault(signature, (is_warning, later + suffix))
+                mark = self._mark(finding, f'{failure.kind}: after "{title}", {brief}')
+                self._tallies[kind].marks.setdefault(signature, mark)
+
+    def _mark(self, finding: Finding, text: str) -> Mark:
+        if finding in self.accepted:
+            return Mark(is_warning=True, text=printable(f"{text} (accepted)"))
+        return Mark(finding.is_warning, printable(text))
 
     def faults_of(self, finding: Finding) -> set[str]:
         """Return the kinds of faults that a finding needs."""
@@ -304,12 +260,13 @@ class Result:
             titles[KINDS[kind].title].append(kind)
         for words, kinds in titles.items():
             title = f"{words} ({', '.join(kinds)})"
-            tallies = [self._tallies[kind] for kind in kinds]
-            marks = sorted({key: mark for tally in tallies for key, mark in tally.marks.items()}.values())
-            for is_warning, text in marks:
-                yield Row(Sign.WARNING if is_warning else Sign.BUG, title, text)
-            if not marks:
-                yield self._plain_row(title, kinds)
+            tally = sum((self._tallies[kind] for kind in kinds), Tally())
+            for mark in sorted(tally.marks.values()):
+                yield Row(Sign.WARNING if mark.is_warning else Sign.BUG, title, mark.text)
+            if not tally.marks:
+                left, missed = self._describe_left(kinds), KINDS[kinds[0]].untried
+                sign, text = tally.verdict(left=left, missed=missed, untried=self._why_untried(kinds))
+                yield Row(sign, title, text)
 
     def known_rows(self, waiting: Sequence[Plan]) -> list[Row]:
         """Return the rows that have a verdict, although these schedules are still ``waiting`` for theirs."""
@@ -337,40 +294,23 @@ class Result:
             advice = f"a new search with --faults {faults}, as these runs had no verdict"
         return printable(f"{count(len(left), 'kind')} of call left, such as {example}; that needs {advice}")
 
-    def _plain_row(self, title: str, kinds: Sequence[str]) -> Row:
-        tallies, untried = [self._tallies[kind] for kind in kinds], KINDS[kinds[0]].untried
-        if suspicions := [tally.suspicion for tally in tallies if tally.suspicion]:
-            return Row(Sign.UNDECIDED, title, suspicions[0])
-        if any(tally.has_rewritten is False for tally in tallies):
-            return Row(Sign.UNTRIED, title, "not tried on watched keys, because none exists (see --setup)")
-        fleeting = [text for tally in tallies for text in tally.fleeting]
-        passed, undecided = sum(each.passed for each in tallies), sum(each.undecided for each in tallies)
-        if 0 < passed < undecided:
-            runs = count(passed + undecided, "run")
-            return Row(Sign.UNDECIDED, title, f"{undecided} of {runs} gave no verdict")
-        if passed and (left := self._describe_left(kinds)):
-            return Row(Sign.UNDECIDED, title, f"{count(passed, 'place')} passed, {left}")
-        if passed:
-            parts = [count(passed, "place")]
-            if slowest := [tally.slowest for tally in tallies if tally.slowest is not None]:
-                parts.append(f"recovers within {max(slowest) + 0.05:.1f} s")
-            if any(tally.has_restarts for tally in tallies):
-                parts.append("is started again")
-            if fleeting:
-                parts.append(f"{count(len(fleeting), 'run')} without a verdict")
-            return Row(Sign.PASSED, title, ", ".join(parts))
-        if any(tally.failed for tally in tallies):
-            return Row(Sign.UNDECIDED, title, "tried only in runs that have failed")
-        if any(tally.has_missed for tally in tallies) and not fleeting:
-            return Row(Sign.UNTRIED, title, f"not tried, because {untried}")
-        if any(tally.undecided for tally in tallies):
-            return Row(Sign.UNDECIDED, title, fleeting[0] if fleeting else "no run has given a verdict")
+    def _why_untried(self, kinds: Sequence[str]) -> str:
+        """Return why no run has had one of these faults, if that is so."""
         coverage = self.coverage
         if coverage.depth < 1:
-            return Row(Sign.UNTRIED, title, "not tried, because the depth is 0")
-        if coverage.full_depth < coverage.depth and self.offered_faults & {*kinds}:
-            untried = ": ".join(filter(None, ("the search has ended before", self._describe_left(kinds))))
-        return Row(Sign.UNTRIED, title, f"not tried, because {untried}")
+            return "the depth is 0"
+        if coverage.full_depth < coverage.depth and not self.offered_faults.isdisjoint(kinds):
+            return ": ".join(filter(None, ("the search has ended before", self._describe_left(kinds))))
+        return KINDS[kinds[0]].untried
+
+
+def _story_note(finding: Finding, title: str) -> str:
+    """Return where the story of a finding is, unless that begins with the fault of the row with ``title``."""
+    kinds = _kinds(Plan.from_token(finding.replay))
+    if not kinds:
+        return "; the same story as without a fault"
+    told = KINDS[kinds[0]].title
+    return "" if told == title else f'; the same story as for "{told}"'
 
 
 def _condition(trace: Trace) -> str:
@@ -381,12 +321,12 @@ def _condition(trace: Trace) -> str:
 
 
 def _kinds(plan: Plan) -> list[str]:
-    return [FORMS[each.fault].name for each in plan.departures if each.fault]
+    return [FORMS[fault].name for fault in plan.faults]
 
 
 def _errors(plan: Plan) -> frozenset[str]:
     """Return the ways in which the faults of ``plan`` show to a service."""
-    rows = [FORMS[each.fault] for each in plan.departures if each.fault]
+    rows = [FORMS[fault] for fault in plan.faults]
     return frozenset(way for row in rows for way in row.shows_as or [row.family or row.name])
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from rusd.explore.findings.driver import Work
-from rusd.explore.schedules.schedule import Departure, Plan, episode_of
+from rusd.explore.schedules.schedule import Departure, Plan
 
 
 def shrink(plan: Plan, still_fails: Callable[[Plan], Work[bool]]) -> Work[Plan]:
@@ -36,6 +36,6 @@ def _renumbered(departures: Sequence[Departure]) -> tuple[Departure, ...]:
     """Return the departures with the names that they have when no other fault begins an episode."""
     renumbered, episode = [], 0
     for departure in departures:
-        renumbered.append(departure.shifted(episode - episode_of(departure.at)))
+        renumbered.append(departure.shifted(episode - departure.at.episode))
         episode += departure.is_at_rest
     return tuple(renumbered)

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import attrs
 
+from rusd.explore.fault_kinds import traits_of
 from rusd.explore.findings.confirmation import may_overlap
-from rusd.explore.findings.driver import Case, Lane, Run, WaitFor, Work
+from rusd.explore.findings.driver import Case, Lane, RunRequest, WaitFor, Work
 from rusd.explore.findings.examiner import Examiner
 from rusd.explore.options import ExploreError
 from rusd.explore.rules.failure import Evidence, Failure
 from rusd.explore.runs.outcome import Cutoff, Outcome
 from rusd.explore.schedules.coverage import Stop
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.schedules.survey import Rank, Survey
+from rusd.explore.schedules.survey import Rank, Survey, join
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
 
@@ -51,10 +52,12 @@ class Surveyor:
             driver.finish(examiner.examine(Case(Plan(), first), self._survey))
             while self._step() or self._observe_longer(first):
                 self._show_rows()
-                examiner.listener.show(self._note())
+                examiner.reporter.listener.show(self._note())
         except NewStartError:
             for case in driver.cases():
-                examiner.settle(case.plan, "the search begins again, and knows the services better now")
+                examiner.reporter.settle(
+                    case.plan, "the search begins again, and knows the services better now"
+                )
             driver.cancel(*Lane, *WaitFor)
             examiner.confirmation.start_over()
             raise
@@ -69,7 +72,7 @@ class Surveyor:
         survey, driver, control = self._survey, self._driver, self._control
         version = control.version
         try:
-            outcome = yield Run(plan, self._examiner.confirmation.mode, lane)
+            outcome = yield RunRequest(plan, self._examiner.confirmation.mode, lane)
         except ExploreError:
             if lane is None:
                 raise
@@ -78,35 +81,39 @@ class Surveyor:
             return
         if driver.workers is not None:
             driver.workers.measure(outcome)
-        schedules, due = _schedules_of(survey, plan, outcome), []
+        schedules = _schedules_of(survey, plan, outcome)
         if outcome.cutoff is Cutoff.TIME_UP:
             survey.coverage.stopped_by = Stop.TIME
             schedules.pop()  # its last schedule was not tried to the end
-        for case, tour in schedules:
-            if case.outcome.failure is None and not case.outcome.doubt:
-                survey.extend(case.plan, case.outcome.trace)
-            if case.outcome.failure is None and not case.plan.departures:
-                continue  # a new first run is only to show further schedules
-            if self._is_outdated(case, version):
-                survey.put_back(case.plan)
-                continue
-            self._examiner.confirmation.take_passed(case)
-            self._examiner.suspect(case)
-            due.append((case, tour))
-        for case, tour in due:  # only now, so that the user sees a suspicion before any long wait
-            driver.start(self._examine(case, tour), case)
+        due = [(case, joined) for case, joined in schedules if self._take_in(case, version)]
+        for case, joined in due:  # only now, so that the user sees a suspicion before any long wait
+            driver.start(self._examine(case, joined), case)
 
-    def _examine(self, case: Case, tour: Plan | None) -> Work[None]:
+    def _take_in(self, case: Case, version: int) -> bool:
+        """Learn from a schedule what needs no verdict, and return whether it is to get one."""
+        plan, outcome = case
+        if outcome.failure is None and not outcome.doubt:
+            self._survey.extend(plan, outcome.trace)
+        if outcome.failure is None and not plan.departures:
+            return False  # a new first run is only to show further schedules
+        if self._is_outdated(case, version):
+            self._survey.put_back(plan)
+            return False
+        self._examiner.confirmation.take_passed(case)
+        self._examiner.reporter.suspect(case)
+        return True
+
+    def _examine(self, case: Case, joined: Plan | None) -> Work[None]:
         """Wait for the turn of a schedule, and give it its verdict."""
         version = self._control.version
         if self._control.is_first_under_way and self._needs_routines(case):
             yield WaitFor.FIRST_CONTROL_RUN
             if self._is_outdated(case, version):
-                self._examiner.settle(case.plan, "the run without faults does not bear it out")
+                self._examiner.reporter.settle(case.plan, "the run without faults does not bear it out")
                 self._survey.put_back(case.plan)
                 return
         key = yield from self._wait_for_turn(case)
-        yield from self._examiner.examine(case, self._survey, tour, Lane.CONFIRMATION if key else None)
+        yield from self._examiner.examine(case, self._survey, joined, Lane.CONFIRMATION if key else None)
         if key:
             self._free_lane(case)
 
@@ -136,7 +143,7 @@ class Surveyor:
                 yield WaitFor.ALONE
             elif examiner.confirmation.is_too_late:
                 pass  # it gets no long wait, so it holds up nothing
-            elif suspected.rule.needs_earlier_faults:  # shrinking its tour takes many runs
+            elif suspected.rule.needs_earlier_faults:  # shrinking its joined plan takes many runs
                 yield WaitFor.LULL
             elif (key := self._key(case, suspected)) in self._confirming or self._is_lane_full:
                 yield WaitFor.OTHER_SUSPICION  # if that one is refuted, this one may still be real
@@ -144,7 +151,7 @@ class Surveyor:
             elif self._driver.has_lanes:
                 self._confirming[key] = case
                 return key
-            elif suspected.rule.evidence is Evidence.SILENCE or examiner.known_finding(case):
+            elif suspected.rule.evidence is Evidence.SILENCE or examiner.reporter.known_finding(case):
                 yield WaitFor.END_OF_SEARCH  # its long wait can't show a new bug, and would delay the search
             break
         return None
@@ -162,8 +169,10 @@ class Surveyor:
         signature = self._examiner.result.copies.signature(failure)
         if case.outcome.failure is None:  # a warning must not hold up a failure in the same place
             return signature, ()
-        faults = tuple(each.fault.partition(".")[0] for each in case.plan.departures)
-        is_new_loop = failure.rule.evidence is Evidence.RETRIES and not self._examiner.known_finding(case)
+        faults = tuple(traits_of(each.fault).name for each in case.plan.departures)
+        is_new_loop = failure.rule.evidence is Evidence.RETRIES and not self._examiner.reporter.known_finding(
+            case
+        )
         alike = [key for key in self._confirming if key[0] == signature and key[1]]
         return alike[0] if alike and (len(faults) > 1 or is_new_loop) else (signature, faults)
 
@@ -221,7 +230,7 @@ class Surveyor:
         if self._shown_runs != (runs := self._survey.coverage.runs):
             self._shown_runs = runs
             if not self._survey.has_queued(Rank.NEW_FAULT):  # or a row would say more than is known
-                self._examiner.show_rows()
+                self._examiner.reporter.show_rows()
 
     def _take_control_runs(self) -> None:
         control = self._control
@@ -280,13 +289,17 @@ class Surveyor:
         control, survey, driver = self._control, self._survey, self._driver
         if control.has_news or control.unreviewed is not None:
             return True
-        left = driver.seconds_left
         has_runs_left = first.options.depth > 0 and survey.used_share < 1 and not survey.coverage.stopped_by
         if has_runs_left and survey.next_rank is not None:  # the last runs are kept for the late activities
             driver.sleep()
             return True
         if self._examiner.result.failures or first.failure or control.seconds >= control.long_seconds:
             return False
+        return self._await_long_control_run(has_runs_left=has_runs_left)
+
+    def _await_long_control_run(self, *, has_runs_left: bool) -> bool:
+        """Wait for the long control run, or make it now, if its news could still be tried."""
+        control, driver, left = self._control, self._driver, self._driver.seconds_left
         if driver.sleep():  # only the long control run can still be under way
             return has_runs_left and left > 0
         if control.must_repeat_alone or (has_runs_left and left > control.long_seconds):
@@ -307,7 +320,7 @@ class Surveyor:
 def _schedules_of(survey: Survey, plan: Plan, outcome: Outcome) -> list[tuple[Case, Plan | None]]:
     """Return the schedules of a run, each with an outcome as if it had been run alone.
 
-    A schedule that came after others also gets its tour, cut off after this schedule.
+    A schedule that came after others also gets the joined plan, cut off after this schedule.
     """
     parts = survey.split(plan, outcome.trace)
     if len(parts) < 2:
@@ -319,10 +332,6 @@ def _schedules_of(survey: Survey, plan: Plan, outcome: Outcome) -> list[tuple[Ca
             part = attrs.evolve(
                 part, failure=None, overrun="", cutoff=None, is_suspicion=False, is_disturbed=False
             )
-        tour = [
-            each.shifted(i)
-            for i, (earlier, _) in enumerate(parts[: number + 1])
-            for each in earlier.departures
-        ]
-        cases.append((Case(own, part), Plan(tuple(tour)) if number else None))
+        joined = join(earlier for earlier, _ in parts[: number + 1]) if number else None
+        cases.append((Case(own, part), joined))
     return cases

@@ -11,7 +11,7 @@ import attrs
 
 from rusd.base.arguments import Parser, offer, seconds
 from rusd.explore.envtest import plan as envtest
-from rusd.explore.fault_kinds import FAULTS, KINDS
+from rusd.explore.fault_kinds import FAULTS, KINDS, When
 from rusd.explore.findings.baseline import Baseline, read_baseline
 from rusd.explore.findings.memory import FOLDER
 from rusd.explore.options import DEPTH, RUNS, Options, choose_faults, choose_rules
@@ -47,7 +47,7 @@ accepts. It is 2 if the whole search has no verdict, as when a program can't sta
 be written."""
 
 _ON_REQUEST = [name for name in KINDS if name not in FAULTS]
-_WITHOUT_CHECK = [name for name, row in KINDS.items() if row.is_default_without_check]
+_WITHOUT_CHECK = [name for name, row in KINDS.items() if row.by_default is When.WITHOUT_CHECK]
 
 _ONLY_FOR_PROGRAMS = (
     "service actor setup check port endpoints auth tls runs depth prefix patience no_skip etcd_binary"

@@ -63,19 +63,22 @@ def judge_end(history: History, end: End) -> Failure | None:
         return Failure("error", headline, end.details, end.place, name, end.summary)
     if end.tests or _only_sends_requests(history, name):  # etcd's error has reached it through other code
         return None
-    has_reason = any(name in fault.victims for fault in history.faults) or any(
-        other.actor != name and other.how in ("failed", "killed") for other in history.of(End)
-    )
-    if has_reason and not end.bug:
-        return None
     what = end.bug or end.summary
-    headline = (
-        f"{name} dies of a programming error after a fault: {what}"
-        if has_reason
-        else f"{name} fails although only another actor has met a fault: {what}"
-    )
     place = end.place or re.sub(r"0x[0-9a-f]+|\d+", "", what)
-    return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=not has_reason)
+    if not _has_reason_to_give_up(history, name):
+        headline = f"{name} fails although only another actor has met a fault: {what}"
+        return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=True)
+    if end.bug:
+        headline = f"{name} dies of a programming error after a fault: {what}"
+        return Failure("bad-error-path", headline, end.details, place, name, what)
+    return None
+
+
+def _has_reason_to_give_up(history: History, name: str) -> bool:
+    """Return whether a fault has hit an actor, or another actor has given up, on which it may depend."""
+    if any(name in fault.victims for fault in history.faults):
+        return True
+    return any(other.actor != name and other.how in ("failed", "killed") for other in history.of(End))
 
 
 def _only_sends_requests(history: History, name: str) -> bool:

@@ -225,15 +225,33 @@ class Failure:
 
 @attrs.frozen
 class Suspicion:
-    """A ``failure`` that time may still refute.  The actor has had its chance from ``since`` on.
+    """A ``failure`` that time may still refute.  The judge adds its wait to the time ``since``.
 
-    A loop counts only up to its ``last`` repetition, because that may have been the final one.
-    With ``is_fast``, it has failed so often that a shorter wait is enough.  Without a failure, the run only
-    waits until ``since``.  With ``doubt``, the wait would be too long, and that text says why.
+    From ``since`` on, a correct program would have done better.  That time may lie in the future.
     """
 
-    failure: Failure | None
+    failure: Failure
     since: float
     is_fast: bool = False
-    doubt: str = ""
+    """Whether a loop has gone round so often that a shorter wait is enough."""
     last: float = math.inf
+    """The time of a loop's last repetition.  The wait counts only up to that, as it may be the final one."""
+
+
+@attrs.frozen
+class Pending:
+    """Nothing is suspected, but the run can't pass before the time ``until``."""
+
+    until: float
+
+
+@attrs.frozen
+class Unprovable:
+    """From ``since`` on, a verdict needs a longer wait than any run has.  ``reason`` tells the user why."""
+
+    since: float
+    reason: str
+
+
+Concern = Suspicion | Pending | Unprovable
+"""The reason for which a rule keeps a run going."""

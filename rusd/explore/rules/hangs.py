@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 
 from rusd.control.calls import show
 from rusd.explore.history import Call, End, History, Wait
@@ -18,26 +18,26 @@ def judge_hang(history: History, patience: float, temporary: Collection[bytes] =
     of keys, which an undisturbed run deletes.
     """
     waits = list(history.of(Wait))
-    who = names(wait.actor for wait in waits)
-    verb = f"wait{'s' * (len(waits) == 1)}"
+    who = f"{names(wait.actor for wait in waits)} {'waits' if len(waits) == 1 else 'wait'}"
     ends = {end.actor: end for end in history.of(End)}
     peers = [name for name, end in ends.items() if end.how in ("failed", "killed") and not end.is_restarted]
-    details = [f"{name} has given up before." for name in peers]
+    obstacles = dict.fromkeys(_left_behind(history, peers, temporary))
     nothing = f"Nothing has happened for {patience:g} s, which is the option patience."
-    writers = {change.key: change.actor for call in history.of(Call) for change in call.changes}
-    obstacles = [
-        f"{writers[key]} has left {show(key)} behind."
-        for wait in waits
-        for key in wait.found
-        if writers.get(key) in peers
-        and (pattern(key) in temporary or any(keys.contains(key) for keys in wait.wanted))
-    ]
     if peers and not obstacles:
-        headline = (
-            f"{who} {verb} for ever for {names(peers)}, which {'have' if peers[1:] else 'has'} given up"
-        )
+        headline = f"{who} for ever for {names(peers)}, which {'have' if peers[1:] else 'has'} given up"
         return Failure("waits-for-peer", headline, (nothing,), actor=waits[0].actor, is_warning=True)
-    return Failure("hang", f"{who} {verb} for ever", (*details, *dict.fromkeys(obstacles), nothing))
+    details = [f"{name} has given up before." for name in peers]
+    return Failure("hang", f"{who} for ever", (*details, *obstacles, nothing))
+
+
+def _left_behind(history: History, peers: Collection[str], temporary: Collection[bytes]) -> Iterator[str]:
+    """Yield a sentence for each key of the ``peers`` that blocks an actor, as a lock without a lease does."""
+    writers = {change.key: change.actor for call in history.of(Call) for change in call.changes}
+    for wait in history.of(Wait):
+        for key in wait.found:
+            is_in_the_way = pattern(key) in temporary or any(keys.contains(key) for keys in wait.wanted)
+            if is_in_the_way and writers.get(key) in peers:
+                yield f"{writers[key]} has left {show(key)} behind."
 
 
 def names(actors: Iterable[str]) -> str:

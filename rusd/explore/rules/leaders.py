@@ -12,9 +12,9 @@ from itertools import pairwise
 
 from rusd.control.calls import KeyRange, show
 from rusd.explore.history import Call, History, Incident
-from rusd.explore.rules.failure import Claim, Failure, Suspicion
+from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, Suspicion
 from rusd.explore.rules.hangs import names
-from rusd.explore.rules.recovery import disturbed_at
+from rusd.explore.rules.recovery.aftermath import disturbed_at
 from rusd.explore.rules.routines import Routine, covers, have_own_routines, last_holding, name_of
 from rusd.explore.schedules.keys import without_ids
 from rusd.explore.waits import CHANGING_ROLES_SECONDS, NEW_WORK_SECONDS
@@ -23,34 +23,43 @@ _TURNS = 4
 """When a leader hands over, one of its writes may come after the first write of its successor."""
 
 
-def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -> Iterator[Suspicion]:
+def two_leaders(history: History, routines: Mapping[str, Routine], now: float) -> Iterator[Concern]:
     """Yield a suspicion for each key of a leader that two services keep writing in turns."""
     keys = keys_of_leaders(routines)
     if not keys or not history.faults:
         return
     since = disturbed_at(history)
     if not have_own_routines(history, routines):
-        changed_at = max(since, *(last_holding(history, name).at for name in routines))
-        work = {name_of("write", KeyRange(key)) for key in keys}
-        pauses = [
-            each.pause for routine in routines.values() for each in routine.activities if each.name in work
-        ]
-        seconds = max(NEW_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
-        yield Suspicion(None, min(changed_at + seconds, since + seconds + CHANGING_ROLES_SECONDS))
+        yield _wait_for_new_leader(history, routines, keys, since)
     for key, turns in _turns(history, keys, since).items():
-        writers = {call.actor for call in turns}
-        if len(turns) < _TURNS:
-            continue
-        if now - turns[-1].at <= 2 * max(later.at - earlier.at for earlier, later in pairwise(turns)) + 1:
-            name = without_ids(show(key))
-            brief = f"{names(writers)} keep writing {name} in turns, which only the leader writes"
-            detail = f"The writer has changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
-            is_warning = not _is_queue(routines, key)
-            claims = (Claim("lead", KeyRange(key)),)
-            actor = turns[-1].actor
-            failure = Failure("two-leaders", brief, (detail,), name, actor, brief, is_warning, claims)
+        if len(turns) >= _TURNS and _goes_on(turns, now):
             # A former leader can't know that its lease has ended before it tries to renew it.
-            yield Suspicion(failure, max(turns[1].at, since + _notice_seconds(history)), last=turns[-1].at)
+            noticed_at = max(turns[1].at, since + _notice_seconds(history))
+            yield Suspicion(_failure(key, turns, routines), noticed_at, last=turns[-1].at)
+
+
+def _wait_for_new_leader(
+    history: History, routines: Mapping[str, Routine], keys: set[bytes], since: float
+) -> Pending:
+    """After the roles have changed, wait until an old and a new leader could have taken their turns."""
+    changed_at = max(since, *(last_holding(history, name).at for name in routines))
+    work = {name_of("write", KeyRange(key)) for key in keys}
+    pauses = [each.pause for routine in routines.values() for each in routine.activities if each.name in work]
+    seconds = max(NEW_WORK_SECONDS, (_TURNS / 2 + 1) * max(pauses, default=0.0))
+    return Pending(min(changed_at, since + CHANGING_ROLES_SECONDS) + seconds)
+
+
+def _goes_on(turns: Sequence[Call], now: float) -> bool:
+    longest_pause = max(later.at - earlier.at for earlier, later in pairwise(turns))
+    return now - turns[-1].at <= 2 * longest_pause + 1
+
+
+def _failure(key: bytes, turns: Sequence[Call], routines: Mapping[str, Routine]) -> Failure:
+    name, writers = without_ids(show(key)), names({call.actor for call in turns})
+    brief = f"{writers} keep writing {name} in turns, which only the leader writes"
+    detail = f"The writer has changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
+    is_warning, claims = not _is_queue(routines, key), (Claim("lead", KeyRange(key)),)
+    return Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning, claims)
 
 
 def keys_of_leaders(routines: Mapping[str, Routine]) -> set[bytes]:

@@ -9,41 +9,56 @@ from itertools import pairwise
 from rusd.control.calls import KeyRange
 from rusd.control.methods import RENEWAL
 from rusd.explore.history import Call, FaultBegan, History, Holding, Record, Start
-from rusd.explore.rules.failure import Failure, Suspicion
-from rusd.explore.rules.recovery import disturbed_at
+from rusd.explore.rules.failure import Concern, Failure, Pending, Suspicion
+from rusd.explore.rules.recovery.aftermath import disturbed_at
 from rusd.explore.rules.routines import Routine, listed, live_leases, ttls_of
 from rusd.explore.waits import OLD_LEASE_SECONDS
 
 _PILE = 5
 
 
-def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Iterator[Suspicion]:
-    """Yield a suspicion for each service that has more watches or leases than before, and than ever."""
+def leaks_after_faults(history: History, routines: Mapping[str, Routine]) -> Iterator[Concern]:
+    """Yield a concern for each service that has more watches or leases than before, and than ever."""
     fault = next(history.of(FaultBegan, history.episode), None)
     if fault is None:
         return
     for name, routine in routines.items():
         life = _life(history, name)
-        before = [each for each in life if each.at <= fault.at]
-        if not before:  # it was started again, which has ended all that it had
-            continue
-        earlier = _watches(before)
-        for keys, number in _watches(life).items():
-            if number > max(earlier[keys], routine.most_watches.get(keys, number)) > 0:
-                at = next(each.at for each in reversed(life) if isinstance(each, Holding))
-                yield Suspicion(_leak_of_watches(name, keys, number), min(at, fault.at + OLD_LEASE_SECONDS))
-        calls = [each for each in life if isinstance(each, Call)]
-        ttls = ttls_of(calls)
-        kept_ttls = {ttls.get(lease) for lease in _renewed(life, 0.0)}  # other leases are meant to run out
-        leases, old = ({each for each in _leases(part) if ttls[each] in kept_ttls} for part in (life, before))
-        if len(leases) > (usual := max(len(old), routine.most_leases)):
-            granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
-            granted_at = min(granted_at, disturbed_at(history) + 2 * OLD_LEASE_SECONDS)
-            if len(renewed := _renewed(life, granted_at) & leases) > usual:
-                yield Suspicion(_leak_of_leases(name, len(renewed)), granted_at)
-            else:
-                ttl = max(ttls[lease] for lease in leases)
-                yield Suspicion(None, granted_at + min(ttl / 2, OLD_LEASE_SECONDS))
+        # A service that was started again has ended all that it had.
+        if before := [each for each in life if each.at <= fault.at]:
+            yield from _further_watches(name, routine, before, life, fault.at)
+            yield from _further_leases(name, routine, before, life, history)
+
+
+def _further_watches(
+    name: str, routine: Routine, before: Sequence[Record], life: Sequence[Record], fault_at: float
+) -> Iterator[Suspicion]:
+    """Example: after each error, a service opens a new watch, and never cancels the old one."""
+    earlier = _watches(before)
+    for keys, number in _watches(life).items():
+        if number > max(earlier[keys], routine.most_watches.get(keys, number)) > 0:
+            at = next(each.at for each in reversed(life) if isinstance(each, Holding))
+            yield Suspicion(_leak_of_watches(name, keys, number), min(at, fault_at + OLD_LEASE_SECONDS))
+
+
+def _further_leases(
+    name: str, routine: Routine, before: Sequence[Record], life: Sequence[Record], history: History
+) -> Iterator[Concern]:
+    """Example: after each error, a service grants a new lease, and its library keeps renewing the old one."""
+    calls = [each for each in life if isinstance(each, Call)]
+    ttls = ttls_of(calls)
+    kept_ttls = {ttls.get(lease) for lease in _renewed(life, 0.0)}  # other leases are meant to run out
+    kept = {lease for lease, ttl in ttls.items() if ttl in kept_ttls}
+    leases, usual = _leases(life) & kept, max(len(_leases(before) & kept), routine.most_leases)
+    if len(leases) <= usual:
+        return
+    granted_at = max(each.at for each in calls if each.call == "Lease/LeaseGrant")
+    granted_at = min(granted_at, disturbed_at(history) + 2 * OLD_LEASE_SECONDS)
+    renewed = _renewed(life, granted_at) & leases
+    if len(renewed) > usual:
+        yield Suspicion(_leak_of_leases(name, len(renewed)), granted_at)
+    else:  # the old lease may yet be renewed
+        yield Pending(granted_at + min(max(ttls[lease] for lease in leases) / 2, OLD_LEASE_SECONDS))
 
 
 def leaks_without_faults(history: History, now: float) -> Iterator[Failure]:

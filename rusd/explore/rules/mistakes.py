@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 from sortedcontainers import SortedDict
@@ -129,6 +129,11 @@ class _Knowledge:
             table.update({name: min(known, revision) for name, known in table.items()})
 
 
+class _Write(NamedTuple):
+    record: Call
+    position: int  # its index in the history
+
+
 @attrs.define
 class _Actor:
     """The actions of one life of an actor so far."""
@@ -138,13 +143,31 @@ class _Actor:
     starts: dict[KeyRange, int] = attrs.Factory(dict)  # of its last watch of each range
     events: dict[KeyRange, int] = attrs.Factory(dict)  # the revision of its last event for each watched range
     resumed: dict[int, int] = attrs.Factory(dict)  # that revision when each watch began, by its call's id
-    writes: dict[Hashable, tuple[Call, int]] = attrs.Factory(dict)  # the last one of each kind of keys
+    writes: dict[Hashable, _Write] = attrs.Factory(dict)  # the last one of each kind of keys
     failed_at: dict[int, int] = attrs.Factory(dict)  # the index for each call that is late, by its id
     lost_keys: set[bytes] = attrs.Factory(set)  # with leases that have expired, until it has a new one
     compacted: set[KeyRange] = attrs.Factory(set)  # its watches that have ended so, until it reads their keys
     absent: set[bytes] = attrs.Factory(set)  # the keys that its last read of them has not found
     last_read: int = 0  # the revision
     has_given_up: bool = False
+
+    def note_read(self, record: Call) -> None:
+        """Note what the actor has learned from an answer."""
+        call, revision = record.call, record.revision
+        if call.is_range:
+            found = record.entry.found
+            if record.entry.cut_bytes or found.count or found.kvs:
+                self.absent.discard(call.request.key)
+            else:
+                self.absent.add(call.request.key)
+            if call.request.count_only:
+                return
+            revision = call.request.revision or revision
+        for keys in call.access.reads:
+            self.events.pop(keys, None)  # it starts over, so it expects old events
+            self.last_read = revision
+            self.known.add(keys, revision)
+            self.compacted = {each for each in self.compacted if not each.overlaps(keys)}
 
 
 @attrs.define
@@ -205,20 +228,13 @@ class MistakeReader:
             if call.access.reads and not record.entry.response.canceled:
                 self._read_watch(index, record, life)
             return
-        if record.changes and call.startswith("KV/"):
+        if record.changes and record.is_of_keys:
             self._read_write(index, record, life)
         self._note(record.changes)
         if call == "Lease/LeaseGrant":
             life.lost_keys.clear()
-        if _has_read(record) and call.is_range:
-            is_found = record.entry.cut_bytes or record.entry.found.count or record.entry.found.kvs
-            (life.absent.discard if is_found else life.absent.add)(call.request.key)
-        if _has_read(record) and not (call.is_range and call.request.count_only):
-            for keys in call.access.reads:
-                life.events.pop(keys, None)  # it starts over, so it expects old events
-                life.last_read = (call.is_range and call.request.revision) or record.revision
-                life.known.add(keys, life.last_read)
-                life.compacted = {each for each in life.compacted if not each.overlaps(keys)}
+        if _has_read(record):
+            life.note_read(record)
 
     def _read_event(self, index: int, record: Event) -> None:
         life, call = self._actors[record.actor], record.entry.call
@@ -283,80 +299,81 @@ class MistakeReader:
         start = record.call.request.create_request.start_revision or record.revision + 1
         gap = _Gap(life, index, record, start, [], self._advice_for_gap(record, life))
         life.resumed[id(record.call)] = life.events.get(watched, 0)
-        if watched in life.starts:
-            first = bisect_left(self._changes, life.starts[watched], key=_revision)
-            candidates = self._changes[first : bisect_left(self._changes, start, key=_revision)]
-        elif watched.end:
-            keys = self._last.irange(watched.key, None if watched.end == b"\0" else watched.end)
-            candidates = sorted((self._last[key] for key in keys), key=_revision)
-        else:
-            candidates = [self._last[watched.key]] if watched.key in self._last else []
-        gap.changes = [change for change in candidates if self._is_missed(gap, change)]
+        gap.changes = [each for each in self._changes_before(watched, gap) if self._is_missed(gap, each)]
         self._gaps.append(gap)
         if start > record.revision + 1:
             self._ahead = [*self._ahead[-_MOST_AHEAD:], gap]
         life.starts[watched] = start = min(start, record.revision + 1)
         life.followed.add(watched, start - 1)
 
+    def _changes_before(self, watched: KeyRange, gap: _Gap) -> list[Change]:
+        """Return the changes since the last watch of these keys began.  Without one, the last of each key."""
+        if watched in gap.life.starts:
+            first = bisect_left(self._changes, gap.life.starts[watched], key=_revision)
+            return self._changes[first : bisect_left(self._changes, gap.start, key=_revision)]
+        if not watched.end:
+            return [self._last[watched.key]] if watched.key in self._last else []
+        keys = self._last.irange(watched.key, None if watched.end == b"\0" else watched.end)
+        return sorted((self._last[key] for key in keys), key=_revision)
+
     def _advice_for_gap(self, watch: Call, life: _Actor) -> Advice | None:
         """Return the repair if it is not enough to start the watch after the last read or event."""
         (watched,), start = watch.call.access.reads, watch.call.request.create_request.start_revision
         if watched in life.compacted:
             return Advice.COMPACTED
-        if start > watch.revision + 1 and any(each.kind.restores for each in self._history.faults):
+        if start > watch.revision + 1 and any(self._history.of(Rewind)):
             return Advice.RESTORED
         return Advice.PAGES if 0 < start <= life.last_read + 1 and watched not in life.starts else None
 
     def _is_missed(self, gap: _Gap, change: Change) -> bool:
-        request = gap.record.call.request.create_request
-        filters, life = rpc_pb2.WatchCreateRequest, gap.life
-        return (
-            change.actor != gap.record.actor
-            and gap.record.call.access.reads[0].contains(change.key)
-            and (filters.NODELETE if change.is_deletion else filters.NOPUT) not in request.filters
-            and 0 < max(life.known.of(change.key), life.followed.of(change.key)) < change.revision < gap.start
-        )
+        """Return whether a change falls between what an actor knows of its key and the start of its watch."""
+        watch, filters = gap.record, rpc_pb2.WatchCreateRequest
+        if change.actor == watch.actor or not watch.call.access.reads[0].contains(change.key):
+            return False
+        unwanted = filters.NODELETE if change.is_deletion else filters.NOPUT
+        if unwanted in watch.call.request.create_request.filters:
+            return False
+        known = max(gap.life.known.of(change.key), gap.life.followed.of(change.key))
+        return 0 < known < change.revision < gap.start
 
     def _read_write(self, index: int, record: Call, life: _Actor) -> None:
         name, keys = record.actor, tuple(change.key for change in record.changes)
-        compared = [
-            KeyRange(each.key, each.range_end) for each in getattr(record.call.request, "compare", ())
-        ]
 
         def note(rule: str, text: str, keys: tuple[bytes, ...] = keys, **more: Any) -> None:
             self._mistakes.append(Mistake(rule, name, text, keys, index, record.at, **more))
 
-        is_fenced = any(each.contains(key) for each in compared for key in life.lost_keys)
-        # If a key that it has lost has a lease again, that is another client's.
-        is_cleanup = all(
-            change.is_deletion and not (change.lease and change.key in life.lost_keys)
-            for change in record.changes
-        )
-        if life.lost_keys and not is_fenced and not is_cleanup:
+        if _is_unfenced(record, life):
             note("unfenced-write", f"{name} writes after its lease has ended")
         target = frozenset(map(pattern, keys))
-        last, last_index = life.writes.get(target, (None, -1))
-        life.writes[target] = record, index
-        is_same_target = last is not None and {change.key for change in last.changes} == set(keys)
-        if record.is_late:
-            if is_same_target and last_index > life.failed_at.get(id(record.call), index):
-                note("late-write", f"this write had failed for {name}, and replaces a later one")
-                return
-        elif last is not None and _is_repetition(last, record, life) and not self._is_new_work(last, record):
-            is_idempotent = is_same_target and _values(last) == _values(record)
+        last = life.writes.get(target)
+        life.writes[target] = _Write(record, index)
+        if last is not None and _overtakes(record, last, life):
+            note("late-write", f"this write had failed for {name}, and replaces a later one")
+        elif last is not None and self._is_retry_of_applied(last.record, record, life):
+            is_idempotent = _have_same_keys(last.record, record) and _values(last.record) == _values(record)
             note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
-            return
+        elif lost := self._lost_update(record, life):
+            text = f"{name} overwrites {lost.actor}'s update of {show(lost.key)}, which it has not read"
+            note(
+                "lost-update", text, (lost.key,), victim=lost.actor, check=_check_for(lost.key, record, life)
+            )
+
+    def _lost_update(self, record: Call, life: _Actor) -> Change | None:
+        """Return another actor's change that a write replaces, and that has come after the writer's read."""
         for change in record.changes:
-            key, other = change.key, self._last.get(change.key)
-            if change.is_same_value and self._altered_at.get(key, 0) <= life.known.of(key):
-                continue  # all have written the value that it has read
-            is_unread = other and other.actor not in (name, "") and 0 < life.known.of(key) < other.revision
-            if other and is_unread and not any(each.contains(key) for each in compared):
-                text = f"{name} overwrites {other.actor}'s update of {show(key)}, which it has not read"
-                is_claim = key in life.absent and not any(value.isdigit() for value in _values(record))
-                check = check_of_one_write(key) if is_claim else check_of_value(key)
-                note("lost-update", text, (key,), victim=other.actor, check=check)
-                return
+            key, known = change.key, life.known.of(change.key)
+            other = self._last.get(key)
+            if other is None or other.actor in (record.actor, "") or not 0 < known < other.revision:
+                continue
+            have_all_kept_value = change.is_same_value and self._altered_at.get(key, 0) <= known
+            if not have_all_kept_value and not _compares(record, key):
+                return other
+        return None
+
+    def _is_retry_of_applied(self, last: Call, record: Call, life: _Actor) -> bool:
+        return (
+            not record.is_late and _is_repetition(last, record, life) and not self._is_new_work(last, record)
+        )
 
     def _is_new_work(self, last: Call, record: Call) -> bool:
         """Return whether a write takes a lock again or comes by the clock, and so is no retry of ``last``."""
@@ -375,13 +392,45 @@ def _revision(change: Change) -> int:
     return change.revision
 
 
+def _compares(record: Call, key: bytes) -> bool:
+    """Return whether a call is a transaction that depends on ``key``."""
+    comparisons = getattr(record.call.request, "compare", ())
+    return any(KeyRange(each.key, each.range_end).contains(key) for each in comparisons)
+
+
+def _is_unfenced(record: Call, life: _Actor) -> bool:
+    """Return whether an actor whose lease has expired writes without asking for one of that lease's keys."""
+    if not life.lost_keys or any(_compares(record, key) for key in life.lost_keys):
+        return False
+    # Cleaning up is fine.  But if a key that it has lost has a lease again, that is another client's.
+    takes_from_other = any(change.lease and change.key in life.lost_keys for change in record.changes)
+    return takes_from_other or not all(change.is_deletion for change in record.changes)
+
+
+def _overtakes(record: Call, last: _Write, life: _Actor) -> bool:
+    """Return whether a write arrives late, after one that the actor has sent when it had failed."""
+    if not record.is_late or id(record.call) not in life.failed_at:
+        return False
+    return last.position > life.failed_at[id(record.call)] and _have_same_keys(last.record, record)
+
+
+def _have_same_keys(one: Call, other: Call) -> bool:
+    return {change.key for change in one.changes} == {change.key for change in other.changes}
+
+
+def _check_for(key: bytes, record: Call, life: _Actor) -> str:
+    """Return a check for a lost update: of a claim, which only one actor may win, or of a value."""
+    is_claim = key in life.absent and not any(value.isdigit() for value in _values(record))
+    return check_of_one_write(key) if is_claim else check_of_value(key)
+
+
 def _is_repetition(last: Call, record: Call, life: _Actor) -> bool:
     """Return whether ``record`` does again what ``last`` has done, although that was reported as failed."""
     was_applied = last.is_late or traits_of(last.fault).answer is Answer.APPLIED
     if not was_applied or _shape(last) != _shape(record):
         return False
     keys = {change.key for change in record.changes}
-    if keys != {change.key for change in last.changes}:  # such as a job that is queued again with a new id
+    if not _have_same_keys(last, record):  # such as a job that is queued again with a new id
         is_leased = any(change.lease for change in record.changes)
         return (
             not is_leased

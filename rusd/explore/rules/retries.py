@@ -11,10 +11,11 @@ from typing import NamedTuple
 import attrs
 
 from rusd.api.services import errors
+from rusd.control.calls import SeenCall
 from rusd.control.methods import RENEWAL, WATCH
-from rusd.explore.fault_kinds import traits_of
-from rusd.explore.history import Call, Event, History, Record, Unanswered
+from rusd.explore.history import Call, Event, History, Obstacle, Record, Unanswered
 from rusd.explore.rules.failure import Advice, Failure, Suspicion
+from rusd.explore.rules.routines import ttls_of
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
@@ -59,24 +60,6 @@ class _Streak:
 
 def endless_retries(history: History, now: float) -> list[Suspicion]:
     """Return the calls that keep failing with an error which a repetition can't cure."""
-    streaks: defaultdict[Hashable, dict[Hashable, _Streak]] = defaultdict(dict)
-    for record in history.records[history.episode :]:
-        if not isinstance(record, Call | Event) or (call := record.entry.call) is None:
-            continue
-        of_call = streaks[record.actor, label(call)]
-        if hopeless := _hopeless(record):
-            leases = call.access.leases if hopeless.advice is Advice.LEASE else ()
-            streak = _Streak(
-                record.actor, hopeless.place or label(call), hopeless.text, hopeless.advice, leases
-            )
-            of_call.setdefault(hopeless.subject, streak).times.append(record.at)
-        elif _has_succeeded(record):
-            # A watch is opened before it turns out to be compacted, and another lease says nothing.
-            streaks[record.actor, label(call)] = {
-                subject: streak
-                for subject, streak in of_call.items()
-                if isinstance(record, Call) and call in (WATCH, RENEWAL) and isinstance(subject, int)
-            }
     return [
         Suspicion(
             _failure(streak),
@@ -84,21 +67,51 @@ def endless_retries(history: History, now: float) -> list[Suspicion]:
             is_fast=len(streak.times) >= FAST_REPEATS,
             last=streak.times[-1],
         )
-        for of_call in streaks.values()
-        for streak in of_call.values()
+        for streak in _streaks(history)
         if len(streak.times) >= SUSPICIOUS_REPEATS and streak.goes_on(now)
     ]
 
 
+def _streaks(history: History) -> list[_Streak]:
+    """Return the streaks of this episode that no success has ended."""
+    streaks: defaultdict[Hashable, dict[Hashable, _Streak]] = defaultdict(dict)
+    for record in history.records[history.episode :]:
+        if not isinstance(record, Call | Event) or (call := record.entry.call) is None:
+            continue
+        of_call = streaks[record.actor, label(call)]
+        if hopeless := _hopeless(record):
+            leases = call.access.leases if hopeless.advice is Advice.LEASE else ()
+            place = hopeless.place or str(label(call))
+            streak = _Streak(record.actor, place, hopeless.text, hopeless.advice, leases)
+            of_call.setdefault(hopeless.subject, streak).times.append(record.at)
+        elif _has_succeeded(record):
+            for subject in [each for each in of_call if _is_cured(each, record)]:
+                del of_call[subject]
+    return [streak for of_call in streaks.values() for streak in of_call.values()]
+
+
+def _is_cured(subject: Hashable, success: Call | Event) -> bool:
+    """Return whether a success shows that the client no longer insists on ``subject``.
+
+    A watch is opened before its revision turns out to be compacted.  And the renewal of one lease says
+    nothing about another.
+    """
+    is_revision_or_lease = isinstance(subject, int)
+    return not (is_revision_or_lease and isinstance(success, Call) and success.call in (WATCH, RENEWAL))
+
+
 def _chance_at(streak: _Streak, history: History) -> float:
     """Return from when on the actor could know better.  Many learn of a lost lease at its next renewal."""
-    calls = [call for call in history.of(Call) if call.actor == streak.actor] if streak.leases else []
-    renewals = [call for call in calls if call.call == RENEWAL and call.call.request.ID in streak.leases]
-    if told := [call.at for call in renewals if is_hopeless(call)]:
-        return max(streak.times[0], told[0])
-    grants = [call.entry.response for call in calls if call.call == "Lease/LeaseGrant" and call.entry.applied]
-    ttls = [grant.TTL for grant in grants if grant.ID in streak.leases]
-    return streak.times[0] + min(max(ttls, default=0) / 2, LONGEST_NOTICE_SECONDS)
+    first_failure = streak.times[0]
+    if not streak.leases:
+        return first_failure
+    calls = history.calls_of(streak.actor)
+    for call in calls:
+        if call.call == RENEWAL and call.call.request.ID in streak.leases and is_hopeless(call):
+            return max(first_failure, call.at)
+    ttls = ttls_of(calls)
+    longest = max(ttls.get(lease, 0) for lease in streak.leases)
+    return first_failure + min(longest / 2, LONGEST_NOTICE_SECONDS)
 
 
 def is_hopeless(record: Record) -> bool:
@@ -107,32 +120,44 @@ def is_hopeless(record: Record) -> bool:
 
 
 def _hopeless(record: Call | Event) -> _Hopeless | None:
-    entry, call = record.entry, record.entry.call
-    assert call is not None
     if isinstance(record, Event):
-        is_refused = entry.response.compact_revision and not record.fault
-        return _compacted(call.request.create_request.start_revision) if is_refused else None
-    error = entry.error.message if entry.error else ""
-    if call == WATCH and entry.applied:
-        error = entry.response.cancel_reason
-    if traits_of(record.met).is_at_member:
-        place = f"member for {call}" if call in (WATCH, RENEWAL) else "member"  # as for logins, below
-        return _Hopeless("member", place, f"sends {describe(call)} to the member that fails", Advice.MEMBER)
+        return _hopeless_watch(record)
+    call, error = record.call, _error_of(record)
+    if record.met is not None and record.met.is_member:
+        text = f"sends {describe(call)} to the member that fails"
+        return _Hopeless("member", _place("member", call), text, Advice.MEMBER)
     if any(text in error for text in _OLD_LOGIN):
-        # Libraries log in again in one place for all requests, but for each kind of stream in another.
-        place = f"login for {call}" if call in (WATCH, RENEWAL) else "login"
-        return _Hopeless(
-            "login", place, f"sends {describe(call)} with a login that has expired", Advice.LOGIN
-        )
+        text = f"sends {describe(call)} with a login that has expired"
+        return _Hopeless("login", _place("login", call), text, Advice.LOGIN)
     if error == errors.COMPACTED.text and call.is_range:
         return _compacted(call.request.revision)
     if error == errors.LEASE_NOT_FOUND.text:
-        return _Hopeless(
-            call.access.leases, "lease", f"sends {describe(call)} with a lease that is gone", Advice.LEASE
-        )
-    if call == RENEWAL and entry.applied and entry.response.TTL <= 0:
+        text = f"sends {describe(call)} with a lease that is gone"
+        return _Hopeless(call.access.leases, "lease", text, Advice.LEASE)
+    if call == RENEWAL and record.entry.applied and record.entry.response.TTL <= 0:
         return _Hopeless(call.request.ID, "lease", "renews a lease that is gone", Advice.LEASE)
     return None
+
+
+def _hopeless_watch(event: Event) -> _Hopeless | None:
+    """A watch that a fault has just ended is not hopeless yet.  Only the next one from that revision is."""
+    call = event.entry.call
+    assert call is not None
+    if event.fault or not event.entry.response.compact_revision:
+        return None
+    return _compacted(call.request.create_request.start_revision)
+
+
+def _error_of(record: Call) -> str:
+    entry = record.entry
+    if record.call == WATCH and entry.applied:
+        return str(entry.response.cancel_reason)
+    return entry.error.message if entry.error else ""
+
+
+def _place(subject: str, call: SeenCall) -> str:
+    """Libraries handle an error in one place for all requests, but for each kind of stream in another."""
+    return f"{subject} for {call}" if call in (WATCH, RENEWAL) else subject
 
 
 def _compacted(revision: int) -> _Hopeless:
@@ -155,7 +180,7 @@ def missing_backoff(history: History) -> list[Failure]:
     """Return a warning for each actor that repeats a call without a pause during an outage."""
     times: defaultdict[tuple[str, Hashable], list[float]] = defaultdict(list)
     for record in history.of(Call, history.episode):
-        if traits_of(record.met).is_outage:
+        if record.met is Obstacle.OUTAGE:
             times[record.actor, (record.call, record.call.access)].append(record.at)
     rates: dict[str, float] = {}
     for (actor, _), failures in times.items():

@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import attrs
 
@@ -14,12 +14,18 @@ from rusd.control.calls import KeyRange
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Start
 from rusd.explore.schedules.keys import first_key, label_of, pattern, without_ids
+from rusd.explore.schedules.names import EVENT_LABEL, Label
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
 Verb = Literal["watch", "keep", "read", "write"]
 
-Name = tuple[str, bytes, bool]
-"""The identity of an activity in all runs: its verb, the pattern of its keys, and whether it is a range."""
+
+class Name(NamedTuple):
+    """The identity of an activity in all runs."""
+
+    verb: str
+    pattern: bytes
+    is_range: bool
 
 
 _NUMBER = re.compile(rb"\d+")
@@ -42,7 +48,9 @@ class Activity:
     is_frequent: bool = True
     """Whether it comes often enough that each run can wait for it."""
     may_expire: bool = False
-    """Whether this is a key that the service neither renews nor writes again."""
+    """Whether this is a key that the service neither renews nor writes again.  A longer control run may show
+    a rare renewal, and the runs that were judged without that knowledge are then made again.
+    """
     only_counts: bool = False
     """Whether these reads ask only for the number of keys."""
     has_new_keys: bool = False
@@ -96,12 +104,12 @@ class Routine:
         """Return whether this service has done all that ``other`` keeps doing, at least for a while."""
         return {each.name for each in other.activities} <= {name_of(*each) for each in self.tried}
 
-    def periodic_moves(self) -> dict[str, float]:
+    def periodic_moves(self) -> dict[Label, float]:
         """Return the labels of the moves that keep coming, each with the seconds within which it comes."""
         moves = {
             label_of(*call): max(each.begin, each.pause) for each in self.activities for call in each.calls
         }
-        return moves if self.event_pause is None else moves | {"event": self.event_pause}
+        return moves if self.event_pause is None else moves | {EVENT_LABEL: self.event_pause}
 
     def __str__(self) -> str:
         lapses = f". It lets the lease of {listed(self.lapsed)} run out while it keeps running"
@@ -143,6 +151,7 @@ class _Life:
         self._start, self._now, self._patience = records[0].at, now, patience
         self._calls = [each for each in records if isinstance(each, Call)]
         self._holdings = [each for each in records if isinstance(each, Holding)]
+        self._ttls = ttls_of(self._calls)
         self._renewals: defaultdict[int, list[float]] = defaultdict(list)
         for call in self._calls:
             if call.call == RENEWAL:
@@ -151,25 +160,38 @@ class _Life:
     def routine(self) -> Routine:
         calls = list(self._periodic_calls())
         changes = [change for call in self._calls for change in call.changes]
-        pauses = [pause for each in self._renewals.values() if (pause := self._pause(each)) is not None]
+        return Routine(
+            activities=(*self._watches(), *self._kept_keys({each.name: each for each in calls}), *calls),
+            seconds=self._now - self._start,
+            renews=bool(self._renewals),
+            renewal_pause=self._renewal_pause(),
+            writes=frozenset(each.key for each in changes if not each.lease and not each.is_deletion),
+            tried=self._tried(),
+            most_leases=max(map(len, live_leases(self._records)), default=0),
+            most_watches=self._most_watches(),
+            event_pause=self._pause([each.at for each in self._records if isinstance(each, Event)]),
+            lapsed=frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
+        )
+
+    def _renewal_pause(self) -> float | None:
+        pauses = [self._pause(times) for times in self._renewals.values()]
+        return max((each for each in pauses if each is not None and self._is_frequent(each)), default=None)
+
+    def _tried(self) -> frozenset[tuple[Verb, KeyRange]]:
         tried = [each for call in self._calls for each in done_by(call)]
         tried += [("watch", keys) for keys, _ in self._spans("watch")]
         tried += [("keep", keys) for keys, _ in self._spans("keep")]
-        most_watches: Counter[KeyRange] = Counter()
+        return frozenset({name_of(*each): each for each in tried}.values())
+
+    def _most_watches(self) -> dict[KeyRange, int]:
+        most: Counter[KeyRange] = Counter()
         for holding in self._holdings:
-            most_watches |= Counter(holding.awaits)
-        return Routine(
-            (*self._watches(), *self._kept_keys({each.name: each for each in calls}), *calls),
-            self._now - self._start,
-            bool(self._renewals),
-            max((each for each in pauses if each <= self._patience / 2), default=None),
-            frozenset(each.key for each in changes if not each.lease and not each.is_deletion),
-            frozenset({name_of(*each): each for each in tried}.values()),
-            max(map(len, live_leases(self._records)), default=0),
-            dict(most_watches),
-            self._pause([each.at for each in self._records if isinstance(each, Event)]),
-            frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
-        )
+            most |= Counter(holding.awaits)
+        return dict(most)
+
+    def _is_frequent(self, pause: float) -> bool:
+        """Return whether each run can wait for something with this pause."""
+        return pause <= self._patience / 2
 
     def _pause(self, times: Sequence[float]) -> float | None:
         """Return the longest pause of something that has happened at ``times``, or None if it has ended."""
@@ -193,31 +215,44 @@ class _Life:
         return ((examples[name], each) for name, each in times.items())
 
     def _watches(self) -> Iterator[Activity]:
+        """Yield the watches that are open at the end, or that the service closes and opens by the clock."""
         for keys, times in self._spans("watch"):
-            pause = max(
-                (back - gone for gone, back in zip(times[1::2], times[2::2], strict=False)), default=0
-            )
-            if len(times) % 2 or self._now - times[-1] < 1.5 * pause:
-                yield Activity("watch", keys, times[0] - self._start, pause, pause <= self._patience / 2)
+            closed, reopened = times[1::2], times[2::2]
+            pause = max((back - gone for gone, back in zip(closed, reopened, strict=False)), default=0)
+            is_open = len(times) % 2 == 1
+            if is_open or self._now - times[-1] < 1.5 * pause:
+                yield Activity("watch", keys, times[0] - self._start, pause, self._is_frequent(pause))
 
     def _kept_keys(self, periodic: Mapping[Name, Activity]) -> list[Activity]:
         """Return the keys that the service has had without a break.  Its writes stand for the others."""
-        ttls, kept, logs = ttls_of(self._calls), list[Activity](), list[Activity]()
+        kept, logs = list[Activity](), list[Activity]()
         for keys, times in self._spans("keep"):
-            if len(times) == 1 or (len(times) % 2 and not self._patience):
-                lease = self._holdings[-1].keys[keys.key]
-                is_long = ttls.get(lease, 0) > 2 * LONGEST_NOTICE_SECONDS
-                write = periodic.get(name_of("write", keys))
-                is_rewritten = write is not None and (write.is_frequent or not is_long)
-                may_expire = lease not in self._renewals and not is_rewritten
-                is_log = (
-                    is_long
-                    and lease not in self._renewals
-                    and (may_expire or bool(write and write.has_new_keys))
-                )
-                activity = Activity("keep", keys, times[0] - self._start, may_expire=may_expire)
-                (logs if is_log else kept).append(activity)
+            is_there = len(times) % 2 == 1
+            if not is_there or (
+                len(times) > 1 and self._patience
+            ):  # a short run can't tell a habit from a start
+                continue
+            lease, write = self._holdings[-1].keys[keys.key], periodic.get(name_of("write", keys))
+            activity = Activity(
+                "keep", keys, times[0] - self._start, may_expire=self._may_expire(lease, write)
+            )
+            (logs if self._is_log_entry(lease, write) else kept).append(activity)
         return kept or logs  # no run can last until the first renewal of these, so they count only alone
+
+    def _may_expire(self, lease: int, write: Activity | None) -> bool:
+        """Return whether the service neither renews a key's lease, nor writes the key again in time."""
+        if lease in self._renewals:
+            return False
+        return write is None or (self._is_long(lease) and not write.is_frequent)
+
+    def _is_log_entry(self, lease: int, write: Activity | None) -> bool:
+        """Return whether a lease only cleans up.  Example: Kubernetes keeps each event for an hour."""
+        if lease in self._renewals or not self._is_long(lease):
+            return False
+        return write is None or not write.is_frequent or write.has_new_keys
+
+    def _is_long(self, lease: int) -> bool:
+        return is_long_lease(self._ttls.get(lease, 0))
 
     def _periodic_calls(self) -> Iterator[Activity]:
         made: defaultdict[Name, list[Call]] = defaultdict(list)
@@ -234,9 +269,9 @@ class _Life:
                     *examples[name],
                     begin=calls[0].at - self._start,
                     pause=pause,
-                    is_frequent=len(calls) >= _FREQUENT_FROM and pause <= self._patience / 2,
+                    is_frequent=len(calls) >= _FREQUENT_FROM and self._is_frequent(pause),
                     only_counts=all(getattr(each.call.request, "count_only", False) for each in calls),
-                    has_new_keys=name[0] == "write" and len(keys_of[name]) >= len(calls),
+                    has_new_keys=name.verb == "write" and len(keys_of[name]) >= len(calls),
                     calls=frozenset(
                         (str(each.call), first_key(each.call)) for each in calls[:_MOST_EXAMPLES]
                     ),
@@ -246,7 +281,9 @@ class _Life:
 def name_of(verb: str, keys: KeyRange) -> Name:
     """Return the name of an activity.  Calls may count in their keys, as in ``log/1`` and ``log/2``."""
     key = pattern(keys.key)
-    return verb, _NUMBER.sub(b"*", key) if verb in ("read", "write") else key, bool(keys.end)
+    if verb in ("read", "write"):
+        key = _NUMBER.sub(b"*", key)
+    return Name(verb, key, bool(keys.end))
 
 
 def done_by(call: Call) -> list[tuple[Verb, KeyRange]]:
@@ -279,6 +316,12 @@ def lapses_of(records: Sequence[Record]) -> Iterator[tuple[float, Change]]:
             yield from ((record.at, change) for change in record.changes if change.lease in granted)
 
 
+def is_long_lease(ttl: int) -> bool:
+    """Return whether no run can wait for the renewal of a lease, which may come after half of its time."""
+    seconds_to_renewal = ttl / 2
+    return seconds_to_renewal > LONGEST_NOTICE_SECONDS
+
+
 def ttls_of(calls: Iterable[Call]) -> dict[int, int]:
     """Return the seconds for which each lease was granted."""
     grants = [call.entry.response for call in calls if call.call == "Lease/LeaseGrant"]
@@ -295,15 +338,15 @@ def last_holding(history: History, name: str) -> Holding:
 
 def have_own_routines(history: History, routines: Mapping[str, Routine]) -> bool:
     """Return whether each service has its own watches and keys, and has not changed places with another."""
-    for name, routine in routines.items():
-        holding = last_holding(history, name)
-        keys, watches = set(map(pattern, holding.keys)), set(holding.awaits)
-        awaits = [each.keys for each in routine.of("watch") if each.is_frequent]
-        if not keys.issuperset(map(pattern, routine.keys)):
-            return False
-        if not all(each in watches or covers(holding.awaits, each) for each in awaits):
-            return False
-    return True
+    return all(_has_routine(last_holding(history, name), routine) for name, routine in routines.items())
+
+
+def _has_routine(holding: Holding, routine: Routine) -> bool:
+    keys, watches = set(map(pattern, holding.keys)), set(holding.awaits)
+    if not keys.issuperset(map(pattern, routine.keys)):
+        return False
+    expected = [each.keys for each in routine.of("watch") if each.is_frequent]
+    return all(each in watches or covers(holding.awaits, each) for each in expected)
 
 
 def covers(ranges: Sequence[KeyRange], keys: KeyRange) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
+
 import attrs
 
 from rusd.control.holds import HeldCall
@@ -29,7 +31,8 @@ class Reaction:
     is_blocked: bool = False
     """Whether the actor was found quiet, and has got nothing from the server since."""
     woken_at: float = 0.0
-    last_move: str = ""
+    cause: Hashable = None
+    """What it reacts to, as a value that is equal in all runs.  It is None while the program starts."""
     awaits_timeout: bool = False
     """Whether a member without a leader keeps one of its requests waiting."""
     expects_retry: bool = False

@@ -10,7 +10,7 @@ import json
 import math
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 
 import attrs
 import trio
@@ -18,7 +18,7 @@ import trio
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.programs.functions import Ending
 from rusd.explore.runs.client import Client
-from rusd.explore.runs.waiting import LearnedTimings, Limits
+from rusd.explore.runs.limits import LearnedTimings, Limits
 from rusd.explore.waits import FALLBACK_SECONDS
 
 _ADDRESS = (
@@ -123,11 +123,7 @@ class Arrivals:
     def check(self, prefix: str | bytes, unconnected: Client | None, *, has_failed: bool) -> None:
         """Raise :class:`ExploreError` if a run without faults had no call to explore, or lacked a program."""
         self._check_handshakes()
-        failed = [
-            (client, ending)
-            for client in self._clients
-            if (ending := client.actor.ending) and ending.error is not None and not client.usage.has_called
-        ]
+        failed = list(self._failed_without_call())
         for client, ending in failed:
             if not ending.has_started:
                 raise ProgramError(f"{client.name} has failed: {ending.summary}", _output(client))
@@ -142,6 +138,12 @@ class Arrivals:
             raise ProgramError(f"no actor has made a call, and {whose}", output)
         keys = f" for a key with the prefix {prefix!r}" if prefix else ""
         raise ExploreError(f"no actor has made a call{keys}. {_ADDRESS}")
+
+    def _failed_without_call(self) -> Iterator[tuple[Client, Ending]]:
+        for client in self._clients:
+            ending = client.actor.ending
+            if ending is not None and ending.error is not None and not client.usage.has_called:
+                yield client, ending
 
     def check_time_up(self) -> None:
         """Raise :class:`ExploreError` if the output of a service may say why the first run is not over."""
@@ -185,12 +187,19 @@ class Arrivals:
         now, patience = trio.current_time(), self._limits.head_start
         if client.name in self._timings.callers or self._surroundings.has_helpers():
             return False
-        return now - self._began >= patience / 3 and all(
-            self._false_starts[each.name] >= _MOST_FALSE_STARTS  # it keeps failing too
-            or (not each.is_service and not each.life.is_live and each.name in self._ended_at)  # it is done
-            or now - self._connected_at.get(each.name, now) >= patience  # it has had its time to set up
-            for each in self._clients
-        )
+        return now - self._began >= patience / 3 and all(map(self._has_nothing_to_set_up, self._clients))
+
+    def _has_nothing_to_set_up(self, client: Client) -> bool:
+        """Return whether a program keeps failing too, is done, or has had its time.
+
+        Example: one service creates the key without which the other refuses to start.
+        """
+        if self._false_starts[client.name] >= _MOST_FALSE_STARTS:
+            return True
+        if not client.is_service and not client.life.is_live and client.name in self._ended_at:
+            return True
+        now = trio.current_time()
+        return now - self._connected_at.get(client.name, now) >= self._limits.head_start
 
     # -- TLS
 

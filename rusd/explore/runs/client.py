@@ -15,12 +15,16 @@ from rusd.control.holds import HeldCall
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import KINDS, Answer, Leases, traits_of
+from rusd.explore.history import Obstacle
 from rusd.explore.options import Options
 from rusd.explore.programs.actors import Actor, Address
 from rusd.explore.runs.actor_state import Life, Reaction, Usage
-from rusd.explore.runs.lasting import LastingFaults, needs_log  # noqa: F401 - earlier releases had it here
+from rusd.explore.runs.facts import ClientFacts
+from rusd.explore.runs.lasting import LastingFaults, Refusal
+from rusd.explore.runs.lasting import needs_log as needs_log  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.naming import MoveNames, Repetitions
 from rusd.explore.schedules import keys
+from rusd.explore.schedules.names import EVENT_LABEL, IDLE_LABEL, LEASES_LABEL, RENEWAL_LABEL, MoveName
 from rusd.explore.schedules.schedule import Kind, Move
 from rusd.explore.waits import HELD_RENEWAL_SECONDS
 from rusd.rpc.grpc import StatusError
@@ -39,11 +43,9 @@ class Offer:
 
     held: HeldCall
     since: float
-    name: str = ""
+    name: MoveName | None = None
     text: str = ""
     kind: Kind = Kind.CALL
-    number: int = 0
-    """How many calls with this method and key its actor has made in this episode, including this one."""
     is_first_of_kind: bool = False
     """Whether this is the first read, the first write, or the first other call in this episode."""
 
@@ -53,12 +55,23 @@ class Offer:
         call = self.held.call
         return str(call), call.access.reads, call.access.writes
 
+    def move(self, faults: tuple[str, ...] = ()) -> Move:
+        """Return the move that carries the call out."""
+        assert self.name is not None
+        return Move(self.name, self.kind, faults, self.text)
+
+    def as_late(self) -> Offer:
+        """Return the offer that is left of a write which has failed for its client."""
+        return Offer(self.held, self.since, self.move().name.late(), kind=Kind.LATE)
+
 
 class UnheldCall(NamedTuple):
     """A call that went on without a move."""
 
-    met: str = ""
-    """The lasting fault that has failed it, if any."""
+    met: Obstacle | None = None
+    """The obstacle that has failed it."""
+    fault: str = ""
+    """The fault that counts as a hit only now that it has failed this call."""
     is_explored: bool = False
     """Whether it would have been a move, had it not come during an outage."""
 
@@ -110,6 +123,7 @@ class Client:
         self._faults = faults
         self._observed: list[KeyRange] = []
         self._names = MoveNames(self.name)
+        self._kinds_of_access: set[str] = set()  # of its calls in this episode
 
     # -- what the actor does
 
@@ -135,15 +149,33 @@ class Client:
         return bool(self._observed) or bool(self._filter.prefix and self._faults.watches(self.name))
 
     @property
-    def is_routine(self) -> bool:
-        """Whether the actor only makes calls that it has made several times, as for a heartbeat."""
-        has_news = self.late or (self.life.is_live and self.events.pending)
-        return not has_news and all(self.repetitions.is_usual(each.signature) for each in self.offers)
+    def has_event(self) -> bool:
+        """Whether an event for the actor is held."""
+        return self.life.is_live and self.events.pending > 0
 
-    @property
-    def has_new_call(self) -> bool:
-        """Whether it has a call that it has not made since a key last changed."""
-        return any(self.repetitions.is_new(offer.signature) for offer in self.offers)
+    def facts(self) -> ClientFacts:
+        """Return the state of the actor, for the decisions about waiting."""
+        life, reaction, awaits_event = self.life, self.reaction, bool(self.awaited)
+        signatures = [offer.signature for offer in self.offers]
+        has_news = bool(self.late) or self.has_event
+        is_unoccupied = life.is_live and not signatures and not awaits_event
+        return ClientFacts(
+            name=self.name,
+            is_service=self.is_service,
+            is_live=life.is_live,
+            was_crashed=life.was_crashed,
+            gave_up=life.gave_up,
+            has_orphans=bool(life.orphans),
+            held_calls=len(signatures),
+            has_new_call=any(map(self.repetitions.is_new, signatures)),
+            is_routine=not has_news and all(map(self.repetitions.is_usual, signatures)),
+            awaits_event=awaits_event,
+            is_in_sleep=is_unoccupied and not self.is_service and self.is_in_sleep(),
+            is_blocked=reaction.is_blocked,
+            cause=reaction.cause,
+            expects_retry=reaction.expects_retry,
+            has_repeated=reaction.has_repeated,
+        )
 
     @property
     def explored_waits(self) -> tuple[KeyRange, ...]:
@@ -154,12 +186,7 @@ class Client:
     def held_requests(self) -> list[Entry]:
         """Its calls that stand still and have no deadline, without streams and waits for a lock."""
         late = {offer.held for offer in self.late}
-        return [
-            held.entry
-            for held in self._hold.calls
-            if held not in late and held.call not in (WATCH, RENEWAL, OBSERVE, *QUEUEING)
-            if (source := held.entry.source) and not (source.cancelled or source.header(b"grpc-timeout"))
-        ]
+        return [held.entry for held in self._hold.calls if held not in late and _may_wait_for_ever(held)]
 
     def is_in_sleep(self) -> bool:
         """Return whether the actor is in a call of ``sleep``."""
@@ -177,7 +204,7 @@ class Client:
             if self.lasting.keeps_waiting(held):
                 self.reaction.awaits_timeout = True
             elif refusal := self.lasting.take_refusal(held):
-                self.refuse(held, *refusal)
+                self.refuse(held, refusal)
             elif self._filter.is_explored(held.call):
                 new.append(Offer(held, trio.current_time()))
             else:
@@ -185,7 +212,7 @@ class Client:
                 self.background[held.entry] = UnheldCall()
                 self.release(held)
         if had_waited and not self.reaction.awaits_timeout:
-            self.wake("timeout", expects_retry=True)
+            self.react_to(Obstacle.LEADERLESS_MEMBER, expects_retry=True)
         self.offers += new
         self.usage.has_called |= any(offer.held.call != LOGIN for offer in new)
         return new, passed
@@ -199,7 +226,7 @@ class Client:
                 continue
             self.usage.note(held)
             if (error := error_of(held)) is not None:
-                self.refuse(held, error, "outage")
+                self.refuse(held, Refusal(error, Obstacle.OUTAGE))
             else:
                 self.background[held.entry] = UnheldCall(is_explored=self._filter.is_explored(held.call))
                 self.release(held)
@@ -208,12 +235,12 @@ class Client:
         """Keep all calls standing still.  Forget those whose clients have given up meanwhile."""
         for held in self._hold.calls:
             if held.entry.gave_up and not any(held is offer.held for offer in (*self.offers, *self.late)):
-                self.refuse(held, errors.TIMEOUT(), "outage")
+                self.refuse(held, Refusal(errors.TIMEOUT(), Obstacle.OUTAGE))
 
-    def refuse(self, held: HeldCall, error: StatusError, fault: str) -> None:
-        """Fail a call because of a lasting ``fault``."""
-        self.release(held, error)
-        self.background[held.entry] = UnheldCall(fault)
+    def refuse(self, held: HeldCall, refusal: Refusal) -> None:
+        """Fail a call that has met an obstacle."""
+        self.release(held, refusal.error)
+        self.background[held.entry] = UnheldCall(refusal.obstacle, refusal.fault)
 
     def stop_observing(self) -> None:
         """Note that the streams of elections have ended."""
@@ -233,81 +260,100 @@ class Client:
         self.unanswered = [entry for entry in self.unanswered if not entry.is_done]
         return done
 
-    def pass_background_renewals(self, wanted: Collection[str] | None) -> None:
-        """Let renewals through, unless the actor does nothing else and so seems to wait for the answer.
-
-        If ``wanted`` is given, only renewals with these names are kept.
-        """
+    def pass_background_renewals(self, expected: Collection[MoveName] | None) -> None:
+        """Let the renewals through that are no moves.  If ``expected`` is given, only these can be moves."""
         for offer in list(self.offers):
-            if offer.held.call == RENEWAL and not offer.name:
-                count = self._names.next_number(label := keys.label(offer.held.call))
-                is_alone = self.life.is_live and len(self.offers) == 1 and not self.awaited
-                is_alone &= trio.current_time() - offer.since < HELD_RENEWAL_SECONDS
-                is_wanted = wanted is None or self._names.next(label) in wanted
-                if not (is_alone and is_wanted and count <= self._filter.renewals):
-                    self.offers.remove(offer)
-                    self.background[offer.held.entry] = UnheldCall()
-                    self.release(offer.held)
+            if offer.held.call == RENEWAL and offer.name is None and not self._is_move(offer, expected):
+                self.offers.remove(offer)
+                self.background[offer.held.entry] = UnheldCall()
+                self.release(offer.held)
+
+    def _is_move(self, renewal: Offer, expected: Collection[MoveName] | None) -> bool:
+        """Return whether the actor seems to wait for the answer to a renewal, because it does nothing else.
+
+        Example: a script renews its lease, and then writes.  A library renews in the background instead.
+        """
+        name = self._names.next(RENEWAL_LABEL)
+        if name.number > self._filter.renewals or (expected is not None and name not in expected):
+            return False
+        if trio.current_time() - renewal.since >= HELD_RENEWAL_SECONDS:
+            return False
+        return self.life.is_live and len(self.offers) == 1 and not self.awaited
 
     # -- moves
 
     def moves(self, faults_for: Callable[[Client, Offer | None, Kind], tuple[str, ...]]) -> list[Move]:
         """Return what can happen next to the actor's calls and events."""
-        for offer in sorted(self.offers, key=lambda offer: repr(offer.signature)):
-            if not offer.name:
-                self._name(offer)
-        moves = [
-            Move(each.name, self.name, each.kind, faults_for(self, each, each.kind), each.text)
-            for each in self.offers
-        ]
-        moves += [Move(each.name, self.name, Kind.LATE) for each in self.late]
-        if self.life.is_live and self.events.pending:
+        unnamed = [offer for offer in self.offers if offer.name is None]
+        for offer in sorted(unnamed, key=lambda offer: repr(offer.signature)):
+            self._name(offer)
+        moves = [each.move(faults_for(self, each, each.kind)) for each in self.offers]
+        moves += [each.move() for each in self.late]
+        if self.has_event:
             faults = faults_for(self, None, Kind.EVENT)
-            moves.append(Move(self._names.next("event"), self.name, Kind.EVENT, faults, "an event"))
+            moves.append(Move(self._names.next(EVENT_LABEL), Kind.EVENT, faults, "an event"))
         return moves
 
     def idle(self, faults: tuple[str, ...]) -> Move:
         """Return the move in which ``faults`` can strike a service that has nothing to do."""
-        return Move(f"{self._names.stem}.idle.1", self.name, Kind.IDLE, faults, "rest")
+        return Move(self._names.next(IDLE_LABEL), Kind.IDLE, faults, "rest")
+
+    def leases_end(self) -> Move:
+        """Return the move in which the leases run out that the actor has left behind."""
+        return Move(self._names.next(LEASES_LABEL), Kind.LEASES_END)
 
     def begin_episode(self, number: int) -> None:
         """Count the moves from 1 again, so that their names don't depend on what came before."""
         self._names.begin_episode(number)
+        self._kinds_of_access.clear()
         self.repetitions.begin_episode()
         for offer in self.offers:
-            offer.name, offer.kind = "", Kind.CALL
-
-    def leases_end(self) -> Move:
-        """Return the move in which :attr:`orphans` run out."""
-        return Move(self._names.next("leases"), self.name, Kind.LEASES_END)
+            offer.name, offer.kind = None, Kind.CALL
 
     def begin(self, move: Move, fault: str) -> Offer | None:
         """Note that ``move`` is made, and return its call."""
         offer = next((each for each in (*self.offers, *self.late) if each.name == move.name), None)
-        self.usage.has_steps |= offer is None or offer.held.call != LOGIN
-        is_usual = offer is not None and self.repetitions.is_usual(offer.signature)
-        self.reaction.has_repeated = is_usual and not fault
-        if fault or move.kind is Kind.EVENT:
-            self.note_progress()
-        answer = traits_of(fault).answer
-        if answer is Answer.HELD or (move.kind is Kind.IDLE and not fault):  # the actor notices nothing
-            if offer is not None:
-                offer.kind = Kind.CALL  # a renewal that is paused waits like any call
-            return offer
-        if offer is not None:
-            self.repetitions.note_move(offer.signature)
-        elif move.kind is not Kind.IDLE:
-            self._names.count("event" if move.kind is Kind.EVENT else "leases")
-        if move.kind not in (Kind.LATE, Kind.LEASES_END):  # the actor gets no answer to these
-            expects_retry = answer is not Answer.USUAL
-            self.wake(f"{move.name.removeprefix(self._names.stem)} {fault}", expects_retry=expects_retry)
+        if offer is None:
+            self._begin_without_call(move, fault)
+        else:
+            self._begin_call(move, fault, offer)
         return offer
 
-    def wake(self, move: str | None = None, *, expects_retry: bool = False) -> None:
-        """Note that the server gives the actor something to react to, perhaps by its own ``move``."""
+    def _begin_call(self, move: Move, fault: str, offer: Offer) -> None:
+        self.usage.has_steps |= offer.held.call != LOGIN
+        self.reaction.has_repeated = not fault and self.repetitions.is_usual(offer.signature)
+        if fault:
+            self.note_progress()
+        if traits_of(fault).answer is Answer.HELD:
+            offer.kind = Kind.CALL  # a renewal that is paused waits like any call
+            return
+        self.repetitions.note_move(offer.signature)
+        if move.kind is not Kind.LATE:  # the actor gets no answer to that
+            self._react_to_move(move, fault)
+
+    def _begin_without_call(self, move: Move, fault: str) -> None:
+        self.usage.has_steps, self.reaction.has_repeated = True, False
+        if fault or move.kind is Kind.EVENT:
+            self.note_progress()
+        if traits_of(fault).answer is Answer.HELD:  # the actor notices nothing
+            return
+        if move.kind is not Kind.IDLE:
+            self._names.take(move.name.label)
+        if fault or move.kind is Kind.EVENT:
+            self._react_to_move(move, fault)
+
+    def _react_to_move(self, move: Move, fault: str) -> None:
+        cause = move.name.label, move.name.number, fault  # the same in each episode
+        self.react_to(cause, expects_retry=traits_of(fault).answer is not Answer.USUAL)
+
+    def react_to(self, cause: Hashable, *, expects_retry: bool = False) -> None:
+        """Note that the actor has something new to react to.  The ``cause`` of its start is None."""
+        self.wake()
+        self.reaction.cause, self.reaction.expects_retry = cause, expects_retry
+
+    def wake(self) -> None:
+        """Note that the actor may go on."""
         self.reaction.is_blocked, self.reaction.woken_at = False, trio.current_time()
-        if move is not None:
-            self.reaction.last_move, self.reaction.expects_retry = move, expects_retry
 
     def note_progress(self) -> None:
         """Note that the actor has a reason to repeat its calls."""
@@ -334,17 +380,21 @@ class Client:
         self.events.release()
 
     def _name(self, offer: Offer) -> None:
-        call, label = offer.held.call, keys.label(offer.held.call)
-        offer.name, offer.number = self._names.next(label), self._names.next_number(label)
-        self._names.count(label)
+        call = offer.held.call
+        offer.name, offer.text = self._names.take(keys.label(call)), keys.describe(call)
         if call not in (WATCH, RENEWAL, LOGIN):
-            offer.is_first_of_kind = self._names.next_number(group := f"any {call.access.kind}") == 1
-            self._names.count(group)
+            offer.is_first_of_kind = call.access.kind not in self._kinds_of_access
+            self._kinds_of_access.add(call.access.kind)
         kind = self.repetitions.count(offer.signature)
-        offer.text, offer.kind = keys.describe(call), Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind
+        offer.kind = Kind.RENEWAL if call in (RENEWAL, LOGIN) else kind
 
 
-Party = ActorCalls = Client  # its names in earlier releases
+def _may_wait_for_ever(held: HeldCall) -> bool:
+    """Return whether a client still waits for an answer that should come at once, and has no deadline."""
+    source = held.entry.source
+    if source is None or held.call in (WATCH, RENEWAL, OBSERVE, *QUEUEING):
+        return False
+    return not source.cancelled and not source.header(b"grpc-timeout")
 
 
-Aside = UnheldCall  # its name in earlier releases
+Party, ActorCalls, Aside = Client, Client, UnheldCall  # their names in earlier releases

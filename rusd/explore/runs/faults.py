@@ -7,7 +7,7 @@ clients: ``bystander`` and ``delete``.  Each class has a row in :mod:`rusd.explo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 import attrs
@@ -20,19 +20,24 @@ from rusd.control.describing import describe_request
 from rusd.control.methods import LOGIN, QUEUEING, RENEWAL, WATCH
 from rusd.control.timeline import Entry
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import Call, Rewind, Unanswered
+from rusd.explore.history import Call, Obstacle, Rewind, Unanswered
+from rusd.explore.options import ExploreError
 from rusd.explore.rules.retries import FAST_REPEATS
-from rusd.explore.runs.client import OBSERVE, Client
-from rusd.explore.runs.lasting import needs_log, stuck_error
+from rusd.explore.runs.client import OBSERVE, Client, Offer
+from rusd.explore.runs.lasting import Refusal, needs_log, stuck_error
+from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import CurrentStep, Steps
 from rusd.explore.schedules.equivalence import EVERYTHING
 from rusd.explore.schedules.schedule import Kind
 from rusd.explore.waits import LOOK_SECONDS, OUTAGE, SILENCE, TIMER_SECONDS
 from rusd.rpc.grpc import StatusError
 
+_WRITES_AFTER_BACKUP = 10
+"""Other clients write so often after the backup, so that a restore sets the revision back in any case."""
+
 
 @attrs.frozen
-class Target:
+class Site:
     """A move that a fault might strike: a ``call``, an event, or an idle service."""
 
     kind: Kind
@@ -53,6 +58,39 @@ class Target:
     """A key that the actor has got with its previous call, if that was a read."""
     is_first_of_kind: bool = False
     """Whether this is the actor's first read, its first write, or its first other call."""
+
+    @classmethod
+    def of_client(cls, client: Client, kind: Kind, steps: Steps) -> Site:
+        """Return the site of a move that is no call."""
+        return cls(
+            kind,
+            is_live=client.life.is_live,
+            is_opening=not client.usage.has_steps,
+            can_crash=client.actor.can_crash,
+            has_leases=bool(steps.leases(client)),
+            has_logged_in=client.usage.has_logged_in,
+            has_endpoints=client.usage.has_endpoints,
+        )
+
+    @classmethod
+    def of_call(cls, client: Client, offer: Offer, steps: Steps) -> Site:
+        """Return the site of a call that is held."""
+        return attrs.evolve(
+            cls.of_client(client, offer.kind, steps),
+            call=offer.held.call,
+            is_first=offer.move().name.number == 1,
+            requires_leader=leaderless.requires_leader(offer.held.entry.source),
+            is_first_of_kind=offer.is_first_of_kind,
+            last_read=steps.last_read(client),
+        )
+
+    @classmethod
+    def of_idle_service(cls, client: Client, steps: Steps, *, is_first: bool) -> Site:
+        """Return the site of a service that has nothing to do."""
+        has_watches = bool(steps.server.faults.watches(client.name))
+        return attrs.evolve(
+            cls.of_client(client, Kind.IDLE, steps), is_first=is_first, has_watches=has_watches
+        )
 
     @property
     def reads_on(self) -> bool:
@@ -80,14 +118,14 @@ class Target:
 class Fault:
     """How a fault is caused.  :data:`CLASSES` has an instance for each form, in the order of the rows."""
 
-    meets_periodic_calls = False
-    """Whether it gets more patience, so that it lasts until each periodic call has come."""
+    async def prepare(self, steps: Steps) -> None:
+        """Do what must be done before the programs start, in each run that allows the fault."""
 
-    def applies(self, target: Target) -> bool:
+    def applies(self, site: Site) -> bool:
         """Return whether the fault can strike a move."""
         raise NotImplementedError
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         """Make the move with the fault, and note in ``step`` which keys that touches."""
         raise NotImplementedError
 
@@ -104,10 +142,10 @@ class Failing(Fault):
     """
 
     error: Callable[[], StatusError] = errors.TIMEOUT
-    is_for: Callable[[Target], bool] | None = None
+    is_for: Callable[[Site], bool] | None = None
 
-    def applies(self, target: Target) -> bool:
-        return self.is_for is None or (target.is_first_of_kind and self.is_for(target))
+    def applies(self, site: Site) -> bool:
+        return self.is_for is None or (site.is_first_of_kind and self.is_for(site))
 
     def _told(self, step: CurrentStep) -> StatusError:
         assert step.offer is not None
@@ -117,65 +155,65 @@ class Failing(Fault):
 class Lost(Failing):
     """A call fails before it is carried out."""
 
-    def applies(self, target: Target) -> bool:
-        return target.is_request and super().applies(target)
+    def applies(self, site: Site) -> bool:
+        return site.is_request and super().applies(site)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.client.release(steps.take_call(step).held, self._told(step))
 
 
 class Applied(Failing):
     """A write fails after it was carried out."""
 
-    def applies(self, target: Target) -> bool:
-        return (target.is_write or target.call == "Lease/LeaseGrant") and super().applies(target)
+    def applies(self, site: Site) -> bool:
+        return (site.is_write or site.call == "Lease/LeaseGrant") and super().applies(site)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         await steps.carry_out(step, self._told(step))
 
 
-def _asks_leader(target: Target) -> bool:
-    call = target.call
+def _asks_leader(site: Site) -> bool:
+    call = site.call
     return call is not None and leaderless.is_read(call) and not leaderless.is_local(call)
 
 
-def _is_proposed(target: Target) -> bool:
-    return target.is_write or target.call in ("Lease/LeaseGrant", "KV/Compact")
+def _is_proposed(site: Site) -> bool:
+    return site.is_write or site.call in ("Lease/LeaseGrant", "KV/Compact")
 
 
-def _needs_leader(target: Target) -> bool:
-    return target.requires_leader or target.call == "Lease/LeaseTimeToLive"
+def _needs_leader(site: Site) -> bool:
+    return site.requires_leader or site.call == "Lease/LeaseTimeToLive"
 
 
 class Late(Fault):
     """A write fails for its client, and is carried out by a later move."""
 
-    def applies(self, target: Target) -> bool:
-        return target.is_write and target.call not in QUEUEING  # the server stops waiting with its client
+    def applies(self, site: Site) -> bool:
+        return site.is_write and site.call not in QUEUEING  # the server stops waiting with its client
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         offer = steps.take_call(step)
         offer.held.fail_now(leaderless.as_told(offer.held.call, errors.TIMEOUT()))
-        step.client.late.append(attrs.evolve(offer, name=f"{offer.name}.late"))
+        step.client.late.append(offer.as_late())
 
 
 class Expire(Fault):
     """The leases of an actor end, as after a long pause."""
 
-    def applies(self, target: Target) -> bool:
-        return target.has_leases and target.is_live
+    def applies(self, site: Site) -> bool:
+        return site.has_leases and site.is_live
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         await steps.end_leases(step, steps.leases(step.client), "is paused until its leases have expired")
 
 
 class BreakWatch(Fault):
     """The stream of an actor's watches ends."""
 
-    def applies(self, target: Target) -> bool:
-        return target.call == WATCH or target.kind is Kind.EVENT or (target.is_idle and target.has_watches)
+    def applies(self, site: Site) -> bool:
+        return site.call == WATCH or site.kind is Kind.EVENT or (site.is_idle and site.has_watches)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         error = _stream_error(step.client)
         if step.offer is not None:
             steps.take_call(step).held.release(error=error)
@@ -190,14 +228,14 @@ class BreakWatch(Fault):
 class Compact(Fault):
     """The history that a watch or a read needs is compacted."""
 
-    def applies(self, target: Target) -> bool:
-        if (call := target.call) is None:
-            return target.kind is Kind.EVENT or target.has_watches
+    def applies(self, site: Site) -> bool:
+        if (call := site.call) is None:
+            return site.kind is Kind.EVENT or site.has_watches
         if call == WATCH:
             return bool(call.request.create_request.start_revision)
         return call.is_range and bool(call.request.revision > 0)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         faults = steps.server.faults
         lose_history = partial(steps.ledger.lose_history, faults.watches())
@@ -211,12 +249,12 @@ class Compact(Fault):
 class Stale(Fault):
     """A serializable read gets an older state."""
 
-    def applies(self, target: Target) -> bool:
-        if target.call is None or not target.call.is_range:
+    def applies(self, site: Site) -> bool:
+        if site.call is None or not site.call.is_range:
             return False
-        return bool(target.call.request.serializable and target.call.request.revision <= 0)
+        return bool(site.call.request.serializable and site.call.request.revision <= 0)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         assert step.offer is not None
         revision = steps.ledger.older_revision(step.offer.held.call.access.reads[0])
         step.label = step.label if revision else ""  # the keys have not changed in this run
@@ -226,10 +264,10 @@ class Stale(Fault):
 class Crash(Fault):
     """The process of an actor is killed."""
 
-    def applies(self, target: Target) -> bool:
-        return target.can_crash and target.is_live and not target.is_idle and target.call != RENEWAL
+    def applies(self, site: Site) -> bool:
+        return site.can_crash and site.is_live and not site.is_idle and site.call != RENEWAL
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
         before = "its next event" if offer is None else describe_request(offer.held.entry, values=True)
         steps.tell(step, f"is killed before {before}")
@@ -247,40 +285,19 @@ class Outage(Fault):
 
     kind = outages.CUT_OFF
     what = "has no leader"
-    share = OUTAGE
-    """How long it lasts, as a share of the patience."""
 
-    def applies(self, target: Target) -> bool:
-        return target.is_first and target.is_live and target.call != RENEWAL
+    def applies(self, site: Site) -> bool:
+        return site.is_first and site.is_live and site.call != RENEWAL
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
-        began, first_record = trio.current_time(), len(steps.history.records)
+        steps.lease_timers.refill()  # as the next leader will do
+        first_record = len(steps.history.records)
         steps.tell(step, f"etcd {self.what}", is_outside=True)
         begun = {client: steps.server.faults.begin_outage(self.kind, client.name) for client in steps.clients}
         try:
             await self._go_down(step, steps)
-            seconds, waiting = patience * self.share, dict[Entry, float]()
-            # To confirm that a call has no timeout, the outage goes on while an early call still waits.
-            longest = max(seconds, step.longest_silence)
-            while (now := trio.current_time()) - began < (longest if waiting else seconds):
-                held = [entry for client in steps.clients for entry in client.held_requests]
-                is_early = now - began < seconds / 2
-                waiting = {each: waiting.get(each, now) for each in held if is_early or each in waiting}
-                for client in steps.clients:
-                    client.take_withdrawn()
-                    self._meet(client, begun[client])
-                await trio.lowlevel.checkpoint()
-                with trio.move_on_after(LOOK_SECONDS):
-                    await steps.server.faults.timeline.changed()
-                for client in steps.clients:
-                    steps.take_answers(client)
-                steps.flush()
-                if _has_shown_enough(steps, first_record, trio.current_time() - began):
-                    break
-            for entry, since in waiting.items():
-                if entry.call is not None and not entry.gave_up and now - since > seconds / 4:
-                    steps.history.add(Unanswered(entry.client, now, entry.call, now - since))
+            await self._stay_down(steps, begun, script, first_record)
         finally:
             with trio.CancelScope(shield=True):
                 for outage in begun.values():
@@ -289,9 +306,43 @@ class Outage(Fault):
         for client in steps.clients:
             client.take_withdrawn()
             client.note_progress()
-            client.wake(f"{step.fault} of {step.move.kind.name}", expects_retry=not client.is_service)
+            client.react_to((step.fault, step.move.kind), expects_retry=not client.is_service)
             for offer in client.offers:
                 offer.since = trio.current_time()
+
+    def _seconds(self, script: Script) -> float:
+        """Return how long the outage lasts."""
+        return OUTAGE * script.limits.fault
+
+    async def _stay_down(
+        self, steps: Steps, begun: Mapping[Client, outages.Outage], script: Script, first_record: int
+    ) -> None:
+        """Meet the calls of the clients until the end of the outage, and record those that still wait."""
+        began, seconds = trio.current_time(), self._seconds(script)
+        waiting: dict[Entry, float] = {}  # the calls of the first half, with the time at which they came
+        # To confirm that a call has no timeout, the outage goes on while such a call still waits.
+        longest = max(seconds, script.limits.silence)
+        while (now := trio.current_time()) - began < (longest if waiting else seconds):
+            held = [entry for client in steps.clients for entry in client.held_requests]
+            is_early = now - began < seconds / 2
+            waiting = {each: waiting.get(each, now) for each in held if is_early or each in waiting}
+            await self._meet_new_calls(steps, begun)
+            if _has_shown_enough(steps, first_record, trio.current_time() - began):
+                break
+        for entry, since in waiting.items():
+            if entry.call is not None and not entry.gave_up and now - since > seconds / 4:
+                steps.history.add(Unanswered(entry.client, now, entry.call, now - since))
+
+    async def _meet_new_calls(self, steps: Steps, begun: Mapping[Client, outages.Outage]) -> None:
+        for client, outage in begun.items():
+            client.take_withdrawn()
+            self._meet(client, outage)
+        await trio.lowlevel.checkpoint()
+        with trio.move_on_after(LOOK_SECONDS):
+            await steps.server.faults.timeline.changed()
+        for client in steps.clients:
+            steps.take_answers(client)
+        steps.flush()
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         for client in steps.clients:
@@ -304,8 +355,8 @@ class Outage(Fault):
 class IdleOutage(Outage):
     """A form of outage that is tried only on idle services, because each one takes seconds."""
 
-    def applies(self, target: Target) -> bool:
-        return target.is_idle and target.is_first
+    def applies(self, site: Site) -> bool:
+        return site.is_idle and site.is_first
 
 
 class RefusedOutage(IdleOutage):
@@ -323,8 +374,12 @@ class SilentOutage(IdleOutage):
 
     kind = outages.SILENT
     what = "stops answering"
-    share = SILENCE
-    meets_periodic_calls = True
+
+    def _seconds(self, script: Script) -> float:
+        """It lasts until each periodic call has come, and has had the time for a usual timeout."""
+        patience = script.limits.fault
+        pauses = [seconds for seconds in script.periodic.values() if seconds <= patience]
+        return SILENCE * patience + max(pauses, default=0.0)
 
     def _meet(self, client: Client, outage: outages.Outage) -> None:
         client.hold_calls()
@@ -335,8 +390,8 @@ class LongOutage(IdleOutage):
 
     what = "has a leader, but the member in use is cut off from it"
 
-    def applies(self, target: Target) -> bool:
-        return target.is_idle and target.has_leases
+    def applies(self, site: Site) -> bool:
+        return site.is_idle and site.has_leases
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         await super()._go_down(step, steps)
@@ -346,11 +401,11 @@ class LongOutage(IdleOutage):
 class BreakRenewals(Fault):
     """The stream that renews an actor's leases ends.  Without such a stream, the next renewal fails."""
 
-    def applies(self, target: Target) -> bool:
-        is_new = target.is_idle or (target.is_first and target.is_request)
-        return target.has_leases and target.is_live and is_new
+    def applies(self, site: Site) -> bool:
+        is_new = site.is_idle or (site.is_first and site.is_request)
+        return site.has_leases and site.is_live and is_new
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client = step.client
         if steps.server.faults.break_streams(RENEWAL, errors.NO_LEADER(), client=client.name):
             steps.tell(step, 'the stream that renews its leases ends with "no leader"')
@@ -365,11 +420,11 @@ class BreakRenewals(Fault):
 class Token(Fault):
     """The login of an actor has expired when its call arrives, or when an idle service renews its lease."""
 
-    def applies(self, target: Target) -> bool:
-        is_call = target.call is not None and target.call != RENEWAL
-        return target.has_logged_in and (is_call or (target.is_idle and target.has_leases))
+    def applies(self, site: Site) -> bool:
+        is_call = site.call is not None and site.call != RENEWAL
+        return site.has_logged_in and (is_call or (site.is_idle and site.has_leases))
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         await steps.server.control.expire_logins(step.client.name)
         steps.tell(step, "its login expires")
         step.client.reaction.expects_retry = step.offer is not None
@@ -379,16 +434,16 @@ class Token(Fault):
 class BadMember(Fault):
     """The member that an actor uses has no leader from now on.  Its other addresses work."""
 
-    def applies(self, target: Target) -> bool:
-        is_new = target.is_idle or (target.is_first and target.call is not None and target.call != RENEWAL)
-        return target.has_endpoints and target.is_live and is_new
+    def applies(self, site: Site) -> bool:
+        is_new = site.is_idle or (site.is_first and site.call is not None and site.call != RENEWAL)
+        return site.has_endpoints and site.is_live and is_new
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
         endpoint = client.usage.endpoint if offer is None else offer.held.entry.endpoint
         steps.tell(step, f"the member at its address {endpoint + 1} has no leader from now on")
         outage = steps.server.faults.begin_outage(outages.CUT_OFF, client.name, endpoint=endpoint)
-        client.lasting.begin_bad_member(outage, SILENCE * patience)
+        client.lasting.begin_bad_member(outage, SILENCE * script.limits.fault)
         # Events still arrive, as from a member that reaches the others now and then.  Otherwise each wait for
         # a lock would hang, because this fault has no end.
         outage.events = None
@@ -397,7 +452,7 @@ class BadMember(Fault):
             if refusal := outage.refusal(each.held.entry):
                 client.offers.remove(each)
                 if not client.lasting.keeps_waiting(each.held):
-                    client.refuse(each.held, refusal[0], "bad-member")
+                    client.refuse(each.held, Refusal(refusal[0], Obstacle.LEADERLESS_MEMBER))
         if offer in client.offers:
             await steps.make(step)
 
@@ -408,25 +463,25 @@ class BadMember(Fault):
 class StuckMember(BadMember):
     """The member that an actor uses knows a leader, but applies nothing from now on."""
 
-    def applies(self, target: Target) -> bool:
-        return target.call is not None and needs_log(target.call) and super().applies(target)
+    def applies(self, site: Site) -> bool:
+        return site.call is not None and needs_log(site.call) and super().applies(site)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         client, offer = step.client, step.offer
         assert offer is not None
         endpoint = client.lasting.stuck_endpoint = offer.held.entry.endpoint
         steps.tell(step, f"the member at its address {endpoint + 1} is stuck from now on")
         client.offers.remove(offer)
-        client.refuse(offer.held, stuck_error(offer.held.call), "bad-member")
+        client.refuse(offer.held, Refusal(stuck_error(offer.held.call), Obstacle.STUCK_MEMBER))
 
 
 class Bystander(Fault):
     """Another client writes an unrelated key, so that the revisions differ."""
 
-    def applies(self, target: Target) -> bool:
-        return target.call is not None and (target.is_opening or target.call == WATCH)
+    def applies(self, site: Site) -> bool:
+        return site.call is not None and (site.is_opening or site.call == WATCH)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         if await steps.ledger.write_unrelated(steps.server.faults.watches()):
             steps.tell(step, "another client writes an unrelated key", is_outside=True)
@@ -437,10 +492,10 @@ class Bystander(Fault):
 class Rewrite(Fault):
     """Another client writes a key that the actor watches or has just read, with the same value and lease."""
 
-    def applies(self, target: Target) -> bool:
-        return target.call == WATCH or target.reads_on or (target.is_idle and target.has_watches)
+    def applies(self, site: Site) -> bool:
+        return site.call == WATCH or site.reads_on or (site.is_idle and site.has_watches)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         watched = step.client.explored_waits if step.offer is None else step.offer.held.call.access.reads
         is_read = step.offer is not None and step.offer.held.call != WATCH
         await _rewrite(step, steps, [KeyRange(steps.last_read(step.client))] if is_read else watched)
@@ -450,10 +505,10 @@ class Rewrite(Fault):
 class Delete(Fault):
     """Another client deletes a key that the actor watches, unless the lease of an actor holds it."""
 
-    def applies(self, target: Target) -> bool:
-        return target.call == WATCH or (target.is_idle and target.has_watches)
+    def applies(self, site: Site) -> bool:
+        return site.call == WATCH or (site.is_idle and site.has_watches)
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         watched = step.client.explored_waits if step.offer is None else step.offer.held.call.access.reads
         found = await steps.ledger.read(watched)
@@ -468,24 +523,39 @@ class Delete(Fault):
 class Restore(Fault):
     """etcd is restored from a backup of the beginning of the run, so its revision goes back."""
 
-    def applies(self, target: Target) -> bool:
-        return target.is_idle and target.is_first
+    def applies(self, site: Site) -> bool:
+        return site.is_idle and site.is_first
 
-    async def begin(self, step: CurrentStep, steps: Steps, patience: float) -> None:
+    async def prepare(self, steps: Steps) -> None:
+        if not steps.server.is_real_etcd:
+            steps.backup = await steps.server.control.back_up()
+            for _ in range(_WRITES_AFTER_BACKUP):
+                await steps.ledger.write_unrelated(())
+
+    async def _restore(self, steps: Steps) -> int:
+        """Bring the server back to the beginning of the run, and return its revision."""
+        if steps.backup is None:
+            raise ExploreError("the fault restore can't strike a real etcd")
+        await steps.server.control.restore_backup(steps.backup)
+        steps.ledger.rewind(await steps.server.find_backend())
+        await steps.ledger.write_unrelated(())
+        return steps.ledger.revision
+
+    async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
         step.writes.add(EVERYTHING)
         leases = [lease for client in steps.clients for lease in steps.leases(client)]
         watched = step.client.explored_waits
         for client in steps.clients:
             client.meet_outage(lambda _held: errors.STOPPED())
             client.stop_observing()
-        revision = await steps.server.restore()
+        revision = await self._restore(steps)
         steps.history.add(Rewind(step.client.name, trio.current_time(), revision))
         text = f"etcd is restored from a backup at revision {revision}"
         steps.tell(step, text, leases=leases, is_outside=True)
         await _rewrite(step, steps, watched)
         for client in steps.clients:
             client.take_withdrawn()
-            client.wake("restore")
+            client.react_to(step.fault)
 
 
 CLASSES: dict[str, Fault] = {
@@ -522,14 +592,14 @@ CLASSES: dict[str, Fault] = {
 }
 
 
-def faults_for(target: Target, allowed: Collection[str]) -> tuple[str, ...]:
+def faults_for(site: Site, allowed: Collection[str]) -> tuple[str, ...]:
     """Return those faults of the ``allowed`` kinds that can strike a move."""
-    if target.kind is Kind.SPIN:  # they were tried on the earlier repetitions
+    if site.kind is Kind.SPIN:  # they were tried on the earlier repetitions
         return ()
-    if target.call == LOGIN:  # the other faults are tried on the call that follows
+    if site.call == LOGIN:  # the other faults are tried on the call that follows
         return ("lost",) if "lost" in allowed else ()
     return tuple(
-        name for name, fault in CLASSES.items() if FORMS[name].name in allowed and fault.applies(target)
+        name for name, fault in CLASSES.items() if FORMS[name].name in allowed and fault.applies(site)
     )
 
 
@@ -547,12 +617,13 @@ def _has_shown_enough(steps: Steps, first_record: int, seconds: float) -> bool:
     if steps.history.services:
         return False
     failures = Counter(record.actor for record in steps.history.of(Call, first_record) if record.met)
-    return all(
-        client.actor.ending is not None
-        or failures[client.name] >= FAST_REPEATS
-        or (seconds > TIMER_SECONDS and not failures[client.name] and bool(client.awaited))
-        for client in steps.clients
-    )
+
+    def has_shown_enough(client: Client) -> bool:
+        if client.actor.ending is not None or failures[client.name] >= FAST_REPEATS:
+            return True
+        return seconds > TIMER_SECONDS and not failures[client.name] and bool(client.awaited)
+
+    return all(map(has_shown_enough, steps.clients))
 
 
 async def _rewrite(step: CurrentStep, steps: Steps, watched: Collection[KeyRange]) -> None:
@@ -565,3 +636,6 @@ async def _rewrite(step: CurrentStep, steps: Steps, watched: Collection[KeyRange
         text = f"another client writes {show(key)} again, with the same value"
         steps.tell(step, text, changes, is_outside=True)
     step.label = ""
+
+
+Target = Site  # its name in earlier releases

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
 from rusd.explore.fault_kinds import FORMS
-from rusd.explore.history import Call, End, Event, FaultBegan, History, Holding, Incident, Start
+from rusd.explore.history import Call, End, Event, FaultBegan, History, Holding, Incident, Record, Start
 from rusd.explore.rules.endings import judge_end
-from rusd.explore.rules.failure import Evidence, Failure, Suspicion
+from rusd.explore.rules.failure import Concern, Evidence, Failure, Pending, Suspicion, Unprovable
 from rusd.explore.rules.hangs import judge_hang
 from rusd.explore.rules.lapses import late_renewals
 from rusd.explore.rules.leaders import two_leaders
@@ -18,10 +18,10 @@ from rusd.explore.rules.mistakes import Mistake, MistakeReader, missed_events, u
 from rusd.explore.rules.races import jobs_done_twice
 from rusd.explore.rules.recovery import keeps_exiting, missing_routines
 from rusd.explore.rules.retries import endless_retries, is_hopeless, missing_backoff, missing_timeouts
-from rusd.explore.rules.routines import Routine, done_by, have_own_routines, name_of, routines_of
+from rusd.explore.rules.routines import Activity, Routine, done_by, have_own_routines, name_of, routines_of
 from rusd.explore.schedules.keys import pattern
 from rusd.explore.schedules.masks import MOST_USES, Use
-from rusd.explore.waits import REVIEW_SECONDS, START_SECONDS
+from rusd.explore.waits import OBSERVATION, REVIEW_SECONDS, START_SECONDS
 
 
 @attrs.frozen
@@ -75,6 +75,23 @@ class Episode:
     has_restarts: bool = False
     warnings: tuple[Failure, ...] = ()
 
+    @classmethod
+    def of(cls, records: Sequence[Record], warnings: tuple[Failure, ...]) -> Episode:
+        """Sum up the records of an episode."""
+        struck = [each for each in records if isinstance(each, Call | Event | Incident) and each.fault]
+        has_restarts = any(isinstance(each, End) and each.is_restarted for each in records)
+        hits = tuple(FORMS[each.fault].name for each in struck)
+        return cls(hits, _recovery_seconds(records), has_restarts, warnings)
+
+
+def _recovery_seconds(records: Sequence[Record]) -> float | None:
+    """Return the time from the end of the faults to the last new watch or key, if there is one after it."""
+    over = [each.at for each in records if isinstance(each, FaultBegan | Incident)]
+    back = [each.at for each in records if isinstance(each, Holding)]
+    if not over or not back or max(back) < max(over):
+        return None
+    return max(back) - max(over)
+
 
 class Judge:
     """The verdict on ``history`` so far.  The run goes on if an actor dies by an ``allowed`` rule."""
@@ -93,8 +110,8 @@ class Judge:
         """Whether a longer wait might refute :attr:`failure`."""
         self.doubt = ""
         """Why the run can have no verdict."""
-        self.waits_for: Suspicion | None = None
-        """The suspicion that was open at the last review."""
+        self.is_waiting = False
+        """Whether the last review has left something open."""
         self.longest_wait = 0.0
         """For how many seconds a suspicion was open that has been refuted."""
         self.episodes: list[Episode] = []
@@ -110,54 +127,103 @@ class Judge:
         self._read = 0  # so many records
         self._has_loops = False  # whether a call was hopeless or a service has ended in this episode
         self._next_review = 0.0
+        self._open: Suspicion | None = None  # the first suspicion that the last review has left open
 
     def review(self, now: float, *, is_at_rest: bool) -> bool:
         """Apply the rules, and return whether the run must wait.
 
         Services are compared with their routines only if ``is_at_rest``, as they may still be recovering.
         """
-        history = self._history
-        for record in history.records[self._read :]:
-            self._has_loops |= is_hopeless(record) or (isinstance(record, End) and record.is_restarted)
-            if isinstance(record, End):
-                failure = judge_end(history, record)
-                self._note(failure, is_allowed=failure is not None and failure.kind in self._allowed)
-        self._read = len(history.records)
-        if self.failure is not None or not (is_at_rest or self._has_loops):
+        self._read_new_records()
+        if self.failure is not None:
+            return False
+        if not is_at_rest and not self._has_loops:
             return False
         # The rules read the whole history, so reviews are spaced out.  But a run at rest never ends unjudged.
-        if now < self._next_review and (self.waits_for is not None or not is_at_rest):
-            return self.waits_for is not None
+        if now < self._next_review and (self.is_waiting or not is_at_rest):
+            return self.is_waiting
         self._next_review = now + self._read * REVIEW_SECONDS
-        suspicions = [*endless_retries(history, now), *keeps_exiting(history, now)] if self._has_loops else []
+        self._weigh(list(self._concerns(now, is_at_rest=is_at_rest)), now)
+        return self.failure is None and self.is_waiting
+
+    def _read_new_records(self) -> None:
+        history = self._history
+        for record in history.records[self._read :]:
+            self._has_loops |= is_hopeless(record)
+            if isinstance(record, End):
+                self._has_loops |= record.is_restarted
+                if failure := judge_end(history, record):
+                    self._note(failure, is_allowed=failure.kind in self._allowed)
+        self._read = len(history.records)
+
+    def _concerns(self, now: float, *, is_at_rest: bool) -> Iterator[Concern]:
+        """Apply the rules whose verdict needs time."""
+        history, routines = self._history, self._reference.routines
+        if self._has_loops:
+            yield from endless_retries(history, now)
+            yield from keeps_exiting(history, now)
         if is_at_rest and history.services:
-            routines = self._reference.routines
-            suspicions += two_leaders(history, routines, now)
-            suspicions += missing_routines(history, routines)
-            suspicions += filter(self._is_of_service, missed_events(self._find_mistakes(), routines))
-            suspicions += leaks_after_faults(history, routines)
-        return self._weigh(suspicions, now)
+            yield from two_leaders(history, routines, now)
+            yield from missing_routines(history, routines)
+            yield from filter(self._is_of_service, missed_events(self._find_mistakes(), routines))
+            yield from leaks_after_faults(history, routines)
+
+    def _weigh(self, concerns: Sequence[Concern], now: float) -> None:
+        """Give the verdict for the concerns that have lasted for long enough, and note the others as open."""
+        if self._open is not None:
+            self.longest_wait = max(self.longest_wait, now - self._open.since)
+        self._open, self.is_waiting = None, False
+        suspicions = self._worth_waiting_for([each for each in concerns if isinstance(each, Suspicion)])
+        for suspicion in suspicions:
+            if min(now, suspicion.last) >= suspicion.since + self._seconds_for(suspicion):
+                self._note(self._with_wait(_cause_of(suspicion.failure, suspicions), now))
+                self.is_suspicion = True
+            elif self._open is None:
+                self._open, self.is_waiting = suspicion, True
+        for concern in concerns:
+            match concern:
+                case Pending(until) if now < until:
+                    self.is_waiting = True
+                case Unprovable(since) if now < since + self._waits.warning:
+                    self.is_waiting = True
+                case Unprovable(_, reason):
+                    self.doubt = self.doubt or reason
+
+    def _seconds_for(self, suspicion: Suspicion) -> float:
+        waits, failure = self._waits, suspicion.failure
+        if failure.is_warning:
+            return waits.warning
+        if failure.rule.evidence is Evidence.GAP:
+            return waits.gap
+        return waits.fast if suspicion.is_fast else waits.usual
+
+    def _worth_waiting_for(self, suspicions: Sequence[Suspicion]) -> list[Suspicion]:
+        """Leave out the warnings that were given, and a missing routine beside a rule that says more."""
+        new = [each for each in suspicions if each.failure.signature not in self._warnings]
+        if any(each.failure.rule.excuses_routines and not each.failure.is_warning for each in new):
+            return [each for each in new if each.failure.rule.evidence is not Evidence.ROUTINE]
+        return new
 
     def is_warming_up(self, now: float, *, needs_rare: bool) -> bool:
         """Return whether a service has yet to begin an activity of its routine, and still may."""
-        history = self._history
         for name, routine in self._reference.routines.items():
-            start = max((each.at for each in history.of(Start) if each.actor == name), default=now)
-            coming = [
-                each
-                for each in routine.activities
-                if (needs_rare or each.is_frequent) and now < start + 1.5 * each.begin + START_SECONDS
-            ]
-            calls = [call for call in history.of(Call) if call.actor == name] if coming else []
-            done = {name_of(*each) for call in calls for each in done_by(call)}
-            if any(each.name not in done if each.calls else not self.has_routines for each in coming):
-                return True
+            start = max((each.at for each in self._history.of(Start) if each.actor == name), default=now)
+            for activity in routine.activities:
+                may_come = now < start + 1.5 * activity.begin + START_SECONDS
+                if may_come and (needs_rare or activity.is_frequent) and not self._has_begun(name, activity):
+                    return True
         return False
+
+    def _has_begun(self, name: str, activity: Activity) -> bool:
+        if not activity.calls:  # a watch, or a key with a lease
+            return self.has_routines
+        done = (each for call in self._history.calls_of(name) for each in done_by(call))
+        return any(name_of(*each) == activity.name for each in done)
 
     @property
     def suspected(self) -> Failure | None:
-        """The failure for which the run is waiting, if the open suspicion is more than a doubt."""
-        return None if self.waits_for is None else self.waits_for.failure
+        """The failure for which the run is waiting."""
+        return None if self._open is None else self._open.failure
 
     @property
     def has_routines(self) -> bool:
@@ -174,75 +240,43 @@ class Judge:
         self.failure = judge_hang(self._history, patience, self._reference.temporary)
         self.is_suspicion = True
 
-    def note_control_run(self) -> None:
-        """Judge a run in which the services were only observed."""
-        for warning in late_renewals(self._history):
-            self._note(warning)
-
-    def note_long_run(self, now: float) -> None:
-        """Judge a run without faults that has lasted for long enough to show what keeps growing."""
-        for warning in leaks_without_faults(self._history, now):
-            self._note(warning)
+    def close_run(self, now: float, *, observed: float, patience: float) -> None:
+        """Give the last verdicts.  A control run has ``observed`` the services for so many seconds."""
+        if observed:
+            self._note_all(late_renewals(self._history))
+        if observed >= OBSERVATION * patience:  # only then does it show what keeps growing
+            self._note_all(leaks_without_faults(self._history, now))
+        self.close_episode()
 
     def close_episode(self) -> None:
         """Sum up the faults so far, because another one strikes the idle services, or the run ends."""
         history = self._history
-        records = history.records[history.episode :]
         self.mistakes = self._find_mistakes()
-        for suspicion in missed_events(self.mistakes):
-            if not self._is_of_service(suspicion) and self.failure is None and _has_ended(history, suspicion):
-                self._note(suspicion.failure)
-        unproven = unproven_mistakes(self.mistakes)
-        for warning in (*unproven, *missing_backoff(history), *missing_timeouts(history)):
-            self._note(warning)
+        self._note_all(self._events_missed_by_actors())
+        self._note_all(unproven_mistakes(self.mistakes))
+        self._note_all(missing_backoff(history))
+        self._note_all(missing_timeouts(history))
         if self._has_check:  # it judges the races on data
             self.mistakes = [attrs.evolve(each, check="") for each in self.mistakes]
         else:
-            for index, warning in jobs_done_twice(history, self._reference.routines):
-                self._note(warning if index >= history.episode else None)
-        hits = [each.fault for each in records if isinstance(each, Call | Event | Incident) and each.fault]
-        over = max((each.at for each in records if isinstance(each, FaultBegan | Incident)), default=None)
-        back = max((each.at for each in records if isinstance(each, Holding)), default=None)
-        self.episodes.append(
-            Episode(
-                tuple(FORMS[fault].name for fault in hits),
-                None if over is None or back is None or back < over else back - over,
-                any(isinstance(each, End) and each.is_restarted for each in records),
-                tuple(self._warnings.values()),
-            )
-        )
+            races = jobs_done_twice(history, self._reference.routines)
+            self._note_all(warning for index, warning in races if index >= history.episode)
+        self.episodes.append(Episode.of(history.records[history.episode :], tuple(self._warnings.values())))
         self._warnings, self._has_loops = {}, False
         history.episode = len(history.records)
+
+    def _events_missed_by_actors(self) -> Iterator[Failure]:
+        """Yield the gaps of actors that have ended, and so can't catch up any more."""
+        ended = {end.actor for end in self._history.of(End)}
+        for suspicion in missed_events(self.mistakes):
+            if suspicion.failure.actor in ended and not self._is_of_service(suspicion):
+                yield suspicion.failure
 
     def _find_mistakes(self) -> list[Mistake]:
         return self._reader.find(self._history.episode)
 
     def _is_of_service(self, suspicion: Suspicion) -> bool:
-        return suspicion.failure is not None and suspicion.failure.actor in self._history.services
-
-    def _weigh(self, suspicions: list[Suspicion], now: float) -> bool:
-        """Give the verdict for the suspicions that have lasted, and return whether others are open."""
-        suspicions = self._worth_waiting_for(suspicions)
-        if self.waits_for is not None and self.suspected is not None:
-            self.longest_wait = max(self.longest_wait, now - self.waits_for.since)
-        self.waits_for = None
-        for suspicion in suspicions:
-            if min(now, suspicion.last) < suspicion.since + self._seconds_for(suspicion):
-                if self.waits_for is None or (self.suspected is None and suspicion.failure):
-                    self.waits_for = suspicion  # the first one, but a failure rather than a doubt
-            elif suspicion.failure is not None:
-                self._note(self._with_wait(_cause_of(suspicion.failure, suspicions), now))
-                self.is_suspicion = True
-            else:
-                self.doubt = self.doubt or suspicion.doubt
-        return self.failure is None and self.waits_for is not None
-
-    def _worth_waiting_for(self, suspicions: list[Suspicion]) -> list[Suspicion]:
-        """Leave out the warnings that were given, and a missing routine beside a rule that says more."""
-        new = [each for each in suspicions if not (each.failure and each.failure.signature in self._warnings)]
-        if any(each.rule.excuses_routines and not each.is_warning for each in _failures_of(new)):
-            return [s for s in new if not (s.failure and s.failure.rule.evidence is Evidence.ROUTINE)]
-        return new
+        return suspicion.failure.actor in self._history.services
 
     def _with_wait(self, failure: Failure, now: float) -> Failure:
         history = self._history
@@ -251,34 +285,19 @@ class Judge:
         wait = f"The explorer has waited for {now - last:.0f} s; --patience lengthens that wait."
         return attrs.evolve(failure, details=(*failure.details, wait), age=now - began)
 
-    def _seconds_for(self, suspicion: Suspicion) -> float:
-        waits, failure = self._waits, suspicion.failure
-        if failure is None:
-            return waits.warning if suspicion.doubt else 0.0
-        if failure.is_warning:
-            return waits.warning
-        if failure.rule.evidence is Evidence.GAP:
-            return waits.gap
-        return waits.fast if suspicion.is_fast else waits.usual
+    def _note_all(self, failures: Iterable[Failure]) -> None:
+        for failure in failures:
+            self._note(failure)
 
-    def _note(self, failure: Failure | None, *, is_allowed: bool = False) -> None:
-        if failure is not None and (failure.is_warning or is_allowed):
+    def _note(self, failure: Failure, *, is_allowed: bool = False) -> None:
+        if failure.is_warning or is_allowed:
             self._warnings.setdefault(failure.signature, failure)
-        else:
-            self.failure = self.failure or failure
+        elif self.failure is None:
+            self.failure = failure
 
 
-def _failures_of(suspicions: list[Suspicion]) -> list[Failure]:
-    return [each.failure for each in suspicions if each.failure]
-
-
-def _cause_of(failure: Failure, suspicions: list[Suspicion]) -> Failure:
+def _cause_of(failure: Failure, suspicions: Sequence[Suspicion]) -> Failure:
     """Return the endless retry that explains why a service doesn't recover, or else ``failure`` itself."""
-    first = next(each for each in _failures_of(suspicions) if each.actor == failure.actor)
+    first = next(each.failure for each in suspicions if each.failure.actor == failure.actor)
     is_cause = first.rule.evidence is Evidence.RETRIES and failure.rule.evidence is Evidence.ROUTINE
     return first if is_cause else failure
-
-
-def _has_ended(history: History, suspicion: Suspicion) -> bool:
-    assert suspicion.failure is not None
-    return any(end.actor == suspicion.failure.actor for end in history.of(End))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import trio
 
 from rusd.api.services import errors
@@ -11,7 +13,16 @@ from rusd.control.holds import HeldCall
 from rusd.control.leaderless import as_told, is_local, requires_leader, timeout_of
 from rusd.control.methods import RENEWAL
 from rusd.control.outages import Outage
+from rusd.explore.history import Obstacle
 from rusd.rpc.grpc import StatusError
+
+
+class Refusal(NamedTuple):
+    """The ``error`` for a call that meets an ``obstacle``.  A ``fault`` that is named hits only now."""
+
+    error: StatusError
+    obstacle: Obstacle
+    fault: str = ""
 
 
 def needs_log(call: SeenCall) -> bool:
@@ -56,15 +67,15 @@ class LastingFaults:
             self._times_out_at = trio.current_time() + self._timeout_seconds
         return trio.current_time() < self._times_out_at
 
-    def take_refusal(self, held: HeldCall) -> tuple[StatusError, str] | None:
-        """Return the error for a new call and the name of its fault, or None if the call may go on."""
+    def take_refusal(self, held: HeldCall) -> Refusal | None:
+        """Return why a new call fails, or None if it may go on."""
         if self.bad_member is not None and (refusal := self.bad_member.refusal(held.entry)):
-            return refusal[0], "bad-member"
+            return Refusal(refusal[0], Obstacle.LEADERLESS_MEMBER)
         if held.entry.endpoint == self.stuck_endpoint and needs_log(held.call):
-            return stuck_error(held.call), "bad-member"
+            return Refusal(stuck_error(held.call), Obstacle.STUCK_MEMBER)
         if held.call == RENEWAL and self.loses_renewal:
             self.loses_renewal = False
-            return errors.NO_LEADER(), "break-renewals"
+            return Refusal(errors.NO_LEADER(), Obstacle.BROKEN_RENEWAL, "break-renewals")
         return None
 
     def end_bad_member(self) -> None:

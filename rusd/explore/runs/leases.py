@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from rusd.control.methods import RENEWAL
-from rusd.explore.history import Call, FaultBegan, History
+from rusd.explore.history import Call, History
 from rusd.explore.waits import LONGEST_TICK_SECONDS
+
+_WITH_NEW_TIME = ("Lease/LeaseGrant", RENEWAL)
 
 
 class LeaseTimers:
@@ -32,6 +34,11 @@ class LeaseTimers:
             if lease in self._left:
                 self._left[lease] -= seconds
 
+    def refill(self) -> None:
+        """Give each lease its full time, as a new leader does."""
+        self._catch_up()
+        self._left |= self._ttls
+
     def due(self, leases: Iterable[int]) -> list[int]:
         """Return those of ``leases`` whose time is up."""
         self._catch_up()
@@ -39,9 +46,8 @@ class LeaseTimers:
 
     def _catch_up(self) -> None:
         for record in self._history.records[self._read :]:
-            if isinstance(record, Call) and record.entry.applied:
-                if record.call in ("Lease/LeaseGrant", RENEWAL) and (answer := record.entry.response).TTL > 0:
+            if isinstance(record, Call) and record.entry.applied and record.call in _WITH_NEW_TIME:
+                answer = record.entry.response
+                if answer.TTL > 0:
                     self._left[answer.ID] = self._ttls[answer.ID] = answer.TTL
-            elif isinstance(record, FaultBegan) and record.kind.is_outage:
-                self._left |= self._ttls  # a new leader gives each lease its full time
         self._read = len(self._history.records)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable
 
+from rusd.explore.schedules.names import Label, MoveName
 from rusd.explore.schedules.schedule import Kind
 
 _ROUTINE_FROM = 3
@@ -20,26 +21,23 @@ class MoveNames:
     """Counts the moves of ``actor`` by their labels, so that each has the same name in every run."""
 
     def __init__(self, actor: str) -> None:
-        self.stem = actor
-        """How the names of this episode begin."""
+        self._episode = 0
         self._actor = actor
-        self._counts: Counter[str] = Counter()
+        self._counts: Counter[Label] = Counter()
 
-    def next_number(self, label: str) -> int:
-        """Return the number of the next move with this label."""
-        return self._counts[label] + 1
-
-    def next(self, label: str) -> str:
+    def next(self, label: Label) -> MoveName:
         """Return the name of the next move with this label."""
-        return f"{self.stem}.{label}.{self.next_number(label)}"
+        return MoveName(self._actor, label, self._counts[label] + 1, self._episode)
 
-    def count(self, label: str) -> None:
-        """Note that the name from :meth:`next` is taken."""
+    def take(self, label: Label) -> MoveName:
+        """Return the name from :meth:`next`, and count it as taken."""
+        name = self.next(label)
         self._counts[label] += 1
+        return name
 
     def begin_episode(self, number: int) -> None:
         """Count from 1 again, so that the names don't depend on what came before."""
-        self.stem = f"{self._actor}.after{number}"
+        self._episode = number
         self._counts.clear()
 
 

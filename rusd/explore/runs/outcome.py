@@ -15,10 +15,10 @@ from rusd.explore.rules.harm import Data
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
-from rusd.explore.runs.waiting import Limits
+from rusd.explore.runs.limits import Limits
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.keys import Masks
-from rusd.explore.schedules.schedule import Departure
+from rusd.explore.schedules.schedule import Departure, Places
 from rusd.explore.waits import CONFIRMATION as CONFIRMATION  # noqa: PLC0414 - its earlier path
 from rusd.explore.waits import (
     GIVING_UP,
@@ -76,18 +76,11 @@ class Mode:
     def limits(self, patience: float, *, has_check: bool, retries_check: bool, has_actors: bool) -> Limits:
         """Return how long the run waits for its actors."""
         brief = min(patience, LINGER_SECONDS)
-        # If the check is tried again, the services get their time meanwhile.
-        idles = self.waits_for_services and not (retries_check and self.confirms)
-        is_first, has_only_services = self.reference is None, not (has_check or has_actors)
-        return Limits(
+        limits = Limits(
             patience=patience if self.waits_for_actors else brief,
-            idle=patience if idles else 0.0,
+            idle=patience if self._lets_services_finish(retries_check=retries_check) else 0.0,
             stall=max(GIVING_UP * patience, LEAST_STALL_SECONDS),
             is_patient=self.waits_for_actors,
-            # The first run can be short if a control run follows, which shows the routines in full.
-            routine_steps=3 if is_first and has_only_services and not self.confirms else 8,
-            # The first run shows the routines, of which a service may set up a part a moment later.
-            quiet=brief if is_first and not has_check else 0.0,
             connect=max(GIVING_UP * patience, LEAST_CONNECT_SECONDS),
             head_start=patience,
             fault=patience,
@@ -95,16 +88,31 @@ class Mode:
             silence=CONFIRMATION * patience if self._looks_for(Evidence.SILENCE) else 0.0,
             observe=self.observes,
             hurries_leases=not self.leases_by_clock,
-            # If the routines are known, the rules say when services have recovered.
-            may_hurry=has_only_services and not is_first,
         )
+        if has_check:
+            return limits
+        if (
+            self.reference is not None
+        ):  # the routines are known, so the rules say when services have recovered
+            return attrs.evolve(limits, may_hurry=not has_actors)
+        # The first run shows the routines, of which a service may set up a part a moment later.
+        limits = attrs.evolve(limits, quiet=brief)
+        if has_actors or self.confirms:
+            return limits
+        return attrs.evolve(limits, routine_steps=3)  # a control run follows, which shows them in full
+
+    def _lets_services_finish(self, *, retries_check: bool) -> bool:
+        """Return whether the services rest before the check.  If that is tried again, they rest meanwhile."""
+        return self.waits_for_services and not (retries_check and self.confirms)
 
     def waits(self, patience: float, *, has_check: bool) -> Waits:
-        """Return how long the run waits for a suspicion."""
+        """Return how long the run waits for a suspicion: by default 3 s in the search, and 45 s to confirm
+        it.
+        """
         if self.observes:
-            return Waits(patience * CONFIRMATION, patience, patience, math.inf)
+            return Waits(usual=CONFIRMATION * patience, fast=patience, warning=patience, gap=math.inf)
         if self.confirms:
-            usual, fast, warning = patience * CONFIRMATION, patience, patience
+            usual, fast, warning = CONFIRMATION * patience, patience, patience
         else:
             slowest = self._grace_for(*set(Evidence) - {Evidence.CHECK})
             usual = warning = max(min(patience, GRACE_SECONDS), slowest)
@@ -127,7 +135,7 @@ class Mode:
 
 @attrs.frozen
 class Outcome:
-    """The outcome of a run.  :class:`~rusd.explore.runs.director.Observations` explains some attributes."""
+    """The outcome of a run.  :class:`~rusd.explore.runs.script.Observations` explains some attributes."""
 
     options: Options
     trace: Trace
@@ -172,10 +180,22 @@ class Outcome:
     cpu_seconds: float = 0.0
     cutoff: Cutoff | None = None
     """The reason that ``overrun`` gives in words."""
-    places: tuple[tuple[str, str], ...] = ()
+    places: Places = ()
     """The places of its faults, for a :class:`~rusd.explore.schedules.schedule.Plan` that repeats the run."""
     misplaced: Departure | None = None
     """The first fault that has come after another call than the plan says."""
+
+    def cut_off(self, awaited: Failure | None) -> Outcome:
+        """Return the outcome of a run whose time was up, perhaps while it ``awaited`` a recovery."""
+        if awaited is None:
+            return attrs.evolve(self, cutoff=Cutoff.TIME_UP, overrun=TIME_IS_UP)
+        overrun = f"{TIME_IS_UP} before it was clear whether {awaited.headline}; give it more time"
+        return attrs.evolve(self, cutoff=Cutoff.TIME_UP_IN_SUSPICION, overrun=overrun)
+
+    @property
+    def lets_check_run(self) -> bool:
+        """Whether the user's check can still say something about the run."""
+        return not self.overrun and (self.failure is None or self.failure.rule.lets_check_run)
 
     @property
     def is_out_of_time(self) -> bool:
@@ -211,7 +231,13 @@ class Outcome:
     @property
     def doubt(self) -> str:
         """Why the run has no verdict, or ""."""
-        # Services that have borne a timeout on top of their faults have passed, whatever the order was.
-        is_borne = self.is_survey and not (self.failure or self.warnings or self.mistakes)
-        is_open = self.is_disturbed and not is_borne
-        return self.overrun or ("a client has timed out while it was held back" if is_open else "")
+        if self.overrun:
+            return self.overrun
+        if self.is_disturbed and not self._has_borne_timeout:
+            return "a client has timed out while it was held back"
+        return ""
+
+    @property
+    def _has_borne_timeout(self) -> bool:
+        """Whether services have passed with a timeout on top of their faults, so that no order matters."""
+        return self.is_survey and not (self.failure or self.warnings or self.mistakes)

@@ -9,12 +9,13 @@ import attrs
 import trio
 
 from rusd.control.calls import KeyRange
+from rusd.control.data import Backend
 from rusd.control.faults import Faults
 from rusd.control.methods import QUEUEING, RANGE_STREAM, RENEWAL
 from rusd.control.timeline import Entry
-from rusd.explore.fault_kinds import traits_of
-from rusd.explore.history import Call, Change, Event, History, Holding, Incident, Output, Record
-from rusd.explore.runs.client import Client, Offer
+from rusd.explore.history import Call, Change, Event, History, Holding, Incident, Printed, Record
+from rusd.explore.runs.client import Client, Offer, UnheldCall
+from rusd.explore.runs.leases import LeaseTimers
 from rusd.explore.runs.ledger import ALL_KEYS, Ledger, Snapshot
 from rusd.explore.schedules.equivalence import Span, actor_span
 from rusd.explore.schedules.keys import span
@@ -46,17 +47,16 @@ class CurrentStep:
     reads: set[Span] = attrs.Factory(set)
     writes: set[Span] = attrs.Factory(set)
     has_changed_keys: bool = False
-    longest_silence: float = 0.0
 
 
 @attrs.frozen
 class Server:
-    """The parts of its server that a run needs.  ``restore`` brings it back to the beginning of the run."""
+    """The parts of its server that a run needs."""
 
     faults: Faults
     control: Any
     is_real_etcd: bool
-    restore: Callable[[], Awaitable[int]]
+    find_backend: Callable[[], Awaitable[Backend]]
 
 
 class Steps:
@@ -75,6 +75,9 @@ class Steps:
         self.server = server
         self.ledger = ledger
         self.history = history
+        self.lease_timers = LeaseTimers(history)
+        self.backup: Any = None
+        """The state of the server at the beginning of the run, if a fault may need it."""
         self._keeps_output = keeps_output
         self._later: list[Record | Client] = []  # a client stands for its output
         self._seen = server.faults.timeline.last_number
@@ -88,10 +91,11 @@ class Steps:
 
     def last_read(self, client: Client) -> bytes:
         """Return the first key that an actor has got with its last call, if that was a read."""
-        calls = (each for each in reversed(self.history.records[-_RECENT:]) if isinstance(each, Call))
-        last = next((each for each in calls if each.actor == client.name and not each.is_background), None)
-        found = last.entry.found.kvs if last and last.call.is_range and last.is_answered else ()
-        return bytes(found[0].key) if found else b""
+        for record in reversed(self.history.records[-_RECENT:]):
+            if isinstance(record, Call) and record.actor == client.name and not record.is_background:
+                has_found = record.call.is_range and record.is_answered and record.entry.found.kvs
+                return bytes(record.entry.found.kvs[0].key) if has_found else b""
+        return b""
 
     async def make(self, step: CurrentStep) -> None:
         """Make a move as it is without a fault."""
@@ -189,47 +193,79 @@ class Steps:
 
     # -- what happens beside the moves
 
+    def age_leases(self, *, follow_clock: bool) -> None:
+        """Let time pass for the leases whose owners are free.  With ``follow_clock``, it passes for all."""
+        running = []
+        for client in self.clients:
+            if follow_clock:
+                running += self.ledger.leases_of(client.name)
+            elif client.life.is_live and not client.offers and not client.has_event:
+                running += self.leases(client)
+        self.lease_timers.tick(trio.current_time(), running)
+
+    async def end_due_leases(self, client: Client) -> bool:
+        """End the leases that a client has not renewed in time, and return whether there were any."""
+        due = self.lease_timers.due(self.ledger.leases_of(client.name))
+        if due:
+            client.life.orphans = [lease for lease in client.life.orphans if lease not in due]
+            step = CurrentStep(client.leases_end(), "", client, None, trio.current_time(), "")
+            await self.end_leases(step, due, "lets a lease run out")
+        return bool(due)
+
     def take_answers(self, client: Client, current: Entry | None = None) -> list[Entry]:
         """Record the calls that are done and were no move.  Return those that had waited in a queue."""
         queued = []
         for entry in client.take_answered():
             self.ledger.note_call(entry)
             unheld = client.background.pop(entry, None)
-            if unheld is None:  # a move, which its step records, unless it has got a lock only now
-                if entry.call not in QUEUEING or entry is current:
-                    continue
+            if unheld is not None:
+                self._record_unheld(client, entry, unheld)
+            elif entry.call in QUEUEING and entry is not current:  # its step was over before it got the lock
                 queued.append(entry)
-            elif not (unheld.met or unheld.is_explored or entry.error or entry.call == RENEWAL):
-                continue  # no rule needs it
-            met, is_background = ("", False) if unheld is None else (unheld.met, not unheld.is_explored)
-            label = met if traits_of(met).hits_at_renewal else ""
-            frozen, now = self.history.frozen(entry), trio.current_time()
-            self.later(
-                Call(client.name, now, frozen, entry.revision, label, is_background=is_background, met=met)
-            )
+                self.later(Call(client.name, trio.current_time(), self.history.frozen(entry), entry.revision))
         return queued
+
+    def _record_unheld(self, client: Client, entry: Entry, unheld: UnheldCall) -> None:
+        """Record a call that was no move, if a rule may need it."""
+        if unheld.is_explored or unheld.met or entry.error or entry.call == RENEWAL:
+            record = Call(
+                client.name,
+                trio.current_time(),
+                self.history.frozen(entry),
+                entry.revision,
+                unheld.fault,
+                is_background=not unheld.is_explored,
+                met=unheld.met,
+            )
+            self.later(record)
 
     def later(self, record: Record | Client) -> None:
         """Record something, or the output of a client, after the step that is under way."""
         self._later.append(record)
 
     def flush(self, step: CurrentStep | None = None) -> None:
-        """Record the events that watchers have got, what has waited for the step, and what services hold."""
-        timeline, now = self.server.faults.timeline, trio.current_time()
-        names = [client.name for client in self.clients]
-        for entry in timeline.entries(since=self._seen) if timeline.last_number != self._seen else ():
-            if entry.kind == "event" and entry.client in names:
-                label = step.label if step is not None and entry.client == step.client.name else ""
-                self.history.add(Event(entry.client, now, self.history.frozen(entry), label))
-                if step is not None and label:
-                    step.label = ""
-        self._seen = timeline.last_number
+        """Record the events that watchers have got, and what has waited for the end of the step."""
+        self._record_events(step)
         for each in (*self._later, *self.clients):
             if isinstance(each, Record):
                 self.history.add(each)
             elif self._keeps_output and (lines := each.actor.output.take_lines()):
-                self.history.add(Output(each.name, now, lines))
+                self.history.add(Printed(each.name, trio.current_time(), lines))
         self._later.clear()
+
+    def _record_events(self, step: CurrentStep | None) -> None:
+        timeline = self.server.faults.timeline
+        if timeline.last_number == self._seen:
+            return
+        names = [client.name for client in self.clients]
+        for entry in timeline.entries(since=self._seen):
+            if entry.kind != "event" or entry.client not in names:
+                continue
+            label = ""
+            if step is not None and entry.client == step.client.name:
+                label, step.label = step.label, ""
+            self.history.add(Event(entry.client, trio.current_time(), self.history.frozen(entry), label))
+        self._seen = timeline.last_number
 
     def note_holdings(self) -> None:
         """Record what each service watches and keeps, if that has changed."""

@@ -20,19 +20,20 @@ class Supervisor:
         return self._start_at is not None
 
     def note_end(self, now: float, *, has_failed: bool, has_connected: bool, faults: int) -> bool:
-        """Note that the service has ended after so many ``faults``, and return whether it is started again.
-
-        Without a fault, a failure is a finding, unless it comes before the first call.  Many libraries end
-        the process with status 0 when their watch dies.
-        """
-        is_false_start = has_failed and not has_connected
-        if not ((has_failed or self._stays) if faults else is_false_start):
+        """Note that the service has ended after so many ``faults``.  Return whether it starts again."""
+        if not self._restarts(has_failed=has_failed, has_connected=has_connected, faults=faults):
             return False
         self._ends = self._ends + 1 if faults == self._faults else 1
         self._faults = faults
         pause = min(FIRST_RESTART_SECONDS * 2 ** min(self._ends - 2, 10), LONGEST_RESTART_SECONDS)
         self._start_at = now + (pause if self._ends > 1 else 0.0)
         return True
+
+    def _restarts(self, *, has_failed: bool, has_connected: bool, faults: int) -> bool:
+        if faults:  # many libraries end the process with status 0 when their watch dies
+            return has_failed or self._stays
+        # Without a fault, a failure is a finding, unless it comes before the first call.
+        return has_failed and not has_connected
 
     def take_start(self, now: float, *, has_former_leases: bool) -> bool:
         """Return whether the service is to be started now.

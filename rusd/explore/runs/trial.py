@@ -17,7 +17,6 @@ import trio
 from rusd.control.data import Backend
 from rusd.control.faults import Faults
 from rusd.explore import running
-from rusd.explore.fault_kinds import KINDS
 from rusd.explore.findings.narrator import narrate
 from rusd.explore.history import Call, End, History
 from rusd.explore.options import ExploreError, Options
@@ -29,17 +28,18 @@ from rusd.explore.rules.failure import Failure
 from rusd.explore.rules.harm import RULES_OF_DATA, data_of
 from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.client import Client
-from rusd.explore.runs.director import Director, Script
+from rusd.explore.runs.director import Director
+from rusd.explore.runs.faults import CLASSES
 from rusd.explore.runs.judge import Judge, Reference
 from rusd.explore.runs.ledger import Ledger
-from rusd.explore.runs.outcome import TIME_IS_UP, Cutoff
+from rusd.explore.runs.limits import LearnedTimings
 from rusd.explore.runs.outcome import Mode as Mode  # noqa: PLC0414 - its earlier path
 from rusd.explore.runs.outcome import Outcome as Outcome  # noqa: PLC0414
+from rusd.explore.runs.script import Script
 from rusd.explore.runs.steps import Server, Steps
-from rusd.explore.runs.waiting import LearnedTimings
 from rusd.explore.schedules.keys import use_masks
 from rusd.explore.schedules.schedule import Plan
-from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_LOOK_SECONDS, OBSERVATION, THREAD_END_SECONDS
+from rusd.explore.waits import KEEP_ALIVE_SECONDS, LAZY_LOOK_SECONDS, THREAD_END_SECONDS
 from rusd.testing.event_loop import EventLoop
 
 __tracebackhide__ = True  # pytest shows the line of the test instead
@@ -47,9 +47,6 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 T = TypeVar("T")
 
 Program = Callable[[Any], Any] | str | Sequence[Any]
-
-_WRITES_AFTER_BACKUP = 10
-"""Other clients write so often after the backup, so that a restore sets the revision back in any case."""
 
 
 @attrs.frozen
@@ -119,6 +116,11 @@ class Cast:
                 )
         if self.async_library not in (None, *ASYNC_LIBRARIES):
             raise ValueError(f'async_library must be "asyncio" or "trio", not {self.async_library!r}')
+
+    @property
+    def names(self) -> str:
+        """A letter for each program.  The actors come first."""
+        return string.ascii_lowercase[: len(self.actors) + len(self.services)]
 
 
 class _Stopped(BaseException):
@@ -221,6 +223,31 @@ class Trial:
 
     def explore(self, stage: Stage, cast: Cast, options: Options) -> Run:
         """Run the actors once."""
+        self._take_stage(stage)
+        if self.has_check is not None:
+            cast = attrs.evolve(cast, has_check=self.has_check)
+        addresses = _open_addresses(stage, cast, options)
+        if options.auth:
+            stage.loop.run(self._add_users, stage, addresses)
+        ports = {urlsplit(url).port or 0 for address in addresses for url in address.urls}
+        for name, program in zip(cast.names, (*cast.actors, *cast.services), strict=True):
+            self._actors.append(actor := self._actor(name, program, cast, ports))
+            self._cleanup.callback(actor.stop)
+        capture_threads(self._cleanup)
+        scope = trio.CancelScope()
+        self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
+        outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
+        self.outcome = attrs.evolve(
+            outcome,
+            is_self_contained=self._is_self_contained(run, ports),
+            cpu_seconds=sum(actor.processor_seconds() for actor in self._actors),
+        )
+        if not outcome.lets_check_run:
+            raise _Stopped
+        assert isinstance(run, Run)
+        return run
+
+    def _take_stage(self, stage: Stage) -> None:
         if self.stage is not None:
             raise ExploreError("a test can call etcd.explore only once; make a second test for the other one")
         self.stage = stage
@@ -232,40 +259,12 @@ class Trial:
         if self._needs_rusd and stage.freeze is None:
             self.was_refused = True
             raise _Stopped
-        names = string.ascii_lowercase[: len(cast.actors) + len(cast.services)]
-        fixed = names[len(cast.actors) % len(names)]  # the first service, or else the first actor
-        try:
-            addresses = [
-                stage.address_for(
-                    name, port=options.port if name == fixed else 0, endpoints=options.endpoints
-                )
-                for name in names
-            ]
-        except ValueError as error:
-            raise ExploreError(str(error)) from None
-        for address in addresses:  # many libraries can't take a URL
-            address.env["RUSD_ENDPOINT"] = ",".join(address.endpoints)
-        if options.auth:
-            stage.loop.run(self._add_users, stage, addresses)
-        if self.has_check is not None:
-            cast = attrs.evolve(cast, has_check=self.has_check)
-        ports = {urlsplit(url).port or 0 for address in addresses for url in address.urls}
-        for name, program in zip(names, (*cast.actors, *cast.services), strict=True):
-            self._actors.append(actor := self._actor(name, program, cast, ports))
-            self._cleanup.callback(actor.stop)
-        capture_threads(self._cleanup)
-        scope = trio.CancelScope()
-        self._cleanup.callback(_cancel, stage.loop, scope)  # after Ctrl-C, the event loop would go on
-        outcome, run = stage.loop.run(self._direct, stage, addresses, cast, options, scope)
-        is_first = self._mode.reference is None and not run.faults and not self._mode.observes
-        if is_first and all(actor.is_self_contained(ports) for actor in self._actors):
-            outcome = attrs.evolve(outcome, is_self_contained=True)
-        cpu_seconds = sum(actor.processor_seconds() for actor in self._actors)
-        self.outcome = attrs.evolve(outcome, cpu_seconds=cpu_seconds)
-        if outcome.overrun or (outcome.failure is not None and not outcome.failure.rule.lets_check_run):
-            raise _Stopped
-        assert isinstance(run, Run)
-        return run
+
+    def _is_self_contained(self, run: Run, ports: set[int]) -> bool:
+        """Return whether copies of the programs can run at once.  Only the first run looks."""
+        if self._mode.reference is not None or run.faults or self._mode.observes:
+            return False
+        return all(actor.is_self_contained(ports) for actor in self._actors)
 
     def _actor(self, name: str, program: Program, cast: Cast, ports: set[int]) -> Actor:
         if not callable(program):
@@ -290,97 +289,102 @@ class Trial:
     ) -> tuple[Outcome, Run]:
         """Make the run, in the server's event loop."""
         mode = self._mode
+        steps = await self._make_steps(stage, addresses, cast, options)
+        history, reference = steps.history, mode.reference or Reference()
+        waits = mode.waits(options.patience, has_check=cast.has_check)
+        judge = Judge(history, reference, waits, options.allow, has_check=cast.has_check)
+        script = self._make_script(cast, options, reference)
+        arrivals = Arrivals(steps.clients, script.limits, self._timings, self.surroundings, stage.read_log)
+        director = Director(steps, judge, script, arrivals, self._host)
+        with scope, trio.CancelScope() as budget:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_end_in_time, budget, mode, judge, self._host, name="end the run in time")
+                if not mode.leases_by_clock:
+                    _stop_lease_clock(stage, steps.ledger, nursery)
+                await director.run()
+                nursery.cancel_scope.cancel()
+        for client in steps.clients:
+            client.let_go()
+        if budget.cancelled_caught and mode.reference is None:
+            arrivals.check_time_up()
+        elif not budget.cancelled_caught and not history.faults and not mode.turns:
+            arrivals.check(options.prefix, director.seen.unconnected, has_failed=judge.failure is not None)
+        judge.close_run(trio.current_time(), observed=mode.observes, patience=options.patience)
+        outcome = self._sum_up(director, steps, judge, options, has_check=cast.has_check)
+        if budget.cancelled_caught:
+            outcome = outcome.cut_off(judge.suspected)
+        return outcome, _run_of(steps.clients, [fault.kind.name for fault in history.faults])
+
+    async def _make_steps(
+        self, stage: Stage, addresses: Sequence[Any], cast: Cast, options: Options
+    ) -> Steps:
         clients = [
             Client(actor, address, stage.faults, options, is_service=index >= len(cast.actors))
             for index, (actor, address) in enumerate(zip(self._actors, addresses, strict=True))
         ]
         history = History([client.name for client in clients if client.is_service])
         ledger = Ledger(await stage.find_backend(), stage.compact)
-        restore = await _back_up(stage, ledger, options)
-        server = Server(stage.faults, stage.control, stage.freeze is None, restore)
-        reference = mode.reference or Reference()
-        waits = mode.waits(options.patience, has_check=cast.has_check)
-        judge = Judge(history, reference, waits, options.allow, has_check=cast.has_check)
+        server = Server(stage.faults, stage.control, stage.freeze is None, stage.find_backend)
+        steps = Steps(clients, server, ledger, history, keeps_output=self._mode.has_story)
+        for fault in options.faults:
+            await CLASSES[fault].prepare(steps)
+        return steps
+
+    def _make_script(self, cast: Cast, options: Options, reference: Reference) -> Script:
+        mode = self._mode
         limits = mode.limits(
             options.patience,
             has_check=cast.has_check,
             retries_check=bool(self.has_check),
             has_actors=bool(cast.actors),
         )
-        script = Script(
+        return Script(
             self._plan,
             options.faults,
             limits,
             self._timings,
-            mode.turns,
-            mode.has_story,
-            reference.routines,
-            self._note,
+            turns=mode.turns,
+            has_sources=mode.has_story,
+            routines=reference.routines,
+            note=self._note,
         )
-        arrivals = Arrivals(clients, limits, self._timings, self.surroundings, stage.read_log)
-        steps = Steps(clients, server, ledger, history, keeps_output=mode.has_story)
-        director = Director(steps, judge, script, arrivals, self._host)
-        with scope, trio.CancelScope() as budget:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(_end_in_time, budget, mode, judge, self._host, name="end the run in time")
-                if stage.freeze is not None and not mode.leases_by_clock:
-                    stage.freeze()
-                elif not mode.leases_by_clock:
-                    nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
-                await director.run()
-                nursery.cancel_scope.cancel()
-        for client in clients:
-            client.let_go()
-        seen, cutoff = director.seen, None
-        if budget.cancelled_caught:
-            if mode.reference is None:
-                arrivals.check_time_up()
-            awaited = judge.suspected
-            cutoff = Cutoff.TIME_UP_IN_SUSPICION if awaited else Cutoff.TIME_UP
-            advice = f" before it was clear whether {awaited.headline}; give it more time" if awaited else ""
-            seen.overrun = TIME_IS_UP + advice
-        elif not history.faults and not mode.turns:
-            arrivals.check(options.prefix, seen.unconnected, has_failed=judge.failure is not None)
-        now = trio.current_time()
-        if mode.observes:
-            judge.note_control_run()
-        if mode.observes >= OBSERVATION * options.patience:
-            judge.note_long_run(now)
-        judge.close_episode()
+
+    def _sum_up(
+        self, director: Director, steps: Steps, judge: Judge, options: Options, *, has_check: bool
+    ) -> Outcome:
+        mode, history, seen = self._mode, steps.history, director.seen
+        routines = (mode.reference or Reference()).routines
         patience = options.patience if mode.observes else 0.0
-        outcome = Outcome(
+        have_succeeded = all(end.how == "returned" for end in history.of(End))
+        return Outcome(
             options,
             director.trace,
             judge.failure,
-            narrate(history, reference.routines) if mode.has_story else (),
+            narrate(history, routines) if mode.has_story else (),
             seen.timers,
             has_departed=director.has_departed,
             is_disturbed=seen.is_disturbed,
             overrun=seen.overrun,
-            cutoff=cutoff,
-            places=tuple(director.places.found) if history.services else (),
+            places=director.places.found if history.services else (),
             misplaced=director.places.misplaced,
             services=history.services,
-            has_check=cast.has_check,
-            on_etcd=stage.freeze is None,
+            has_check=has_check,
+            on_etcd=steps.server.is_real_etcd,
             sleepers=seen.sleepers,
-            silent=[client.name for client in clients if not client.usage.has_called],
-            commands={client.name: client.actor.text for client in clients},
+            silent=[client.name for client in steps.clients if not client.usage.has_called],
+            commands={actor.name: actor.text for actor in self._actors},
             is_suspicion=judge.is_suspicion,
             longest_wait=judge.longest_wait,
             episodes=judge.episodes,
             hints=frozenset(mistake.rule for mistake in judge.mistakes),
             mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
-            data=None if any(end.how != "returned" for end in history.of(End)) else data_of(ledger.changed),
-            reference=None if history.faults else Reference.of(history, now, patience),
+            data=data_of(steps.ledger.changed) if have_succeeded else None,
+            reference=None if history.faults else Reference.of(history, trio.current_time(), patience),
             observed=mode.observes,
             has_leases=any(call.call == "Lease/LeaseGrant" for call in history.of(Call)),
-            is_waiting=judge.waits_for is not None or bool(judge.doubt),
-            failed_tests={
-                actor.name: actor.ending.failed_tests for actor in self._actors if actor.ending is not None
-            },
+            is_waiting=judge.is_waiting or bool(judge.doubt),
+            failed_tests={actor.name: actor.ending.failed_tests for actor in self._actors if actor.ending},
         )
-        return outcome, _run_of(clients, [fault.kind.name for fault in history.faults])
 
 
 def current_trial() -> Trial:
@@ -392,6 +396,22 @@ def current_trial() -> Trial:
             "or put the code into a function test(etcd) and call rusd.explore.run_test(test)"
         )
     return trial
+
+
+def _open_addresses(stage: Stage, cast: Cast, options: Options) -> list[Any]:
+    """Give each program its own address.  The user's port is for the first service, or else for ``a``."""
+    names = cast.names
+    fixed = names[len(cast.actors)] if cast.services else names[0]
+    try:
+        addresses = [
+            stage.address_for(name, port=options.port if name == fixed else 0, endpoints=options.endpoints)
+            for name in names
+        ]
+    except ValueError as error:
+        raise ExploreError(str(error)) from None
+    for address in addresses:  # many libraries can't take a URL
+        address.env["RUSD_ENDPOINT"] = ",".join(address.endpoints)
+    return addresses
 
 
 def _is_command(program: object) -> bool:
@@ -412,30 +432,19 @@ def _run_of(clients: Sequence[Client], faults: list[str]) -> Run:
     )
 
 
-async def _back_up(stage: Stage, ledger: Ledger, options: Options) -> Callable[[], Awaitable[int]]:
-    """Return a function that restores the server as it is now, and returns its revision."""
-    backup = None
-    if any(KINDS[name].restores for name in options.faults) and stage.freeze is not None:
-        backup = await stage.control.back_up()
-        for _ in range(_WRITES_AFTER_BACKUP):
-            await ledger.write_unrelated(())
-
-    async def restore() -> int:
-        if backup is None:
-            raise ExploreError("the fault restore can't strike a real etcd")
-        await stage.control.restore_backup(backup)
-        ledger.rewind(await stage.find_backend())
-        await ledger.write_unrelated(())
-        return ledger.revision
-
-    return restore
-
-
 async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge, host: Host) -> None:
     await trio.sleep(max(0.0, mode.deadline - host.monotonic()))
     while mode.settles and (judge.failure or judge.suspected):  # noqa: ASYNC110
         await trio.sleep(LAZY_LOOK_SECONDS)
     budget.cancel()
+
+
+def _stop_lease_clock(stage: Stage, ledger: Ledger, nursery: trio.Nursery) -> None:
+    """Keep the server from ending leases, because :mod:`.leases` has their time."""
+    if stage.freeze is None:
+        nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
+    else:
+        stage.freeze()
 
 
 async def _keep_alive(ledger: Ledger) -> None:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import attrs
 
 from rusd.explore.schedules.equivalence import Trace
+from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Plan, Scheduler
 
 
@@ -145,13 +146,13 @@ class Recorder:
     def __init__(self, coverage: Coverage, most_moves: int = 20_000) -> None:
         self._coverage = coverage
         self._most_moves = most_moves
-        self._texts: dict[str, str] = {}
+        self._texts: dict[MoveName, str] = {}
 
     def record(self, plan: Plan, trace: Trace, scheduler: Scheduler, *, doubt: str, has_failed: bool) -> bool:
         """Count a run, whose choices ``scheduler`` has made.  Return whether it has passed as planned."""
         coverage = self._coverage
         coverage.runs += 1
-        for move in (*trace.first, *(move for step in trace.steps for move in step.after)):
+        for move in trace.moves:
             if move.text and len(self._texts) < self._most_moves:
                 self._texts[move.name] = move.text
         if has_failed:
@@ -171,16 +172,16 @@ class Recorder:
 
     def _deviation(self, plan: Plan, scheduler: Scheduler) -> str:
         """Describe the first call that is missing in a run, or new in it."""
-        missing, new = [each.at.partition("@")[0] for each in scheduler.left], []
+        missing, new = [each.at for each in scheduler.left], []
         for step, expected in enumerate(plan.expected):
             offered = scheduler.offered[step] if step < len(scheduler.offered) else frozenset()
             if offered != expected:
-                missing, new = sorted(expected - offered), sorted(offered - expected)
+                missing, new = sorted(expected - offered, key=str), sorted(offered - expected, key=str)
                 break
         for names, verb in ((missing, "did not come to"), (new, "came unexpectedly to")):
             for name in names:
                 if text := self._texts.get(name):
-                    return f'{name.partition(".")[0]} {verb} "{text}"'
+                    return f'{name.actor} {verb} "{text}"'
         return ""
 
 

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import attrs
 
+from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Departure, Move, Scheduler
 
 Span = tuple[bytes, bytes]
@@ -59,6 +60,11 @@ class Trace:
     first: tuple[Move, ...]
     steps: tuple[Step, ...]
 
+    @property
+    def moves(self) -> list[Move]:
+        """The moves that were possible, step by step."""
+        return [*self.first, *(move for step in self.steps for move in step.after)]
+
     def follow(self, departures: Sequence[Departure]) -> Scheduler:
         """Return a scheduler that has made the choices of this run."""
         scheduler, moves = Scheduler(departures, self.actors), self.first
@@ -93,7 +99,7 @@ class _Past:
         """A value that two runs share if they have the same events."""
         return b",".join(b"%x" % number for number in sorted(event.number for event in self._events))
 
-    def index(self, move: Move, fault: str) -> tuple[int, str, str]:
+    def index(self, move: Move, fault: str) -> tuple[int, MoveName, str]:
         return self._latest.get(move.actor, -1), move.name, fault
 
     def causes(self, reads: frozenset[Span], writes: frozenset[Span]) -> _Causes:
@@ -113,6 +119,16 @@ class _Past:
             tuple(event.number for event in conflicts if _overlap(event.writes, keys)),
         )
 
+    def offers_of_affected(self, step: Step, actors: Iterable[str]) -> dict[str, frozenset[Move]]:
+        """Return the next moves of the actors that ``step`` has affected."""
+        after, affected = _by_actor(step.after), {}
+        for actor in actors:
+            moves = after.get(actor, frozenset())
+            has_other_moves = moves != self.offers.get(actor, frozenset())
+            if actor == step.move.actor or actor_span(actor) in step.writes or has_other_moves:
+                affected[actor] = moves
+        return affected
+
     def add(self, event: _Event) -> None:
         self._events.append(event)
         self.offers.update(event.offers)
@@ -126,7 +142,7 @@ class KnownRuns:
         self._most_events = most_events
         self._most_steps = most_steps
         self._count = 0
-        self._events: dict[tuple[int, str, str], list[_Event]] = {}
+        self._events: dict[tuple[int, MoveName, str], list[_Event]] = {}
         self._ends: set[bytes] = set()
         self._start: Trace | None = None
         self._is_trusted = True  # until the program has reacted differently to the same event
@@ -139,14 +155,7 @@ class KnownRuns:
         self._is_trusted &= set(trace.first) == set(self._start.first)
         past = _Past(trace.first)
         for step in trace.steps:
-            after = _by_actor(step.after)
-            offers = {
-                actor: after.get(actor, frozenset())
-                for actor in trace.actors
-                if actor == step.move.actor
-                or actor_span(actor) in step.writes
-                or after.get(actor, frozenset()) != past.offers.get(actor, frozenset())
-            }
+            offers = past.offers_of_affected(step, trace.actors)
             writes = step.writes | {actor_span(actor) for actor in offers}
             past.add(self._event(past, step, writes, offers))
         self._ends.add(past.identity)

@@ -8,6 +8,7 @@ from functools import lru_cache
 
 from rusd.control.calls import KeyRange, SeenCall
 from rusd.explore.schedules.equivalence import Span, keys_span
+from rusd.explore.schedules.names import Label
 
 Masks = tuple[bytes, ...]
 """Regular expressions from :mod:`.masks`.  Each ends with a random word, and has all before it in a group."""
@@ -61,15 +62,15 @@ def describe(call: SeenCall) -> str:
     return f"{verb} {without_ids(str(ranges[0]))}" if ranges else verb
 
 
-def label(call: SeenCall) -> str:
-    """Return the method of a call and a hash of its first key, for example ``txn.3f2``."""
+def label(call: SeenCall) -> Label:
+    """Return the label of the moves for a call."""
     return label_of(call, first_key(call))
 
 
-def label_of(method: str, key: bytes | None) -> str:
+def label_of(method: str, key: bytes | None) -> Label:
     """Return the :func:`label` of a call with this first key."""
     method = method.rpartition("/")[2].lower()
-    return method if key is None else f"{method}.{zlib.crc32(pattern(key)) % 4096:03x}"
+    return Label(method) if key is None else Label(method, f"{zlib.crc32(pattern(key)) % 4096:03x}")
 
 
 def first_key(call: SeenCall) -> bytes | None:

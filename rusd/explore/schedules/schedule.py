@@ -13,21 +13,19 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from enum import IntEnum
 
 import attrs
 
 from rusd.explore.fault_kinds import FAULTS as FAULTS  # noqa: PLC0414 - its path in earlier releases
 from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS, traits_of
+from rusd.explore.schedules.names import IDLE_LABEL, MoveName
 
 _AFTER = ":after:"
 _ON = ".on"
 _MORE_POLLS = 12
-"""The departure to ``MOVE.on`` lets an actor poll so often in a row, so that it can run out of tries."""
-
-_MOVE_NAME = re.compile(r"[a-z]+(\.\w+)+(@\d+)?", re.ASCII)
-_EPISODE = re.compile(r"([a-z]+)\.(?:after(\d+)\.)?")
+"""A departure that keeps polling lets an actor poll so often in a row, so that it can run out of tries."""
 
 
 class Kind(IntEnum):
@@ -42,37 +40,65 @@ class Kind(IntEnum):
     SPIN = 6  # a call that the actor has repeated often
     IDLE = 7  # a service has nothing to do
 
+    @property
+    def is_new_work(self) -> bool:
+        """Whether the move is no repetition and no renewal."""
+        return self in (Kind.CALL, Kind.EVENT, Kind.LATE)
+
+    @property
+    def can_go_first(self) -> bool:
+        """Whether a departure may put such a move before the default one."""
+        return self <= Kind.POLL
+
 
 @attrs.frozen
 class Move:
-    """Something that can happen next, with the faults that can strike it.
+    """Something that can happen next, with the faults that can strike it.  ``text`` says it in words."""
 
-    Its name is the same in every run, for example ``a.txn.3f2.1``.  ``text`` says it in words.
-    """
-
-    name: str
-    actor: str
+    name: MoveName
     kind: Kind = Kind.CALL
     faults: tuple[str, ...] = ()
     text: str = attrs.field(default="", eq=False)
 
+    @property
+    def actor(self) -> str:
+        """The name of the actor whose move this is."""
+        return self.name.actor
+
 
 @attrs.frozen
 class Departure:
-    """When the move ``at`` is to be made, ``to`` happens: a fault, or the move with this name instead."""
+    """When the move ``at`` is to be made, a ``fault`` strikes it, or another move is made ``instead``."""
 
-    at: str
-    to: str
+    at: MoveName
+    fault: str = ""
+    instead: MoveName | None = None
+    keeps_polling: bool = False
+    """Whether the actor of ``instead`` then keeps its turn for several polls."""
+    visit: int = 1
+    """A move that was passed over comes up again.  This says at which of these times the run departs."""
 
-    @property
-    def fault(self) -> str:
-        """The name of the fault, or "" for a change of order."""
-        return self.to if self.to in FORMS else ""
+    @classmethod
+    def parse(cls, text: str) -> Departure:
+        """Return the departure with this text, such as ``a.put.3f2.1=lost``.  Raises :class:`ValueError`."""
+        at, _, to = text.partition("=")
+        name, has_visit, visit = at.partition("@")
+        departure = cls(MoveName.parse(name), visit=int(visit) if has_visit else 1)
+        if (fault := FORMER_NAMES.get(to, to)) in FORMS:
+            return attrs.evolve(departure, fault=fault)
+        instead = MoveName.parse(to.removesuffix(_ON))
+        return attrs.evolve(departure, instead=instead, keeps_polling=to.endswith(_ON))
+
+    def __str__(self) -> str:
+        visit = f"@{self.visit}" if self.visit > 1 else ""
+        if self.fault:
+            return f"{self.at}{visit}={self.fault}"
+        return f"{self.at}{visit}={self.instead}{_ON if self.keeps_polling else ''}"
 
     @property
     def is_at_rest(self) -> bool:
         """Whether this is a fault that strikes an idle service."""
-        return self.at.endswith(".idle.1")
+        return self.at.label == IDLE_LABEL
 
     @property
     def is_slow(self) -> bool:
@@ -90,69 +116,79 @@ class Departure:
         Costly faults would use up the time.  So they come first in their run, and only the calls of the
         recovery of an idle service are explored after them.
         """
-        if before and before[0].is_at_rest:
+        if not before:
+            return True
+        if before[0].is_at_rest:
             return not self.is_slow
-        return not before or not (self.is_costly or before[0].is_costly)
+        return not self.is_costly and not before[0].is_costly
 
     def shifted(self, episodes: int) -> Departure:
         """Return the same departure, so many episodes later."""
-        return Departure(shifted(self.at, episodes), self.fault or shifted(self.to, episodes))
+        instead = None if self.instead is None else self.instead.shifted(episodes)
+        return attrs.evolve(self, at=self.at.shifted(episodes), instead=instead)
+
+
+Places = tuple[tuple[MoveName, MoveName], ...]
+"""Some moves, each with the move that must come right before it.  See :mod:`rusd.explore.runs.places`."""
 
 
 @attrs.frozen
 class Plan:
-    """The plan for one run.
-
-    ``expected`` has the names of the possible moves at each step of an earlier run, up to the last departure.
-    The run waits for these moves, and does not repeat the earlier one if they don't come.
-
-    ``timers`` has, for some actors, the seconds after which they have made a call by themselves although they
-    seemed to wait for an event.
-
-    ``observed`` is the length of the control run in seconds, if the usual one is too short for this schedule.
-
-    ``places`` has the moves of some faults, each with the move that must come before it.
-    """
+    """The plan for one run."""
 
     departures: tuple[Departure, ...] = ()
-    expected: Sequence[frozenset[str]] = attrs.field(default=(), eq=False)
+    expected: Sequence[frozenset[MoveName]] = attrs.field(default=(), eq=False)
+    """The possible moves at each step of an earlier run, up to the last departure.  The run waits for them.
+    """
     timers: tuple[tuple[str, float], ...] = ()
+    """For some actors, the seconds after which they make a call although they seem to wait for an event."""
     observed: float = attrs.field(default=0.0, eq=False)
-    places: tuple[tuple[str, str], ...] = attrs.field(default=(), eq=False)
+    """The length of the control run in seconds, if the usual one is too short for this schedule."""
+    places: Places = attrs.field(default=(), eq=False)
+
+    @property
+    def faults(self) -> list[str]:
+        """The forms of the faults, in their order."""
+        return [each.fault for each in self.departures if each.fault]
 
     @property
     def token(self) -> str:
         """The plan as one word that needs no quoting in a shell."""
-        places = {at: f"{_AFTER}{place}" for at, place in self.places}
-        parts = [
-            f"{each.at}={each.to}{places.get(each.at, '') if each.fault else ''}" for each in self.departures
-        ]
+        parts = [self._with_place(departure) for departure in self.departures]
         parts += [f"{actor}={round(seconds * 1000)}ms" for actor, seconds in self.timers]
-        parts += [f"observe={math.ceil(self.observed)}s"] if self.observed else []
+        if self.observed:
+            parts.append(f"observe={math.ceil(self.observed)}s")
         return ",".join(parts) or "default"
+
+    def _with_place(self, departure: Departure) -> str:
+        place = dict(self.places).get(departure.at)
+        if place is None or not departure.fault or departure.visit > 1:
+            return str(departure)
+        return f"{departure}{_AFTER}{place}"
 
     @classmethod
     def from_token(cls, token: str) -> Plan:
         """Return the plan with this :attr:`token`.  Raises :class:`ValueError`."""
-        departures, timers, places, observed = [], [], [], 0
-        for part in [] if token == "default" else token.split(","):  # noqa: S105 - no secret
-            at, _, to = part.partition("=")
-            fault, _, place = to.partition(_AFTER)
-            if fault in FORMS and _MOVE_NAME.fullmatch(place):
-                to = fault
-                places.append((at, place))
-            if timer := re.fullmatch(r"([a-z]+)=(\d{1,4})ms", part):
-                timers.append((at, int(timer[2]) / 1000))
-            elif seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
-                observed = int(seconds[1])
-            elif _MOVE_NAME.fullmatch(at) and (to in FORMS or to in FORMER_NAMES or _MOVE_NAME.fullmatch(to)):
-                departures.append(Departure(at, FORMER_NAMES.get(to, to)))
-            else:
-                raise ValueError(
-                    f"{token!r} is no schedule to replay; copy it from the last line of a finding, "
-                    "for example a.txn.3f2.1=applied"
-                )
-        return cls(tuple(departures), timers=tuple(timers), observed=observed, places=tuple(places))
+        plan = cls()
+        try:
+            for part in [] if token == "default" else token.split(","):  # noqa: S105 - no secret
+                plan = plan._with_part(part)
+        except ValueError:
+            raise ValueError(
+                f"{token!r} is no schedule to replay; copy it from the last line of a finding, "
+                "for example a.txn.3f2.1=applied"
+            ) from None
+        return plan
+
+    def _with_part(self, part: str) -> Plan:
+        if timer := re.fullmatch(r"([a-z]+)=(\d{1,4})ms", part):
+            return attrs.evolve(self, timers=(*self.timers, (timer[1], int(timer[2]) / 1000)))
+        if seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
+            return attrs.evolve(self, observed=int(seconds[1]))
+        text, has_place, place = part.partition(_AFTER)
+        departure = Departure.parse(text)
+        places = (*self.places, (departure.at, MoveName.parse(place))) if has_place else self.places
+        return attrs.evolve(self, departures=(*self.departures, departure), places=places)
 
 
 class Scheduler:
@@ -161,14 +197,14 @@ class Scheduler:
     def __init__(self, departures: Sequence[Departure], actors: Sequence[str]) -> None:
         self.left = list(departures)
         """The departures that have not been taken yet."""
-        self.offered: list[frozenset[str]] = []
+        self.offered: list[frozenset[MoveName]] = []
         """The names of the possible moves at each step so far."""
         self.openings: list[tuple[int, Departure]] = []
         """The departures that were possible after the last one that was taken, each with its step."""
         self._first_turns = tuple(actors)
         self._actors = list(actors)  # the one whose turn it is comes first
-        self._passed: Counter[str] = Counter()  # how often each move was the default
-        self._chosen: Counter[str] = Counter()
+        self._passed: Counter[MoveName] = Counter()  # how often each move was the default
+        self._chosen: Counter[MoveName] = Counter()
         self._may_poll_on = True  # it is offered once, because such runs are slow
         self._polls_left: int | None = None  # until that departure is taken
 
@@ -176,82 +212,87 @@ class Scheduler:
         """Return the move that is made without a departure."""
         return min(moves, key=self._priority)
 
-    def wanted(self, moves: Sequence[Move]) -> str:
-        """Return the name of the move that the schedule wants instead of the default, or ""."""
+    def wanted(self, moves: Sequence[Move]) -> MoveName | None:
+        """Return the move that the schedule wants instead of the default, if any."""
         name = self.default(moves).name
-        at = _visit(name, self._passed[name] + 1)
-        return next((each.to for each in self.left if each.at == at and not each.fault), "").removesuffix(_ON)
+        for departure in self.left:
+            if departure.instead and departure.at == name and departure.visit == self._passed[name] + 1:
+                return departure.instead
+        return None
 
     def choose(self, moves: Sequence[Move]) -> tuple[Move, str]:
         """Return the next move, and the fault that strikes it or ""."""
-        move = self.default(moves)
-        self._passed[move.name] += 1
-        if move.kind is not Kind.RENEWAL:
-            others = {each.name: each for each in moves if each is not move and each.kind <= Kind.POLL}
-            others |= self._further_polls(move, others.values())
-            if name := self._depart(_visit(move.name, self._passed[move.name]), sorted(others)):
-                move = others[name]
-                self._polls_left = _MORE_POLLS if name.endswith(_ON) else self._polls_left
+        move = self._choose_move(moves)
         if self._polls_left:
             self._polls_left = self._polls_left - 1 if move.actor == self._actors[0] else 0
-        self._chosen[move.name] += 1
-        fault = self._depart(_visit(move.name, self._chosen[move.name]), move.faults)
+        fault = self._choose_fault(move)
         self.offered.append(frozenset(each.name for each in moves))
+        self._pass_turn(move, fault)
+        return move, fault
+
+    def _choose_move(self, moves: Sequence[Move]) -> Move:
+        default = self.default(moves)
+        self._passed[default.name] += 1
+        if default.kind is Kind.RENEWAL:
+            return default
+        others = {each.name: each for each in moves if each is not default and each.kind.can_go_first}
+        visit = self._passed[default.name]
+        possible = [Departure(default.name, instead=name, visit=visit) for name in others]
+        if poll := self._offer_further_polls(default, list(others.values())):
+            possible.append(Departure(default.name, instead=poll.name, keeps_polling=True, visit=visit))
+        taken = self._depart(sorted(possible, key=str))
+        if taken is None or taken.instead is None:
+            return default
+        if taken.keeps_polling:
+            self._polls_left = _MORE_POLLS
+        return others[taken.instead]
+
+    def _offer_further_polls(self, default: Move, others: Sequence[Move]) -> Move | None:
+        """Return the poll with which an actor could go on although its turn ends here.
+
+        Example: an actor asks five times whether a key exists, and then gives up.
+        """
+        actor = self._actors[0]
+        if not self._may_poll_on or default.actor == actor:
+            return None
+        polls = [each for each in others if each.kind is Kind.POLL and each.actor == actor]
+        if not polls:
+            return None
+        self._may_poll_on = False
+        return self.default(polls)
+
+    def _choose_fault(self, move: Move) -> str:
+        self._chosen[move.name] += 1
+        visit = self._chosen[move.name]
+        taken = self._depart([Departure(move.name, fault, visit=visit) for fault in move.faults])
+        return "" if taken is None else taken.fault
+
+    def _pass_turn(self, move: Move, fault: str) -> None:
         if move.kind is Kind.IDLE:  # so that an episode is the same after any beginning
             self._actors, self._polls_left = list(self._first_turns), None
         elif move.kind is not Kind.RENEWAL or fault:
-            first = self._actors.index(move.actor) + traits_of(fault).pauses
+            first = self._actors.index(move.actor)
+            if traits_of(fault).pauses:
+                first += 1
             self._actors = self._actors[first:] + self._actors[:first]
-        return move, fault
-
-    def _further_polls(self, default: Move, others: Iterable[Move]) -> dict[str, Move]:
-        """Offer that an actor polls on when its turn ends, because some give up after a few attempts."""
-        polls = [each for each in others if each.kind is Kind.POLL and each.actor == self._actors[0]]
-        if not polls or not self._may_poll_on or default.actor == self._actors[0]:
-            return {}
-        self._may_poll_on = False
-        poll = min(polls, key=self._priority)
-        return {poll.name + _ON: poll}
 
     def _priority(self, move: Move) -> tuple[int, int, int, str]:
-        turn = self._actors.index(move.actor)
-        polls_on = self._polls_left and not turn and move.kind is not Kind.LEASES_END
+        """Return a key by which the default move comes first."""
+        turn, text = self._actors.index(move.actor), str(move.name)
+        keeps_polling = self._polls_left and turn == 0 and move.kind is not Kind.LEASES_END
+        if move.kind < Kind.POLL or keeps_polling:
+            return min(move.kind, Kind.CALL), turn, move.kind, text
         # Actors that poll take turns, or one of them would run for ever.
-        if move.kind >= Kind.POLL and not polls_on:
-            return move.kind, (turn - 1) % len(self._actors), move.kind, move.name
-        return min(move.kind, Kind.CALL), turn, move.kind, move.name
+        return move.kind, (turn - 1) % len(self._actors), move.kind, text
 
-    def _depart(self, at: str, possible: Sequence[str]) -> str:
-        """Return which of ``possible`` the schedule wants at this point, or ""."""
+    def _depart(self, possible: Sequence[Departure]) -> Departure | None:
+        """Take the first departure of the schedule that is ``possible``.  Otherwise note them as openings."""
         for departure in self.left:
-            if departure.at == at and departure.to in possible:
+            if departure in possible:
                 self.left.remove(departure)
                 self.openings.clear()
                 self._may_poll_on = True
-                return departure.to
+                return departure
         if self._polls_left is None:
-            self.openings += [(len(self.offered), Departure(at, to)) for to in possible]
-        return ""
-
-
-def shifted(name: str, episodes: int) -> str:
-    """Return the name that a move has so many episodes later."""
-    episode = episode_of(name) + episodes
-    return _EPISODE.sub(rf"\1.after{episode}." if episode else r"\1.", name, count=1)
-
-
-def stem(name: str) -> str:
-    """Return the name of a move without its episode and its number, for example ``a.put.3f2``."""
-    return shifted(name, -episode_of(name)).rpartition(".")[0]
-
-
-def episode_of(name: str) -> int:
-    """Return in which episode a move is made."""
-    found = _EPISODE.match(name)
-    assert found is not None
-    return int(found[2] or 0)
-
-
-def _visit(name: str, count: int) -> str:
-    """Name one of the steps at which a move is considered.  A move that was passed over comes again."""
-    return name if count == 1 else f"{name}@{count}"
+            self.openings += [(len(self.offered), departure) for departure in possible]
+        return None

@@ -18,6 +18,7 @@ from rusd.explore.fault_kinds import OTHER_ERRORS, Answer, traits_of
 from rusd.explore.schedules.coverage import Coverage as Coverage  # noqa: PLC0414 - its earlier path
 from rusd.explore.schedules.coverage import Recorder
 from rusd.explore.schedules.equivalence import KnownRuns, Trace
+from rusd.explore.schedules.names import MoveName
 from rusd.explore.schedules.schedule import Departure, Plan, Scheduler
 from rusd.explore.schedules.targets import Target, Targets
 
@@ -31,7 +32,14 @@ class _Candidate(NamedTuple):
     before: tuple[Departure, ...]
     last: Departure
     step: int
-    offered: Sequence[frozenset[str]]  # shared by all candidates from one run
+    offered: Sequence[frozenset[MoveName]]  # shared by all candidates from one run
+
+    @property
+    def plan(self) -> Plan:
+        departures = (*self.before, self.last)
+        if departures[0].is_at_rest:  # how many periodic calls come before that differs from run to run
+            return Plan(departures)
+        return Plan(departures, self.offered[: self.step + 1])
 
 
 class Search:
@@ -64,23 +72,35 @@ class Search:
             return [Plan()]
         plans: list[Plan] = []
         while not plans:
-            while self._queue and len(plans) < most:
-                before, last, step, offered = self._queue[0]
-                departures = (*before, last)
-                # Single departures are few, and they also find the bugs of actors that share memory or files.
-                if self._known and self._level > 1 and (predicted := self._known.predict(departures)):
-                    self.coverage.skipped += 1
-                    self.targets.note_verdict(departures)
-                    self._extend(departures, predicted)
-                elif self.coverage.runs + len(plans) < self._level_budget:
-                    # The number of periodic calls before a service is idle differs from run to run.
-                    plans.append(Plan(departures, () if departures[0].is_at_rest else offered[: step + 1]))
-                else:
-                    break
-                self._queue.popleft()
+            plans = self._take_from_queue(most)
             if not plans and not self._deepen():
                 break
         return plans
+
+    def _take_from_queue(self, most: int) -> list[Plan]:
+        """Return up to ``most`` plans of the present depth, as far as its budget goes."""
+        plans: list[Plan] = []
+        while self._queue and len(plans) < most:
+            candidate = self._queue[0]
+            if not self._skip_if_known((*candidate.before, candidate.last)):
+                if self.coverage.runs + len(plans) >= self._level_budget:
+                    break
+                plans.append(candidate.plan)
+            self._queue.popleft()
+        return plans
+
+    def _skip_if_known(self, departures: tuple[Departure, ...]) -> bool:
+        """Count a schedule as passed if its run would be equivalent to an earlier one."""
+        # Single departures are few, and they also find the bugs of actors that share memory or files.
+        if self._known is None or self._level <= 1:
+            return False
+        predicted = self._known.predict(departures)
+        if predicted is None:
+            return False
+        self.coverage.skipped += 1
+        self.targets.note_verdict(departures)
+        self._extend(departures, predicted)
+        return True
 
     @property
     def expected_runs(self) -> int:

@@ -1,8 +1,8 @@
 """The search for services that have no check: broad first, and with many faults for each start.  Sans-IO.
 
-A start of a real program costs seconds, and a recovery often milliseconds.  So the schedules that strike an
-idle service are joined.  A *tour* is a plan that holds several of them, each as one episode: when the
-services have recovered from one, the run goes on with the next.
+A start of a real program costs seconds, and a recovery often milliseconds.  So several schedules that strike
+an idle service share one run.  In such a *joined plan*, each schedule is one episode: when the services have
+recovered from one, the run goes on with the next.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import heapq
 import itertools
 from collections import Counter
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from enum import IntEnum, auto
 from typing import NamedTuple
 
@@ -19,12 +19,16 @@ import attrs
 from rusd.explore.fault_kinds import OTHER_ERRORS, Leases, traits_of
 from rusd.explore.schedules.coverage import Coverage, Recorder
 from rusd.explore.schedules.equivalence import Step, Trace
-from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan, shifted
+from rusd.explore.schedules.names import MoveName
+from rusd.explore.schedules.schedule import Departure, Kind, Move, Plan
 from rusd.explore.schedules.targets import Target, Targets
 
-_SHORT_TOUR = 6
+_FEW_EPISODES = 6
 _SLOW_EPISODE = 3
-"""An episode that waits for an outage or a renewal counts as so many in the length of a tour."""
+"""An episode that waits for an outage or a renewal counts as so many in the length of a joined plan."""
+
+_MOST_MISSES = 2
+"""If a target gets no verdict, so many further schedules may try it."""
 
 _WRITES = ("put", "txn", "deleterange")
 
@@ -47,20 +51,38 @@ class Rank(IntEnum):
     """It only changes the order, takes long, or is likely to show a known bug again."""
 
 
+_Novelty = tuple[Rank, Hashable]
+"""Something that a schedule tries, with the rank that it deserves until another schedule has tried the same.
+"""
+
+
 @attrs.frozen
 class _Schedule:
-    """A plan, with what must still be untried for each rank.  If nothing is, it has the rank ``last``."""
+    """A plan, with its ``novelties``.  When all of them were tried, it has the rank ``last``."""
 
     plan: Plan
     target: Target
-    novelties: tuple[tuple[Rank, Hashable], ...]
+    novelties: tuple[_Novelty, ...]
     last: Rank
+
+    @property
+    def is_one_promising_fault(self) -> bool:
+        """Whether a failure is likely, and would need no shrinking."""
+        return len(self.plan.departures) == 1 and any(rank is Rank.PROMISING for rank, _ in self.novelties)
+
+    @property
+    def length(self) -> int:
+        """How much room it takes in a joined plan."""
+        is_slow = any(traits_of(fault).leases is not Leases.KEPT for fault in self.plan.faults)
+        return _SLOW_EPISODE if is_slow else 1
 
 
 class _Queued(NamedTuple):
+    """A schedule in the queue, which is sorted by these fields."""
+
     rank: Rank
-    is_outage: bool  # it takes longest
-    is_ordinary: bool  # and not a single promising fault, whose failure needs no shrinking
+    takes_longest: bool
+    is_ordinary: bool
     needs_start: bool
     size: int
     length: int
@@ -72,15 +94,15 @@ class _Queued(NamedTuple):
 class Survey:
     """Hands out at most ``runs`` schedules with up to ``depth`` departures, in the order of their ranks.
 
-    A tour has up to ``longest_tour`` episodes.  Several runs may be under way at once.
+    A joined plan has up to ``most_episodes``.  Several runs may be under way at once.
     """
 
-    def __init__(self, runs: int, depth: int, *, longest_tour: int = 24, most_waiting: int = 20_000) -> None:
+    def __init__(self, runs: int, depth: int, *, most_episodes: int = 24, most_waiting: int = 20_000) -> None:
         self.coverage = Coverage(depth)
         self.targets = Targets()
         self.budget = runs
         self._recorder = Recorder(self.coverage)
-        self._longest_tour = longest_tour
+        self._most_episodes = most_episodes
         self._most_waiting = most_waiting
         self._queue: list[_Queued] = []
         self._numbers = itertools.count()
@@ -88,8 +110,8 @@ class Survey:
         self._sizes: Counter[int] = Counter()  # how many of them have each number of departures
         self._out: dict[Plan, _Queued] = {}  # those of them that have left the queue
         self._done: set[Plan] = set()
-        self._tours: dict[Plan, list[Plan]] = {}
-        self._tried: set[Hashable] = set()  # the novelties
+        self._joined: dict[Plan, list[Plan]] = {}  # the schedules of each joined plan
+        self._tried: set[_Novelty] = set()
         self._failing: set[Target] = set()  # these fail a run by themselves
         self._missed: Counter[Target] = Counter()  # how many of their runs had no verdict
         self._unreached: set[Hashable] = set()  # the calls that have not come again
@@ -107,34 +129,38 @@ class Survey:
             return None
         if self._needs_first_run:
             return Rank.AT_REST
-        return None if (first := self._peek()) is None else first.rank
+        first = self._peek()
+        return None if first is None else first.rank
 
     def has_queued(self, rank: Rank) -> bool:
         """Return whether the next plan has this rank or a better one."""
         return self.next_rank is not None and self.next_rank <= rank
 
     def next_plan(self, *, is_short: bool = False) -> Plan:
-        """Return the plan of :attr:`next_rank`.  A short tour leaves more schedules for other workers."""
+        """Return the plan of :attr:`next_rank`.  A short one leaves more schedules for other workers."""
         if self._needs_first_run:
             self._needs_first_run = False
             return Plan()
-        room = min(self._longest_tour, _SHORT_TOUR) if is_short else self._longest_tour
         first = self._take()
         if first.needs_start:
             return first.schedule.plan
+        room = min(self._most_episodes, _FEW_EPISODES) if is_short else self._most_episodes
         episodes, room = [first.schedule.plan], room - first.length
         while self.next_rank == first.rank and not self._queue[0].needs_start:
-            if (room := room - self._queue[0].length) < 0:
+            room -= self._queue[0].length
+            if room < 0:
                 break
             episodes.append(self._take().schedule.plan)
-        tour = Plan(tuple(each.shifted(i) for i, plan in enumerate(episodes) for each in plan.departures))
-        self._tours[tour] = episodes
-        return tour
+        joined = join(episodes)
+        self._joined[joined] = episodes
+        return joined
 
     def put_back(self, plan: Plan) -> None:
-        """Queue a schedule or a tour again, because its run can't count.  Promising new ones go first."""
-        self._needs_first_run |= not plan.departures
-        for each in self._tours.pop(plan, [plan] if plan.departures else []):
+        """Queue the schedules of a plan again, because its run can't count.  Promising new ones go first."""
+        if not plan.departures:
+            self._needs_first_run = True
+            return
+        for each in self._joined.pop(plan, [plan]):
             self._requeue(each, Rank.NEW_FAULT if each.departures[0].is_at_rest else Rank.PROMISING)
 
     def renew(self) -> None:
@@ -151,12 +177,13 @@ class Survey:
 
         Those that it has not reached are queued again.
         """
-        episodes = self._tours.pop(plan, None)
+        episodes = self._joined.pop(plan, None)
         if episodes is None:
             return [(plan, trace)]
-        starts = [i for i, step in enumerate(trace.steps) if step.move.kind is Kind.IDLE and step.fault]
         parts = []
-        for number, (start, end) in enumerate(itertools.pairwise([*starts, len(trace.steps)])):
+        for number, (start, end) in enumerate(
+            itertools.pairwise([*_episode_starts(trace), len(trace.steps)])
+        ):
             steps = tuple(_shifted_step(step, -number) for step in trace.steps[start:end])
             parts.append((episodes[number], Trace(trace.actors, (steps[0].move,), steps)))
         parts = parts or [(episodes[0], Trace(trace.actors, (), ()))]
@@ -167,42 +194,52 @@ class Survey:
     @staticmethod
     def alone(plan: Plan, trace: Trace) -> Trace:
         """Return the trace of a schedule without the start, if it strikes an idle service."""
-        starts = [i for i, step in enumerate(trace.steps) if step.move.kind is Kind.IDLE and step.fault]
+        starts = _episode_starts(trace)
         if not starts or not plan.departures:
             return trace
         return Trace(trace.actors, (trace.steps[starts[0]].move,), trace.steps[starts[0] :])
 
     def record(self, plan: Plan, trace: Trace, *, doubt: str = "", has_failed: bool = False) -> bool:
         """Take note of a schedule from :meth:`split`, as :meth:`Search.record` does."""
-        scheduler, before = trace.follow(plan.departures), plan.departures
+        scheduler = trace.follow(plan.departures)
+        has_departed = not scheduler.left
         # Calls that come by the clock have no fixed order, so it is enough that the departures were taken.
-        followed = plan if scheduler.left else attrs.evolve(plan, expected=())
+        followed = attrs.evolve(plan, expected=()) if has_departed else plan
         self._recorder.record(followed, trace, scheduler, doubt=doubt, has_failed=has_failed)
-        if not (has_failed and before):
+        if not (has_failed and plan.departures):  # further departures would fail too
             self.extend(plan, trace)
         if (queued := self._out.pop(plan, None)) is not None:
-            self._open.remove(plan)
-            self._done.add(plan)
-            self._sizes[len(before)] -= 1
-            if scheduler.left:
-                self._unreached.add((*before[:-1], before[-1].at))
-            if has_failed and not before[1:]:
-                self._failing.add(queued.schedule.target)
-            elif has_failed or doubt or scheduler.left:
-                self._try_elsewhere(queued.schedule)
-            if not doubt and not scheduler.left:
-                self.targets.note_verdict(before, has_failed=has_failed)
+            self._close(queued.schedule, has_departed=has_departed, doubt=doubt, has_failed=has_failed)
         self._note_depth()
-        return not scheduler.left
+        return has_departed
+
+    def _close(self, schedule: _Schedule, *, has_departed: bool, doubt: str, has_failed: bool) -> None:
+        """Learn from the verdict on a schedule which others are still worth their runs."""
+        departures = schedule.plan.departures
+        self._open.remove(schedule.plan)
+        self._done.add(schedule.plan)
+        self._sizes[len(departures)] -= 1
+        if not has_departed:
+            self._unreached.add(_last_call(schedule.plan))
+        has_verdict = has_departed and not doubt
+        if has_failed and len(departures) == 1:
+            self._failing.add(schedule.target)
+        elif has_failed or not has_verdict:  # after several departures, the failure may be due to any
+            self._try_elsewhere(schedule)
+        if has_verdict:
+            self.targets.note_verdict(departures, has_failed=has_failed)
 
     def extend(self, plan: Plan, trace: Trace) -> None:
         """Queue the schedules with one more departure.  That need not wait for the verdict on ``plan``."""
         trace, before = self.alone(plan, trace), plan.departures
-        if len(before) >= self.coverage.depth or (scheduler := trace.follow(before)).left:
+        if len(before) >= self.coverage.depth:
+            return
+        scheduler = trace.follow(before)
+        if scheduler.left:
             return
         self.targets.learn(trace)
-        # After an event, a watch is resumed in another way than before the first one.
-        openings = sorted(scheduler.openings, key=lambda each: not traits_of(each[1].fault).rewrites)
+        # A change of a watched key comes first, because a watch is resumed in another way after an event.
+        openings = sorted(scheduler.openings, key=lambda each: not traits_of(each[1].fault).needs_watched_key)
         for step, departure in openings:
             if departure.may_follow(before):
                 self._add((*before, departure), scheduler.offered[: step + 1])
@@ -211,29 +248,29 @@ class Survey:
     def _note_depth(self) -> None:
         self.coverage.full_depth = min(+self._sizes, default=self.coverage.depth + 1) - 1
 
-    def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[str]]) -> None:
+    def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[MoveName]]) -> None:
         first, last = departures[0], departures[-1]
         plan = Plan(departures, () if first.is_at_rest else expected)
         if plan in self._open or plan in self._done:
             return
         self.targets.offer(last)
         self._sizes[len(departures)] += 1
-        if len(self._queue) < self._most_waiting:
-            self._open.add(plan)
-            schedule = _weigh(plan, self.targets.of(last))
-            is_slow = any(traits_of(each.fault).leases is not Leases.KEPT for each in departures)
-            queued = _Queued(
-                self._rank(schedule),
-                traits_of(last.fault).is_outage,
-                first is not last or all(rank is not Rank.PROMISING for rank, _ in schedule.novelties),
-                not first.is_at_rest,
-                len(departures),
-                _SLOW_EPISODE if is_slow else 1,
-                schedule.target.call.method.startswith("lease"),
-                next(self._numbers),
-                schedule,
-            )
-            heapq.heappush(self._queue, queued)
+        if len(self._queue) >= self._most_waiting:
+            return
+        self._open.add(plan)
+        schedule = _weigh(plan, self.targets.of(last))
+        queued = _Queued(
+            rank=self._rank(schedule),
+            takes_longest=traits_of(last.fault).takes_longest,
+            is_ordinary=not schedule.is_one_promising_fault,
+            needs_start=not first.is_at_rest,
+            size=len(departures),
+            length=schedule.length,
+            is_of_lease=schedule.target.call.is_of_lease,
+            number=next(self._numbers),
+            schedule=schedule,
+        )
+        heapq.heappush(self._queue, queued)
 
     def _take(self) -> _Queued:
         self._peek()
@@ -250,15 +287,17 @@ class Survey:
             heapq.heappush(self._queue, queued._replace(rank=rank, schedule=schedule))
 
     def _try_elsewhere(self, schedule: _Schedule) -> None:
-        """Let another schedule try what this one has left without a verdict, up to two times."""
-        self._missed[target := schedule.target] += 1
-        if self._missed[target] <= 2:
-            self._tried.difference_update(schedule.novelties)
-            self._queue = [
-                each._replace(rank=self._rank(each.schedule)) if each.schedule.target == target else each
-                for each in self._queue
-            ]
-            heapq.heapify(self._queue)
+        """Let another schedule try what this one has left without a verdict."""
+        target = schedule.target
+        self._missed[target] += 1
+        if self._missed[target] > _MOST_MISSES:
+            return
+        self._tried.difference_update(schedule.novelties)
+        self._queue = [
+            each._replace(rank=self._rank(each.schedule)) if each.schedule.target == target else each
+            for each in self._queue
+        ]
+        heapq.heapify(self._queue)
 
     def _peek(self) -> _Queued | None:
         """Return the most urgent schedule.  Ranks only grow, so they are renewed when they come first."""
@@ -270,45 +309,80 @@ class Survey:
         return None
 
     def _rank(self, schedule: _Schedule) -> Rank:
-        *before, last = schedule.plan.departures
-        if schedule.target in self._failing or (*before, last.at) in self._unreached:
+        if schedule.target in self._failing or _last_call(schedule.plan) in self._unreached:
             return Rank.RARE
-        rank = min([schedule.last, *(each[0] for each in schedule.novelties if each not in self._tried)])
-        if before and self._missed[schedule.target]:  # the calls of a start are more likely to come again
+        untried = [novelty for novelty in schedule.novelties if novelty not in self._tried]
+        rank = min([schedule.last, *(rank for rank, _ in untried)])
+        is_in_recovery = len(schedule.plan.departures) > 1
+        if is_in_recovery and self._missed[schedule.target]:  # the calls of a start are more likely to come
             return max(rank, Rank.NEW_ERROR)
         return rank
 
 
+def join(episodes: Iterable[Plan]) -> Plan:
+    """Return the plan that plays schedules for idle services one after the other."""
+    return Plan(tuple(each.shifted(i) for i, plan in enumerate(episodes) for each in plan.departures))
+
+
+def _last_call(plan: Plan) -> Hashable:
+    """Return what is equal for the plans that differ only in what their last departure does."""
+    *before, last = plan.departures
+    return (*before, last.at, last.visit)
+
+
+def _episode_starts(trace: Trace) -> list[int]:
+    return [index for index, step in enumerate(trace.steps) if step.move.kind is Kind.IDLE and step.fault]
+
+
+def _shifted_step(step: Step, episodes: int) -> Step:
+    def shift(move: Move) -> Move:
+        return attrs.evolve(move, name=move.name.shifted(episodes))
+
+    return attrs.evolve(step, move=shift(step.move), after=tuple(map(shift, step.after)))
+
+
+# -- what a schedule is worth
+
+
 def _weigh(plan: Plan, target: Target) -> _Schedule:
     """Return a plan with the ranks that it can have."""
-    *before, last = plan.departures
-    fault, (actor, method, _) = target
-    if not fault:  # services race if one of them comes between a read and a write of another
-        is_race = not before and method in _WRITES and not last.to.startswith(f"{actor}.")
-        return _Schedule(plan, target, ((Rank.NEW_FAULT, target),) if is_race else (), Rank.RARE)
-    new_fault = (Rank.NEW_FAULT, (actor, fault))
-    if last.is_at_rest:  # an outage takes long, and mostly shows what a broken watch or a lost lease shows
-        rank = Rank.NEW_FAULT if traits_of(last.fault).is_outage else Rank.AT_REST
-        return _Schedule(plan, target, (new_fault,), rank)
-    if before and not before[0].is_at_rest:  # only for the calls that no simpler schedule reaches
+    first, last = plan.departures[0], plan.departures[-1]
+    fault, actor = target.fault, target.call.actor
+    if not fault:
+        novelties = ((Rank.NEW_FAULT, target),) if _may_be_race(plan, target) else ()
+        return _Schedule(plan, target, novelties, Rank.RARE)
+    if last.is_at_rest:
+        rank = Rank.NEW_FAULT if traits_of(fault).takes_longest else Rank.AT_REST
+        return _Schedule(plan, target, ((Rank.NEW_FAULT, (actor, fault)),), rank)
+    if first is not last and not first.is_at_rest:  # only for the calls that no simpler schedule reaches
         return _Schedule(plan, target, ((Rank.NEW_CALL, target),), Rank.RARE)
     if fault in OTHER_ERRORS:
         return _Schedule(plan, target, ((Rank.NEW_ERROR, (actor, fault)),), Rank.RARE)
-    row, earlier = traits_of(fault), traits_of(before[0].fault if before else "")
-    novelties: list[tuple[Rank, Hashable]] = [
-        new_fault,
+    rank = Rank.RARE if last.is_slow else Rank.REPETITION
+    return _Schedule(plan, target, _novelties_at_call(target, "" if first is last else first.fault), rank)
+
+
+def _may_be_race(plan: Plan, target: Target) -> bool:
+    """Return whether a change of order lets another service come before a write.
+
+    Example: two workers have both read the same job, and the second one now takes it first.
+    """
+    first = plan.departures[0]
+    is_other_actor = first.instead is not None and first.instead.actor != first.at.actor
+    return len(plan.departures) == 1 and is_other_actor and target.call.method in _WRITES
+
+
+def _novelties_at_call(target: Target, earlier_fault: str) -> tuple[_Novelty, ...]:
+    """Return what a fault tries at a call of the start, or of the recovery from an ``earlier_fault``."""
+    fault, (actor, method, _) = target
+    row, earlier = traits_of(fault), traits_of(earlier_fault)
+    novelties: list[_Novelty] = [
+        (Rank.NEW_FAULT, (actor, fault)),
         (Rank.NEW_CALL, target),
         (Rank.NEW_RECOVERY, (target, earlier.name)),
     ]
     if row.upsets_recovery and earlier.has_fragile_recovery:
         novelties.append((Rank.PROMISING, (actor, fault, method, earlier.name)))
-    elif method in row.promising or row.ends_login:
+    elif row.is_promising_at(method):
         novelties.append((Rank.PROMISING, (actor, fault, method)))
-    return _Schedule(plan, target, tuple(novelties), Rank.RARE if last.is_slow else Rank.REPETITION)
-
-
-def _shifted_step(step: Step, episodes: int) -> Step:
-    def shift(move: Move) -> Move:
-        return attrs.evolve(move, name=shifted(move.name, episodes))
-
-    return attrs.evolve(step, move=shift(step.move), after=tuple(map(shift, step.after)))
+    return tuple(novelties)

@@ -9,7 +9,8 @@ from typing import NamedTuple
 from rusd.explore.fault_kinds import FORMS, OTHER_ERRORS
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.keys import pattern
-from rusd.explore.schedules.schedule import Departure, stem
+from rusd.explore.schedules.names import Series
+from rusd.explore.schedules.schedule import Departure
 
 _NUMBER = re.compile(rb"\d+")
 
@@ -24,6 +25,11 @@ class CallKind(NamedTuple):
     method: str
     keys: bytes
 
+    @property
+    def is_of_lease(self) -> bool:
+        """Whether its method belongs to etcd's service for leases, all of whose names begin alike."""
+        return self.method.startswith("lease")
+
 
 class Target(NamedTuple):
     """A form of a fault at a kind of call."""
@@ -36,7 +42,7 @@ class Targets:
     """The targets of one search."""
 
     def __init__(self) -> None:
-        self._kinds: dict[str, CallKind] = {}  # by the stem of a move
+        self._kinds: dict[Series, CallKind] = {}
         self._texts: dict[CallKind, str] = {}
         self._offered: dict[Target, None] = {}  # in the order of the calls
         self._judged: set[Target] = set()
@@ -44,15 +50,15 @@ class Targets:
     def learn(self, trace: Trace) -> None:
         """Take note of the keys of a run, because the name of a move has only their hash."""
         for move in (step.move for step in trace.steps if step.move.text):
-            if (name := stem(move.name)) not in self._kinds:
+            if (series := move.name.series) not in self._kinds:
                 keys = _NUMBER.sub(b"*", pattern(move.text.encode(errors="replace")))
-                self._kinds[name] = kind = _by_name(name)._replace(keys=keys)
+                self._kinds[series] = kind = _by_name(series)._replace(keys=keys)
                 self._texts.setdefault(kind, move.text)
 
     def of(self, departure: Departure) -> Target:
         """Return what a departure tries."""
-        name = stem(departure.at)
-        return Target(departure.fault, self._kinds.get(name) or _by_name(name))
+        series = departure.at.series
+        return Target(departure.fault, self._kinds.get(series) or _by_name(series))
 
     def offer(self, departure: Departure) -> None:
         """Note that the search can try a departure."""
@@ -79,6 +85,6 @@ class Targets:
         return self._texts.get(call, call.method)
 
 
-def _by_name(name: str) -> CallKind:
-    actor, method, key, *_ = [*name.split("."), "", ""]
-    return CallKind(actor, method, key.encode())
+def _by_name(series: Series) -> CallKind:
+    """Return the kind of a call whose keys are not known yet."""
+    return CallKind(series.actor, series.label.method, series.label.key_hash.encode())

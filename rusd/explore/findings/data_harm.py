@@ -1,0 +1,129 @@
+"""Decides whether a mistake in a run that has passed has harmed the data.
+
+The rules ``lost-update`` and ``applied-twice`` need that.  It takes further runs, whose data
+:mod:`rusd.explore.rules.harm` compares.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+
+import attrs
+
+from rusd.explore.findings.confirmation import Confirmation
+from rusd.explore.findings.driver import Case, RunRequest, Work
+from rusd.explore.findings.reporter import Origin, Reporter
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.story import Finding
+from rusd.explore.rules.failure import RULES, Evidence, Failure
+from rusd.explore.rules.harm import Data, judge_data, view
+from rusd.explore.rules.mistakes import Mistake
+from rusd.explore.runs.outcome import Outcome
+from rusd.explore.schedules.schedule import Plan
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+_MOST_TURNS = 24
+_MOST_DATA = 1000
+
+
+@attrs.define
+class DataHarm:
+    """Examines the mistakes of runs in which all actors have succeeded."""
+
+    _confirmation: Confirmation
+    _reporter: Reporter
+    _result: Result
+    base: Outcome | None = None
+    """The run without departures."""
+    _undisturbed: list[Data] = attrs.Factory(list)
+    _serial: list[Data | None] | None = None
+    _unstable: set[tuple[str, str]] = attrs.Factory(set)  # the failures whose keys differ in every run
+
+    def take_data(self, data: Data) -> None:
+        """Take note of the data after a run without faults."""
+        if data not in self._undisturbed and len(self._undisturbed) < _MOST_DATA:
+            self._undisturbed.append(data)
+
+    def examine(self, case: Case, origin: Origin) -> Work[bool]:
+        """Report the mistakes of a run, and return whether it fails for one."""
+        has_failed = False
+        if case.outcome.data is not None and not case.outcome.doubt:
+            for mistake in case.outcome.mistakes:
+                finding = yield from self._examine_mistake(case, mistake, origin)
+                has_failed |= finding is not None and not finding.is_warning
+        return has_failed
+
+    def _examine_mistake(self, case: Case, mistake: Mistake, origin: Origin) -> Work[Finding | None]:
+        """Return the finding for a mistake, if it gets one.  Only a failure with details has shown harm."""
+        plan, outcome = case
+        known = self._result.find(Failure(mistake.rule, "", place=mistake.place, is_warning=True), plan)
+        if known is not None and known.details:
+            return known
+        # Without harm, it is not worth a second warning, or one beside a check, or one about equal values.
+        needs_harm = known is not None or outcome.has_check or mistake.is_idempotent
+        failure = yield from self._judge(outcome, mistake)
+        if (needs_harm and not failure.details) or failure.signature in self._unstable:
+            return None
+        again = yield from self._with_story(case)
+        if failure.details and not (yield from self._is_stable(mistake, outcome, again)):
+            self._unstable.add(failure.signature)
+            failure = attrs.evolve(failure, details=(), is_warning=True)
+        if (needs_harm and not failure.details) or mistake.rule not in again.hints:
+            return None
+        if outcome.has_check:  # it has passed, and it knows better which data are right
+            failure = attrs.evolve(failure, is_warning=True)
+        return (yield from self._reporter.report(Case(plan, again), failure, origin))
+
+    def _with_story(self, case: Case) -> Work[Outcome]:
+        if case.outcome.lines:
+            return case.outcome
+        return (yield RunRequest(case.pinned, attrs.evolve(self._confirmation.mode, has_story=True)))
+
+    def _judge(self, outcome: Outcome, mistake: Mistake) -> Work[Failure]:
+        """Compare the data of a run with those of runs that can't have the mistake."""
+        assert outcome.data is not None
+        needs_turns = RULES[mistake.rule].evidence is Evidence.SERIAL_DATA
+        references = [] if needs_turns else list(self._undisturbed)
+        if references:  # if they show no harm, the actors need not take turns
+            verdict = judge_data(mistake, outcome.data, references, is_complete=True)
+            if not verdict.details:
+                return verdict
+        serial = yield from self._serial_data(outcome)
+        references += [data for data in serial if data is not None]
+        is_complete = bool(references)
+        if needs_turns:  # services never end, so they can't take turns
+            is_complete &= None not in serial and {mistake.actor, mistake.victim}.isdisjoint(outcome.services)
+        return judge_data(mistake, outcome.data, references, is_complete=is_complete)
+
+    def _serial_data(self, outcome: Outcome) -> Work[list[Data | None]]:
+        """Return the data for each order in which the actors can take turns, or None where unknown."""
+        if self._serial is None:
+            self._reporter.listener.show("letting the actors take turns")
+            actors = [name for name in outcome.trace.actors if name not in outcome.services]
+            self._serial = []
+            for turns in itertools.islice(itertools.permutations(actors), _MOST_TURNS):
+                run = yield RunRequest(Plan(), attrs.evolve(self._confirmation.mode, turns=turns))
+                has_ended = not run.doubt and run.passes_but_for_check
+                self._serial.append(run.data if has_ended else None)
+            if math.factorial(len(actors)) > _MOST_TURNS:
+                self._serial.append(None)
+        return self._serial
+
+    def _is_stable(self, mistake: Mistake, outcome: Outcome, again: Outcome) -> Work[bool]:
+        """Return whether the keys of a mistake hold no ids or times, which differ in every run.
+
+        They must be the same in the two runs with the mistake, and also in two runs without departures.
+        """
+        is_service = self.base is not None and mistake.actor in self.base.services
+        seconds = outcome.options.patience if is_service else 0.0  # a service may write by the clock
+        mode = attrs.evolve(self._confirmation.mode, observes=seconds, deadline=math.inf)
+        base = yield RunRequest(Plan(), mode)
+        return _have_same_data(mistake, outcome, again) and _have_same_data(mistake, self.base, base)
+
+
+def _have_same_data(mistake: Mistake, one: Outcome | None, other: Outcome) -> bool:
+    if one is None or one.data is None or other.data is None:
+        return False
+    return view(mistake, one.data) == view(mistake, other.data)

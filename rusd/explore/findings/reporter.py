@@ -1,0 +1,194 @@
+"""Puts suspicions and findings into the result, and tells the listener.  It decides no verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from enum import Enum
+
+import attrs
+
+from rusd.explore.findings.confirmation import REPEATS, Confirmation
+from rusd.explore.findings.control import Control
+from rusd.explore.findings.driver import Case, Driver, Work
+from rusd.explore.findings.listener import Listener
+from rusd.explore.findings.result import Result
+from rusd.explore.findings.story import Finding
+from rusd.explore.findings.suspicions import OpenSuspicion
+from rusd.explore.options import Options
+from rusd.explore.rules.failure import Evidence, Failure
+from rusd.explore.runs.outcome import Outcome
+from rusd.explore.schedules.schedule import Plan
+from rusd.explore.waits import CONFIRMATION
+
+__tracebackhide__ = True  # pytest shows the line of the test instead
+
+
+class Origin(Enum):
+    """Where the schedule of a finding comes from, with the words for its story."""
+
+    SEARCH = "run {} of the search"
+    CONTROL_RUN = "the control run"
+    REPLAY = "replayed"
+    MEMORY = "remembered from the last time"
+
+
+class StopSearchError(Exception):
+    """Ends a search that was to stop at its first failure."""
+
+
+@attrs.define
+class Reporter:
+    """Adds to ``result``.  ``command`` turns a token into the command that replays it.
+
+    With ``has_etcd``, each bug is tried on a real etcd too.
+    """
+
+    _driver: Driver
+    _control: Control
+    _confirmation: Confirmation
+    _result: Result
+    _options: Options
+    listener: Listener
+    _command: Callable[[str], str]
+    _has_etcd: bool
+    _usual_hints: frozenset[str] = frozenset()  # which an undisturbed run has too
+    _has_table: bool = False
+
+    def begin(self, first: Outcome) -> None:
+        """Take note of the run without departures."""
+        self._usual_hints = frozenset() if first.fails else first.hints
+        self._result.allowed_faults = self._options.faults
+        self._has_table = not first.has_check and first.reference is not None
+        self.show_routines()
+
+    def show_routines(self) -> None:
+        """Tell the listener what the services do without faults."""
+        reference = self._control.reference
+        if self._has_table and reference is not None:
+            self._result.routines = {name: str(each) for name, each in reference.routines.items()}
+            self._result.observed = self._control.seconds
+            self.listener.routines(self._result)
+
+    def show_rows(self) -> None:
+        """Tell the listener the rows that are known, unless a waiting schedule may change them."""
+        if self._result.routines:
+            self.listener.rows(self._result.known_rows([case.plan for case in self._driver.cases()]))
+
+    def note_failed_tests(self, case: Case) -> None:
+        """List the tests of a suite that have failed in a run."""
+        self._result.failed_tests.note(case.plan, case.outcome, self._command)
+
+    def known_finding(self, case: Case) -> Finding | None:
+        """Return the earlier finding that has the same cause as the failure of a run, if any."""
+        failure, hints = case.outcome.failure, case.outcome.hints - self._usual_hints
+        return None if failure is None else self._result.find(failure, case.plan, hints)
+
+    # -- suspicions
+
+    def suspect(self, case: Case) -> None:
+        """Show the failure of a run as a suspicion, if it is a new one."""
+        plan, outcome = case
+        failure = outcome.failure
+        if failure is None or self.known_finding(case):
+            return
+        suspicions, key = self._result.suspicions, self._result.copies.signature(failure)
+        is_new = key not in suspicions
+        if is_new:
+            seconds, awaited = self._estimate_wait(failure, outcome)
+            suspicions[key] = OpenSuspicion(failure, self._driver.clock(), seconds, awaited)
+        token = attrs.evolve(plan, observed=self._control.needed_seconds, places=outcome.places).token
+        suspicions[key].commands[plan] = self._command(token)
+        if is_new:
+            self.listener.suspected(suspicions[key])
+
+    def _estimate_wait(self, failure: Failure, outcome: Outcome) -> tuple[float, str]:
+        """Return about how many seconds it can take to settle a suspicion, and what takes them."""
+        control, wait = self._control, self._options.patience
+        if not outcome.is_suspicion:
+            before = control.seconds_left if control.is_long_under_way else 0.0
+            return before + (1 + REPEATS) * outcome.seconds, "a repetition while no other copy runs"
+        if outcome.has_services and failure.rule.evidence is not Evidence.CHECK:
+            wait *= CONFIRMATION
+        seconds, text = wait + outcome.seconds, f"a repetition in which it gets {wait:.0f} s to recover"
+        if failure.claims and (left := control.seconds_left):
+            seconds = max(seconds, left) if control.is_long_under_way else seconds + left
+            text += f", and for a run of {control.long_seconds:.0f} s without faults"
+        return seconds, text
+
+    def settle(self, plan: Plan, refutation: str) -> None:
+        """Note that a schedule is no longer suspected.  Without a ``refutation``, its failure is real."""
+        for key, suspicion in list(self._result.suspicions.items()):
+            if suspicion.commands.pop(plan, None) is None:
+                continue
+            suspicion.is_confirmed |= not refutation
+            if suspicion.commands:  # another schedule has raised it too
+                continue
+            del self._result.suspicions[key]
+            if not suspicion.is_confirmed:
+                self.listener.withdrawn(suspicion, refutation)
+
+    # -- findings
+
+    def report(
+        self,
+        case: Case,
+        failure: Failure,
+        origin: Origin,
+        suspected: Failure | None = None,
+        repeats: int = REPEATS,
+    ) -> Work[Finding]:
+        """Add a finding to the result.  ``suspected`` is how it has looked in the search.
+
+        Raises :class:`StopSearchError`.
+        """
+        result, outcome = self._result, case.outcome
+        finding = yield from self._make_finding(case, failure, origin, repeats)
+        # A brief run may take an endless retry for a missing recovery, and the next ones will do so again.
+        aliases = [failure, suspected] if suspected and suspected.rule.is_loop else [failure]
+        result.add(finding, aliases, case.plan, outcome.hints - self._usual_hints)
+        result.mark(failure, case.plan, outcome.trace, finding)
+        self.show_routines()
+        suspicion = result.suspicions.get(result.copies.signature(suspected)) if suspected else None
+        if suspicion is not None:
+            suspicion.is_confirmed = True
+        if finding not in result.accepted:
+            self.listener.found(finding, suspicion)
+        if self._options.first and finding in result.failures:
+            raise StopSearchError
+        return finding
+
+    def _make_finding(self, case: Case, failure: Failure, origin: Origin, repeats: int) -> Work[Finding]:
+        notes, on_etcd, outcome = [], None, case.outcome
+        if repeats < REPEATS:
+            notes.append("It does not fail each time with this schedule, so something else matters too.")
+        if self._has_etcd and self._is_bug(failure) and origin is not Origin.CONTROL_RUN:
+            on_etcd, note = yield from self._confirmation.try_on_etcd(case, failure)
+            notes.append(note)
+        run = self._result.coverage.runs + 1 if origin is Origin.SEARCH else 0
+        token = self._token(case, origin)
+        return Finding(
+            attrs.evolve(
+                failure, is_warning=failure.kind in self._options.allow or not self._is_bug(failure)
+            ),
+            outcome.lines,
+            actors=outcome.trace.actors,
+            replay=token,
+            command=self._command(token),
+            run=run,
+            origin=origin.value.format(run),
+            notes=notes,
+            on_etcd=on_etcd,
+            commands=outcome.commands,
+            verbose=self._options.verbose,
+        )
+
+    def _is_bug(self, failure: Failure) -> bool:
+        """Return whether the rule or ``--strict`` calls a failure a bug.  ``--allow`` may still excuse it."""
+        is_strict = failure.kind in self._options.strict and failure.kind not in self._options.allow
+        return is_strict or not failure.is_warning
+
+    def _token(self, case: Case, origin: Origin) -> str:
+        plan = attrs.evolve(case.plan, observed=case.plan.observed or self._control.needed_seconds)
+        if origin is Origin.REPLAY:
+            return plan.token
+        return attrs.evolve(plan, places=case.outcome.places).token

@@ -1,0 +1,136 @@
+"""The table for services: how the schedules with each fault have gone, and which sign that deserves.
+Sans-IO.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import NamedTuple
+
+import attrs
+
+from rusd.explore.fault_kinds import OTHER_ERRORS
+from rusd.explore.runs.judge import Episode
+from rusd.explore.schedules.coverage import count
+from rusd.explore.schedules.schedule import Plan
+
+
+class Sign(StrEnum):
+    """The verdict in a row of the table."""
+
+    PASSED = "✓"
+    BUG = "✗"
+    WARNING = "!"
+    UNDECIDED = "?"
+    UNTRIED = "-"
+
+
+def _as_sign(text: str) -> Sign:
+    return Sign(text)
+
+
+@attrs.frozen
+class Row:
+    """A row of the table."""
+
+    sign: Sign = attrs.field(converter=_as_sign)
+    title: str
+    text: str
+
+
+class Mark(NamedTuple):
+    """A finding as a row shows it."""
+
+    is_warning: bool
+    text: str
+
+
+@attrs.define
+class Tally:
+    """How the schedules with one kind of fault have gone."""
+
+    passed: int = 0
+    failed: int = 0
+    undecided: int = 0
+    has_missed: bool = False
+    """Whether the fault was aimed at an idle service, and had nothing to hit."""
+    has_found_watched_key: bool | None = None
+    """For a fault that needs a watched key: whether there was one.  It is None until that was tried."""
+    suspicion: str = ""
+    """A failure that was seen, and was neither confirmed nor refuted."""
+    fleeting: list[str] = attrs.Factory(list)
+    """The doubts that need not keep the row from passing.  See :meth:`Result.note_suspicion`."""
+    recoveries: list[float] = attrs.Factory(list)
+    """For how many seconds the services have needed to recover."""
+    has_restarts: bool = False
+    marks: dict[tuple[str, str], Mark] = attrs.Factory(dict)
+    """The findings, by their signatures."""
+
+    def count_pass(self, plan: Plan, episodes: Sequence[Episode], *, is_single_fault: bool) -> None:
+        """Count a schedule that has passed.  After several faults, a recovery may be from any."""
+        # The row counts places, and a fault that only varies the error strikes a place that was counted.
+        if not self.passed or OTHER_ERRORS.isdisjoint(plan.faults):
+            self.passed += 1
+        if is_single_fault:
+            self.has_restarts |= any(episode.has_restarts for episode in episodes)
+            self.recoveries += [
+                each.recovery_seconds for each in episodes if each.recovery_seconds is not None
+            ]
+
+    def __add__(self, other: Tally) -> Tally:
+        """Return the tally of a row that has two kinds of faults."""
+        found = (
+            other.has_found_watched_key if self.has_found_watched_key is None else self.has_found_watched_key
+        )
+        return Tally(
+            passed=self.passed + other.passed,
+            failed=self.failed + other.failed,
+            undecided=self.undecided + other.undecided,
+            has_missed=self.has_missed or other.has_missed,
+            has_found_watched_key=found,
+            suspicion=self.suspicion or other.suspicion,
+            fleeting=self.fleeting + other.fleeting,
+            recoveries=self.recoveries + other.recoveries,
+            has_restarts=self.has_restarts or other.has_restarts,
+            marks=self.marks | other.marks,
+        )
+
+    def verdict(self, *, left: str, missed: str, untried: str) -> tuple[Sign, str]:
+        """Return the sign and the text of a row without a finding.
+
+        ``left`` names the kinds of calls at which the fault has no verdict, if there are any.  ``missed``
+        says why the fault may have nothing to hit, and ``untried`` why it may not have been caused at all.
+        """
+        if self.suspicion:
+            return Sign.UNDECIDED, self.suspicion
+        if self.has_found_watched_key is False:
+            return Sign.UNTRIED, "not tried on watched keys, because none exists (see --setup)"
+        if self.passed:
+            return self._verdict_with_passes(left)
+        if self.failed:
+            return Sign.UNDECIDED, "tried only in runs that have failed"
+        if self.has_missed and not self.fleeting:
+            return Sign.UNTRIED, f"not tried, because {missed}"
+        if self.undecided:
+            return Sign.UNDECIDED, self.fleeting[0] if self.fleeting else "no run has given a verdict"
+        return Sign.UNTRIED, f"not tried, because {untried}"
+
+    def _verdict_with_passes(self, left: str) -> tuple[Sign, str]:
+        """A row passes if most of its runs have a verdict, and if no kind of call is left."""
+        places = count(self.passed, "place")
+        if self.undecided > self.passed:
+            return (
+                Sign.UNDECIDED,
+                f"{self.undecided} of {count(self.passed + self.undecided, 'run')} gave no verdict",
+            )
+        if left:
+            return Sign.UNDECIDED, f"{places} passed, {left}"
+        parts = [places]
+        if self.recoveries:
+            parts.append(f"recovers within {max(self.recoveries) + 0.05:.1f} s")
+        if self.has_restarts:
+            parts.append("is started again")
+        if self.fleeting:
+            parts.append(f"{count(len(self.fleeting), 'run')} without a verdict")
+        return Sign.PASSED, ", ".join(parts)

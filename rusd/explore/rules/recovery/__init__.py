@@ -1,0 +1,61 @@
+"""The rule ``no-recovery``: after a fault, a service must come back to each activity of its routine.
+
+* :mod:`.watches`, :mod:`.keys` and :mod:`.calls` each look for one kind of activity that is missing.
+* :mod:`.renewals` keeps a run going until the leases of a service have been renewed again.
+* :mod:`.aftermath` has the facts that they share, and :mod:`.repairs` chooses the advice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from itertools import pairwise
+
+from rusd.explore.history import End, History
+from rusd.explore.rules.failure import Advice, Concern, Failure, Suspicion
+from rusd.explore.rules.recovery.aftermath import RULE, Aftermath, disturbed_at
+from rusd.explore.rules.recovery.calls import missing_calls
+from rusd.explore.rules.recovery.keys import missing_keys
+from rusd.explore.rules.recovery.renewals import missing_renewals
+from rusd.explore.rules.recovery.watches import missing_watches
+from rusd.explore.rules.routines import Routine
+
+_SUSPICIOUS_EXITS = 3
+
+
+def missing_routines(history: History, routines: Mapping[str, Routine]) -> Iterator[Concern]:
+    """Yield a concern for each part of a routine that a service lacks after a fault."""
+    for name in routines:
+        service = Aftermath(history, name, routines)
+        if service.faults:
+            yield from missing_watches(service)
+            yield from missing_keys(service)
+            yield from missing_renewals(service)
+            yield from missing_calls(service)
+
+
+def keeps_exiting(history: History, now: float) -> Iterator[Suspicion]:
+    """Yield a suspicion for each service that ends again and again, although the last fault is over.
+
+    Example: a service was killed, and each new process refuses to start because the old one's key exists.
+    """
+    if not history.faults:
+        return
+    since = disturbed_at(history)
+    for name in history.services:
+        ends = [end for end in history.of(End, history.episode) if end.actor == name and end.at > since]
+        if len(ends) >= _SUSPICIOUS_EXITS and _goes_on(ends, now):
+            failure = _failure_of_exits(ends, history.faults[-1].kind.advice or Advice.RESTART)
+            yield Suspicion(failure, ends[0].at, last=ends[-1].at)
+
+
+def _goes_on(ends: list[End], now: float) -> bool:
+    longest_life = max(later.at - earlier.at for earlier, later in pairwise(ends))
+    return now - ends[-1].at <= 2 * longest_life + 2
+
+
+def _failure_of_exits(ends: list[End], advice: Advice) -> Failure:
+    last = ends[-1]
+    brief = f"keeps exiting: {last.summary or 'exit status 0'}"
+    details = (f"It was started again {len(ends)} times.", *last.details)
+    place = f"{last.actor} exits"
+    return Failure.of(RULE, last.actor, brief, *details, place=place, advice=advice, keeps_exiting=True)

@@ -1,0 +1,149 @@
+"""What has become of one service since the faults of an episode hit it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+from rusd.control.calls import KeyRange
+from rusd.control.methods import RENEWAL, WATCH
+from rusd.explore.history import Call, Change, FaultBegan, History, Holding, Incident, Obstacle, Start
+from rusd.explore.rules.failure import Advice, Claim, Failure
+from rusd.explore.rules.routines import Activity, Routine, covers, last_holding, ttls_of
+from rusd.explore.waits import LATE_READ_SECONDS
+
+RULE = "no-recovery"
+
+_POLLS = 3
+
+
+class Peer(NamedTuple):
+    """Another service, with what it does without a fault and what it holds now."""
+
+    routine: Routine
+    holding: Holding
+
+
+class Aftermath:
+    """The facts about the service ``name``.  ``routines`` are those of all services."""
+
+    def __init__(self, history: History, name: str, routines: Mapping[str, Routine]) -> None:
+        self.history = history
+        self.name = name
+        self.routines = routines
+        self.routine = routines[name]
+        self.faults = [each for each in history.of(FaultBegan, history.episode) if name in each.victims]
+        """The faults of this episode that have hit the service."""
+
+    @cached_property
+    def holding(self) -> Holding:
+        """What the service watches and keeps now."""
+        return last_holding(self.history, self.name)
+
+    @cached_property
+    def peers(self) -> list[Peer]:
+        """The other services."""
+        others = [name for name in self.routines if name != self.name]
+        return [Peer(self.routines[name], last_holding(self.history, name)) for name in others]
+
+    @cached_property
+    def calls(self) -> list[Call]:
+        """The calls of the service in the whole run."""
+        return self.history.calls_of(self.name)
+
+    @cached_property
+    def renewals(self) -> list[Call]:
+        """Those of its calls that renew a lease."""
+        return [call for call in self.calls if call.call == RENEWAL]
+
+    @cached_property
+    def ttls(self) -> dict[int, int]:
+        """The seconds for which each of its leases was granted."""
+        return ttls_of(self.calls)
+
+    @cached_property
+    def ended_leases(self) -> list[int]:
+        """Those of its leases that have ended in this episode without a call."""
+        incidents = self.history.of(Incident, self.history.episode)
+        return [lease for incident in incidents for lease in incident.leases if lease in self.ttls]
+
+    @cached_property
+    def last_changes(self) -> dict[bytes, Change]:
+        """The last change of each key, by any client."""
+        return {change.key: change for change in changes_since(self.history, 0)}
+
+    @cached_property
+    def since(self) -> float:
+        """When the last fault was over."""
+        return disturbed_at(self.history)
+
+    @cached_property
+    def started_at(self) -> float:
+        """When the service was first started after the faults, or else last started before them."""
+        starts = [each.at for each in self.history.of(Start) if each.actor == self.name]
+        return next((at for at in starts if at > self.faults[0].at), starts[-1])
+
+    @property
+    def was_restarted(self) -> bool:
+        """Whether the service was started again since the faults."""
+        return self.started_at > self.faults[0].at
+
+    def due(self, activities: Sequence[Activity]) -> float:
+        """Return by when these activities would have come back if the fault had done no harm.
+
+        Each gets two of its usual pauses.  After a start, it also gets the time that it needs to begin.
+        """
+        return max(
+            max(self.since, self.started_at + 1.5 * each.begin) + 2 * each.pause for each in activities
+        )
+
+    def polls(self, keys: KeyRange) -> bool:
+        """Return whether the service has gone on reading ``keys`` since the last fault.
+
+        One read at once may only be its reaction to the error.  So it takes three, or one that comes late.
+        """
+        answered = [call for call in self.calls if call.at > self.faults[-1].at and call.is_answered]
+        reads = [call.at for call in answered if call.is_of_keys and covers(call.call.access.reads, keys)]
+        if not reads:
+            return False
+        is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
+        return is_steady or reads[-1] - self.since >= LATE_READ_SECONDS
+
+    def failure(
+        self, brief: str, place: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool
+    ) -> Failure:
+        """Return the failure for ``missing`` activities.  A control run must confirm that it has them."""
+        claims = tuple(Claim(each.verb, each.keys, each.pause, each.may_expire) for each in missing)
+        place = f"{self.name} {place}"
+        return Failure.of(
+            RULE, self.name, brief, place=place, is_warning=is_warning, claims=claims, advice=advice
+        )
+
+
+def changes_since(history: History, index: int) -> Iterator[Change]:
+    """Yield the changes of keys in the records from ``index`` on."""
+    for record in history.records[index:]:
+        if isinstance(record, Call | Incident):
+            yield from record.changes
+
+
+def disturbed_at(history: History) -> float:
+    """Return when the last fault was over, including its effects that come later."""
+    at, has_expired, has_timed_out = 0.0, False, False
+    for record in history.records[history.episode :]:
+        match record:
+            case FaultBegan():
+                at, has_expired = record.at, False
+            case Call() if _is_request_without_leader(record) and not has_timed_out:
+                at, has_timed_out = record.at, True  # the first one fails only seconds after the fault
+            case Incident() if not record.leases or record.fault:
+                at = record.at
+            case Incident() if record.changes and not has_expired:
+                # Leases that run out count once, because a service that keeps exiting leaves more.
+                at, has_expired = record.at, True
+    return at
+
+
+def _is_request_without_leader(record: Call) -> bool:
+    return record.met is Obstacle.LEADERLESS_MEMBER and record.call not in (RENEWAL, WATCH)

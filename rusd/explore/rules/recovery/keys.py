@@ -1,0 +1,110 @@
+"""After a fault, a service must write again the keys that it keeps with a lease."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from rusd.control.calls import KeyRange
+from rusd.explore.fault_kinds import Leases
+from rusd.explore.rules.failure import Concern, Suspicion, Unprovable
+from rusd.explore.rules.recovery.aftermath import Aftermath
+from rusd.explore.rules.recovery.repairs import advice_for
+from rusd.explore.rules.retries import is_hopeless
+from rusd.explore.rules.routines import Activity, covers, listed
+from rusd.explore.schedules.keys import pattern
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS
+
+
+def missing_keys(service: Aftermath) -> Iterator[Concern]:
+    """Yield a concern if keys of the routine are missing."""
+    held = _held_patterns(service)
+    absent = [each for each in service.routine.of("keep") if pattern(each.keys.key) not in held]
+    missing = [each for each in absent if not _queues_for(service, each.keys.key)]
+    if not missing:
+        return
+    if not _has_lost_them(service):
+        yield from _never_written(service, missing)
+        return
+    for may_expire in (False, True):
+        if lost := [each for each in missing if each.may_expire == may_expire]:
+            yield _never_written_again(service, lost)
+
+
+def _held_patterns(service: Aftermath) -> set[bytes]:
+    """Return the keys that the service has, or that another one has taken over, as a new leader does."""
+    held = set(map(pattern, service.holding.keys))
+    for peer in service.peers:
+        held |= set(map(pattern, peer.holding.keys)) - set(map(pattern, peer.routine.keys))
+    return held
+
+
+def _queues_for(service: Aftermath, key: bytes) -> bool:
+    """Return whether another client has the key now, and this service waits for it, as for a lock."""
+    change = service.last_changes.get(key)
+    if change is None or change.is_deletion or change.actor == service.name:
+        return False
+    return covers(service.holding.awaits, KeyRange(key)) or service.polls(KeyRange(key))
+
+
+def _has_lost_them(service: Aftermath) -> bool:
+    """Return whether the keys have gone with a lease, as opposed to a start that has never written them.
+
+    After a restart, the leases of the former life run out anyway.  They count only if a fault was aimed at
+    them.
+    """
+    if not service.ended_leases:
+        return False
+    return not service.was_restarted or any(fault.kind.leases is not Leases.KEPT for fault in service.faults)
+
+
+def _never_written(service: Aftermath, missing: Sequence[Activity]) -> Iterator[Suspicion]:
+    """Yield a warning.  Example: the first put of a worker times out, and it only logs that.
+
+    Beside other services, or without renewals, the key may be that of a job or a lock that is not due now.
+    """
+    if service.peers or not (service.routine.renews or service.renewals):
+        return
+    what, advice = listed(each.keys for each in missing), advice_for(service, missing[0])
+    failure = service.failure(
+        f"never comes to write {what}", f"keeps {what}", missing, advice, is_warning=True
+    )
+    yield Suspicion(failure, service.due(missing))
+
+
+def _never_written_again(service: Aftermath, lost: Sequence[Activity]) -> Concern:
+    """Return the concern for keys whose lease has ended.  A key that is never renewed may be meant to go."""
+    what, may_expire = listed(each.keys for each in lost), lost[0].may_expire
+    noticed_at = _noticed_at(service, lost)
+    if noticed_at is None:
+        reason = f"{service.name} would miss {what} only at its next renewal; give it a shorter lease"
+        return Unprovable(service.since, reason)
+    brief = f"never writes {what} again" + (", and never renews its lease" if may_expire else "")
+    is_warning = may_expire or _is_standby(service, lost)
+    failure = service.failure(
+        brief, f"keeps {what}", lost, advice_for(service, lost[0]), is_warning=is_warning
+    )
+    return Suspicion(failure, max(service.due(lost), noticed_at))
+
+
+def _noticed_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
+    """Return when the service learns of its loss, or None if no run can wait for that.
+
+    That is at its next renewal.  Until one has come, it is expected after half of the lease's time.
+    """
+    lease_of = {pattern(key): change.lease for key, change in service.last_changes.items()}
+    ended = set(service.ended_leases)
+    leases = {lease_of.get(pattern(each.keys.key), 0) for each in lost} & ended or ended
+    for renewal in service.renewals:
+        if renewal.call.request.ID in leases and is_hopeless(renewal):
+            return renewal.at
+    seconds = max(service.ttls[lease] for lease in leases) / 2
+    return service.since + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
+
+
+def _is_standby(service: Aftermath, lost: Sequence[Activity]) -> bool:
+    """Return whether the service still waits in a queue, and so may notice its loss when its turn comes."""
+    if len(lost) > 1:
+        return False
+    keys_of_peers = [key for peer in service.peers for key in peer.holding.keys]
+    rivals = [key for key in keys_of_peers if pattern(key) == pattern(lost[0].keys.key)]
+    return any(KeyRange(key) in service.holding.awaits for key in rivals)

@@ -1,0 +1,166 @@
+"""The reasons for which a run goes on although its programs are quiet.
+
+Begin with :meth:`Holdups.keeps_watching`, which says why a run doesn't end when its services are at rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import attrs
+import trio
+
+from rusd.explore.runs.arrivals import Arrivals
+from rusd.explore.runs.client import Client
+from rusd.explore.runs.judge import Judge
+from rusd.explore.runs.lives import Lives
+from rusd.explore.runs.places import FaultPlaces
+from rusd.explore.runs.quiet import Quiet
+from rusd.explore.runs.script import Observations, Script
+from rusd.explore.runs.steps import Steps
+from rusd.explore.schedules.schedule import Departure
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS
+
+
+@attrs.define
+class Holdups:
+    """Asks the rules and the plan whether a run must wait.  A verdict goes to ``judge`` or ``seen``."""
+
+    _steps: Steps
+    _judge: Judge
+    _script: Script
+    _seen: Observations
+    _lives: Lives
+    _arrivals: Arrivals
+    _quiet: Quiet
+    _places: FaultPlaces
+    is_observing: bool = False
+    """Whether this is a control run whose services have come to rest, and whose time is not over."""
+    _began: float = attrs.Factory(trio.current_time)
+    _first_rest_at: float | None = None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the run has failed, or can have no verdict."""
+        return self._judge.failure is not None or bool(self._seen.overrun)
+
+    def excuses_programs(self) -> bool:
+        """Apply the rules that need no rest.  Return whether quiet or busy programs prove nothing now."""
+        # An actor that retries, or a service that keeps exiting, must be watched until a rule is sure.
+        has_suspicion = self._judge.review(trio.current_time(), is_at_rest=False)
+        # A client whose request waits at a member without a leader is quiet through no fault of its own.
+        awaits_timeout = any(client.reaction.awaits_timeout for client in self._steps.clients)
+        if awaits_timeout:
+            self._quiet.note_progress()
+        if not self._steps.history.faults and (rejected := self._arrivals.find_rejected()):
+            self._seen.overrun = f"{rejected.name} has never connected"
+        return has_suspicion or awaits_timeout
+
+    # -- services that have yet to start
+
+    def awaits_first_call(self) -> bool:
+        """Return whether a service has yet to make its first call, and still may.  If not, give up."""
+        for service in self._lives.services:
+            if not self._lacks_first_call(service):
+                continue
+            if self._arrivals.may_come(service, is_pending=self._lives.is_down(service)):
+                self._script.note(self._arrivals.describe_wait(service))
+                return True
+            self._give_up_on(service)
+            if self._seen.unconnected is not None:
+                break
+        return False
+
+    def awaits_restart(self) -> bool:
+        """Return whether a service has ended, and will be started again."""
+        return not self.is_over and any(map(self._lives.is_down, self._lives.services))
+
+    def _lacks_first_call(self, service: Client) -> bool:
+        if self._arrivals.is_sender(service) or service.has_connected:
+            return False
+        return self._script.limits.is_patient or not self._may_lack_its_request
+
+    @property
+    def _may_lack_its_request(self) -> bool:
+        """Whether a service calls etcd only for a request of an actor, which a fault may have stopped."""
+        return self._script.timings.connects_late and bool(self._steps.history.faults)
+
+    def _give_up_on(self, service: Client) -> None:
+        self._steps.flush()  # a rule may know why it has ended, which says more
+        self._judge.review(trio.current_time(), is_at_rest=False)
+        if self._judge.failure is None and not self._may_lack_its_request:
+            self._seen.unconnected, self._seen.overrun = service, f"{service.name} has never connected"
+
+    # -- services at rest
+
+    def keeps_watching(self, left: Sequence[Departure]) -> bool:
+        """Apply the rules to services that are at rest, and return whether the run must go on.
+
+        ``left`` are the departures that have not been taken yet.
+        """
+        judge, now = self._judge, trio.current_time()
+        if self._first_rest_at is None:
+            self._first_rest_at = now
+        must_wait = judge.review(now, is_at_rest=True)
+        if seconds := self._script.limits.observe:  # a control run lasts so long, whatever the rules suspect
+            must_wait = self.is_observing = now < self._first_rest_at + seconds
+        if judge.failure is not None:
+            return False
+        if judge.doubt:
+            self._seen.overrun = judge.doubt
+            return False
+        if must_wait and judge.suspected is not None:
+            self._script.note(f"waiting for {judge.suspected.actor} to recover")
+        return must_wait or self._is_still_starting(left) or self._awaits_planned_move(left)
+
+    def _is_still_starting(self, left: Sequence[Departure]) -> bool:
+        """Return whether the services have yet to begin their routines, which the faults are to meet.
+
+        Example: a service reads its settings, and opens its watch two seconds later.
+        """
+        has_taken_all = bool(self._script.plan.departures) and not left
+        if self._steps.history.faults or self._script.turns or has_taken_all:
+            return False
+        is_for_rest = bool(left) and left[0].is_at_rest
+        if self._judge.is_warming_up(trio.current_time(), needs_rare=not is_for_rest):
+            return True
+        return is_for_rest and self._is_slow_to_start()
+
+    def _is_slow_to_start(self) -> bool:
+        """Return whether a start only looks like rest, because the machine is busy.
+
+        A fault would then find no watch or lease.
+        """
+        assert self._first_rest_at is not None
+        is_early = trio.current_time() - self._first_rest_at < self._script.limits.fault
+        return is_early and self._quiet.stall < LINGER_SECONDS and not self._judge.has_routines
+
+    def _awaits_planned_move(self, left: Sequence[Departure]) -> bool:
+        if not left:
+            return False
+        return self._awaits_place(left) if left[0].is_at_rest else self._awaits_periodic_call(left[0])
+
+    def _awaits_periodic_call(self, departure: Departure) -> bool:
+        """Return whether a departure is at a move that comes by the clock, and that is not overdue.
+
+        Example: the plan fails the third heartbeat of a service that is idle between its heartbeats.
+        """
+        series = departure.at.series
+        if series not in self._script.periodic or self._places.was_made(departure.at):
+            return False
+        since = max(self._places.last_made_at(series), self._last_fault_at)
+        return trio.current_time() < since + 1.5 * self._script.periodic[series] + LINGER_SECONDS
+
+    def _awaits_place(self, left: Sequence[Departure]) -> bool:
+        """Return whether the story has a call before the next fault which has not come yet, and still may.
+
+        Example: in the story, a service has retried a read before its watch broke.  Now it pauses for longer.
+        """
+        if not self._steps.history.faults or not self._places.is_early(left):
+            return False
+        return trio.current_time() < self._last_fault_at + self._script.limits.fault + BUSY_SECONDS
+
+    @property
+    def _last_fault_at(self) -> float:
+        faults = self._steps.history.faults
+        return faults[-1].at if faults else self._began

@@ -1,0 +1,133 @@
+"""Takes in what the programs have done since the last look: calls, answers, timeouts and ends."""
+
+from __future__ import annotations
+
+import trio
+
+from rusd.control.methods import QUEUEING, RENEWAL
+from rusd.explore.programs.functions import Ending
+from rusd.explore.runs.client import Client, Offer
+from rusd.explore.runs.lives import Lives
+from rusd.explore.runs.quiet import Quiet
+from rusd.explore.runs.script import Observations, Script
+from rusd.explore.runs.steps import CurrentStep, Steps
+from rusd.explore.schedules.equivalence import actor_span
+from rusd.explore.schedules.keys import span
+from rusd.explore.waits import TIMER_SECONDS
+
+
+class Intake:
+    """Follows the clients of ``steps``, and notes in ``seen`` where they have not waited for the explorer."""
+
+    def __init__(self, steps: Steps, script: Script, seen: Observations, lives: Lives, quiet: Quiet) -> None:
+        self._steps = steps
+        self._script = script
+        self._seen = seen
+        self._lives = lives
+        self._quiet = quiet
+        self._passed_over: set[str] = set()  # asleep while others have moved
+
+    def take(self, client: Client, step: CurrentStep | None, *, is_settling: bool) -> bool:
+        """Deal with what a client has done during ``step``.  Return whether the server still works for it."""
+        self._take_answers(client, step)
+        self._take_withdrawn_calls(client)
+        was_waiting = client.reaction.is_blocked and not client.offers
+        new = self._take_calls(client, step)
+        ending = client.actor.ending if client.life.is_live else None
+        # A renewal doesn't show that a client has gone on, because a thread of its library sends it.
+        if ending is not None or any(offer.held.call != RENEWAL for offer in new):
+            self._note_activity(client, was_waiting=was_waiting, is_late_call=bool(new) and not is_settling)
+        if ending is not None:
+            self._note_end(client, ending)
+        self._lives.restart_if_due(client)
+        # After an end, the program's connections may still be open.
+        return ending is not None or self._has_call_in_progress(client)
+
+    def note_absent_actors(self, mover: Client) -> None:
+        """Note the actors that miss a step although they wait for nothing in etcd."""
+        for client in self._steps.clients:
+            if client is mover or client.is_service or not client.life.is_live:
+                continue
+            if client.offers or client.awaited:
+                continue
+            if client.is_in_sleep():
+                self._seen.sleepers.add(client.name)
+            else:  # it may be waiting for the others, which only a call of its own would refute
+                self._passed_over.add(client.name)
+
+    def _has_call_in_progress(self, client: Client) -> bool:
+        working = [entry for entry in client.unanswered if not entry.is_waiting]
+        if self._steps.server.is_real_etcd:  # it doesn't tell whether a call for a lock waits in its queue
+            return any(entry.call not in QUEUEING for entry in working)
+        return bool(working)
+
+    def _take_answers(self, client: Client, step: CurrentStep | None) -> None:
+        """Record the calls that are done, and wake the client if it has got a lock."""
+        for entry in self._steps.take_answers(client, step.entry if step else None):
+            if entry.gave_up and client.life.is_live and not client.life.was_crashed:
+                self._note_timer(client)
+            client.wake()
+            client.note_progress()
+            if step is not None and entry.call is not None:
+                step.writes |= {actor_span(client.name), *map(span, entry.call.access.writes)}
+
+    def _take_withdrawn_calls(self, client: Client) -> None:
+        for offer in client.take_withdrawn():
+            if _has_timed_out(client, offer):
+                self._seen.is_disturbed = True
+                self._script.timings.has_short_timeouts |= client.is_service
+            client.wake()
+
+    def _take_calls(self, client: Client, step: CurrentStep | None) -> list[Offer]:
+        """Return the new calls that are explored.  The others count as a part of the current step."""
+        new, passed = client.take_calls()
+        if step is not None:  # what a call outside the prefix does is not followed
+            step.writes |= {span(keys) for call in passed for keys in call.access.writes}
+            step.reads |= {span(keys) for call in passed for keys in call.access.reads}
+        if any(call.startswith("KV/") for call in passed):
+            self._quiet.note_progress()
+        return new
+
+    def _note_activity(self, client: Client, *, was_waiting: bool, is_late_call: bool) -> None:
+        """Note that a client has made a call or has ended, and whether that was a surprise."""
+        if was_waiting and client.awaited and not client.gets_unheld_events:
+            self._note_timer(client)
+        # The others have moved without it, so the search misses the orders in which it comes first.
+        if is_late_call and client.name in self._passed_over:
+            self._seen.sleepers.add(client.name)
+        self._passed_over.discard(client.name)
+        client.reaction.is_blocked = False
+
+    def _note_timer(self, client: Client) -> None:
+        """Note that an actor which seemed to wait for an event has gone on without one.
+
+        Example: it waits for an event, but only for 50 ms.  Later runs wait for such a timer, with a margin.
+        """
+        seconds = trio.current_time() - client.reaction.woken_at
+        if seconds > TIMER_SECONDS:
+            self._seen.is_disturbed |= self._was_kept_waiting(client)
+        elif not any(each.is_slow for each in self._script.plan.departures):
+            self._seen.timers.setdefault(client.name, round(min(1.5 * seconds + 0.01, TIMER_SECONDS), 3))
+
+    def _was_kept_waiting(self, client: Client) -> bool:
+        """Return whether an actor's timeout may be the explorer's doing, which has held back its event."""
+        if client.is_service:
+            return False
+        others = [each for each in self._steps.clients if each.life.is_live and each is not client]
+        could_move = any(each.offers or not each.reaction.is_blocked for each in others)
+        return could_move or client.events.pending > 0
+
+    def _note_end(self, client: Client, ending: Ending) -> None:
+        if ending.error is not None:  # it may have stopped waiting without withdrawing its call
+            self._seen.is_disturbed |= any(map(_was_held_long, client.offers))
+        self._quiet.note_progress()
+        self._lives.note_end(client, ending)
+
+
+def _has_timed_out(client: Client, withdrawn: Offer) -> bool:
+    """Return whether a client has given a call up because the explorer held it."""
+    return withdrawn.held.call != RENEWAL and (client.reaction.is_blocked or _was_held_long(withdrawn))
+
+
+def _was_held_long(offer: Offer) -> bool:
+    return trio.current_time() - offer.since > TIMER_SECONDS

@@ -1,0 +1,46 @@
+"""What a run does when its actors have waited for the whole patience."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import trio
+
+from rusd.control.methods import RENEWAL
+from rusd.explore.history import Wait
+from rusd.explore.runs.client import Client
+from rusd.explore.runs.steps import Steps
+
+
+async def blocking_leases(steps: Steps, actors: Sequence[Client], *, has_waited_long: bool) -> list[int]:
+    """Return the leases that hold a key which ``actors`` wait for, and that etcd would end next.
+
+    Example: an actor waits for a lock whose holder never renews its lease.  That is no hang.
+    """
+    accesses = [offer.held.call.access for client in actors for offer in client.offers]
+    polled = [keys for access in accesses for keys in (*access.reads, *access.writes)]
+    found = await steps.ledger.read([*polled, *(keys for client in actors for keys in client.awaited)])
+    renewed = _leases_with_renewals(steps)
+    leases = [each.lease for each in sorted(found.values()) if each.lease and each.lease not in renewed]
+    in_use = {lease for client in steps.clients if client.life.is_live for lease in steps.leases(client)}
+    if abandoned := [lease for lease in dict.fromkeys(leases) if lease not in in_use]:
+        return abandoned
+    # A live actor may only be late with its first renewal, which a short wait would not show.
+    return leases[:1] if has_waited_long else []
+
+
+def _leases_with_renewals(steps: Steps) -> set[int]:
+    """Return the leases that a client has renewed which still runs."""
+    ended = {client.name for client in steps.clients if not client.life.is_live}
+    calls = [entry.call for entry in steps.server.faults.timeline if entry.client not in ended]
+    return {call.request.ID for call in calls if call is not None and call == RENEWAL}
+
+
+async def record_wait(steps: Steps, client: Client, source: str) -> None:
+    """Add to the history what an actor waits for, at that line of its ``source``."""
+    accesses = [offer.held.call.access for offer in client.offers]
+    polled = [keys for access in accesses for keys in access.reads]
+    wanted = [*client.queues, *(keys for access in accesses for keys in access.writes)]
+    found = list(await steps.ledger.read([*client.awaited, *polled, *wanted]))
+    now, is_polling = trio.current_time(), bool(accesses)
+    steps.history.add(Wait(client.name, now, client.awaited, polled, wanted, found, is_polling, source))

@@ -1,0 +1,194 @@
+"""When a run has settled, and what comes then: tables of facts."""
+
+import attrs
+import pytest
+
+from rusd.explore.runs.facts import ClientFacts, Facts, MoveCounts, PlanFacts, ThreadFacts
+from rusd.explore.runs.limits import LearnedTimings, Limits
+from rusd.explore.runs.settling import Settling, settling_of
+from rusd.explore.runs.waiting import State, decide
+from rusd.explore.schedules.schedule import Kind
+from tests.explore.histories import move
+
+LIMITS = Limits(patience=12, idle=0, stall=60, is_patient=True)
+REPLAY = attrs.evolve(LIMITS, idle=12)
+CHATTY = attrs.evolve(LIMITS, chatter=12)
+CALL, POLL, SPIN = move("a.put.1"), move("a.range.1"), move("a.range.9", Kind.SPIN)
+HURRIES = PlanFacts(hurries=True, periodic=[POLL.name.series])
+
+
+def actor(name="a", **facts):
+    return ClientFacts(name=name, **{"cause": "put"} | facts)
+
+
+def service(name="a", **facts):
+    return actor(name, is_service=True, **facts)
+
+
+def asleep(seconds, **facts):
+    times = dict.fromkeys(("silence", "stall", "slept", "elapsed", "since_progress"), seconds)
+    return ThreadFacts(**times | facts)
+
+
+def awake(seconds):
+    return ThreadFacts(is_still=False, elapsed=seconds, since_progress=seconds)
+
+
+def run(clients, threads, *moves, limits=LIMITS, **facts):
+    return Facts(limits=limits, clients=clients, threads=threads, moves=moves, **facts)
+
+
+AFTER_FAULT = MoveCounts(has_had_fault=True)
+IMPATIENT = LearnedTimings(has_short_timeouts=True)
+IN_VAIN = LearnedTimings(waits_elsewhere={("a", "put")})
+
+SETTLING = {
+    "it has made a call": (run([actor(held_calls=1)], asleep(0)), Settling.DONE),
+    "it waits for an event": (run([actor(awaits_event=True)], asleep(0)), Settling.DONE),
+    "a watcher may retry": (
+        run([actor(awaits_event=True, expects_retry=True)], asleep(0.9)),
+        Settling.PAUSING,
+    ),
+    "a watcher has a timer": (
+        run([actor(awaits_event=True)], asleep(0.01), plan=PlanFacts(timers={"a": 0.1})),
+        Settling.PAUSING,
+    ),
+    "etcd's event may be late": (
+        run([actor(awaits_event=True)], asleep(0.1), is_real_etcd=True),
+        Settling.PAUSING,
+    ),
+    "it pauses": (run([actor()], asleep(0.9)), Settling.PAUSING),
+    "it has paused for a second": (run([actor()], asleep(1)), Settling.DONE),
+    "that was in vain before": (run([actor()], asleep(0), timings=IN_VAIN), Settling.DONE),
+    "it starts": (run([actor(cause=None)], asleep(3.9)), Settling.PAUSING),
+    "it calls sleep": (run([actor(is_in_sleep=True)], asleep(3.9)), Settling.PAUSING),
+    "it computes": (run([actor()], awake(4.9)), Settling.WORKING),
+    "it never sleeps": (run([actor()], awake(5.1)), Settling.DONE),
+    "it has never slept": (run([actor()], awake(1.3), timings=LearnedTimings(busy_streak=3)), Settling.DONE),
+    "a service has some calls": (run([service(held_calls=7)], awake(0)), Settling.WORKING),
+    "a service has many calls": (run([service(held_calls=8)], awake(0)), Settling.NEEDLESS),
+    "the server still works": (
+        run([service(held_calls=8)], asleep(0, is_still=False, is_served=False)),
+        Settling.WORKING,
+    ),
+    "it was killed": (run([actor(was_crashed=True)], asleep(59)), Settling.WORKING),
+    "it doesn't die": (run([actor(was_crashed=True)], asleep(61)), Settling.DONE),
+    "after a heartbeat": (run([service(has_repeated=True)], asleep(0), plan=HURRIES), Settling.DONE),
+    "another one recovers": (
+        run([service(), service("b", held_calls=1)], asleep(0), plan=HURRIES, counts=AFTER_FAULT),
+        Settling.DONE,
+    ),
+    "another one has a call": (run([service(), service("b", held_calls=1)], asleep(0.5)), Settling.PAUSING),
+    "that call would time out": (
+        run([service(), service("b", held_calls=1)], asleep(0.5), timings=IMPATIENT),
+        Settling.DONE,
+    ),
+    "the story has a fault next": (
+        run([service(expects_retry=True)], asleep(0), plan=PlanFacts(is_fault_due=True)),
+        Settling.DONE,
+    ),
+}
+
+ENDED = actor("b", is_live=False, has_orphans=True)
+LACKS = PlanFacts(lacks_move=True)
+
+STATES = {
+    "it has a call": (run([actor()], asleep(0), CALL), State.READY),
+    "it waits": (run([actor()], asleep(11)), State.BLOCKED),
+    "it waits for too long": (run([actor()], asleep(12)), State.STUCK),
+    "it sleeps once": (run([actor()], asleep(12, sleeps_on=True)), State.BLOCKED),
+    "it counts down": (run([actor(is_in_sleep=True)], asleep(12)), State.BLOCKED),
+    "it polls for too long": (run([actor(held_calls=1)], asleep(12), SPIN), State.STUCK),
+    "it polls without sleeping": (
+        run([actor(held_calls=1)], awake(12), SPIN, counts=MoveCounts(spins=3000)),
+        State.STUCK,
+    ),
+    "it computes": (run([actor()], awake(59)), State.BLOCKED),
+    "it computes for too long": (run([actor()], awake(61)), State.STALLED),
+    "it never ends": (run([actor()], asleep(0), CALL, counts=MoveCounts(steps=2000)), State.TOO_LONG),
+    "it waits for a lease": (run([actor(awaits_event=True), ENDED], asleep(0)), State.ORPHANED),
+    "it may only pause": (run([actor(), ENDED], asleep(0.5)), State.BLOCKED),
+    "no actor needs the lease": (run([service(), ENDED], asleep(0)), State.AT_REST),
+    "a planned move may come": (run([actor()], asleep(0.5), CALL, plan=LACKS), State.EXPECTING),
+    "a planned move is missing": (run([actor()], asleep(1), CALL, plan=LACKS), State.READY),
+    "the fault comes first": (
+        run([service()], asleep(0), CALL, plan=PlanFacts(has_call_after_fault=True)),
+        State.AT_REST,
+    ),
+    "a replay ends": (run([service()], asleep(1), limits=REPLAY, plan=HURRIES), State.BLOCKED),
+    "a replay has a fault left": (
+        run([service()], asleep(1), limits=REPLAY, plan=attrs.evolve(HURRIES, has_departures_left=True)),
+        State.AT_REST,
+    ),
+    "watchers rest sooner": (run([service(awaits_event=True)], asleep(3), limits=REPLAY), State.AT_REST),
+    "a service repeats a call": (
+        run([service()], asleep(0), POLL, counts=MoveCounts(routine_steps=7)),
+        State.READY,
+    ),
+    "it only repeats itself": (
+        run([service()], asleep(0), POLL, counts=MoveCounts(routine_steps=8)),
+        State.AT_REST,
+    ),
+    "the run hurries": (
+        run([service()], asleep(0), POLL, plan=HURRIES, counts=MoveCounts(routine_steps=2)),
+        State.AT_REST,
+    ),
+    "a poll has found work": (
+        run([service()], asleep(0), CALL, plan=HURRIES, counts=MoveCounts(routine_steps=2)),
+        State.READY,
+    ),
+    "it never repeats a call": (
+        run(
+            [service()],
+            asleep(0),
+            CALL,
+            limits=CHATTY,
+            now=12,
+            counts=MoveCounts(alone_since=0, alone_steps=9),
+        ),
+        State.AT_REST,
+    ),
+    "it may still be starting": (
+        run(
+            [service()],
+            asleep(0),
+            CALL,
+            limits=CHATTY,
+            now=59,
+            counts=MoveCounts(alone_since=0, alone_steps=9, new_call_at=58),
+        ),
+        State.READY,
+    ),
+}
+
+
+@pytest.mark.parametrize("case", SETTLING)
+def test_the_others_wait_for_a_program_as_long_as_it_may_still_come(case):
+    facts, expected = SETTLING[case]
+    assert settling_of(facts) is expected
+
+
+@pytest.mark.parametrize("case", STATES)
+def test_a_run_that_has_settled_has_one_state(case):
+    facts, expected = STATES[case]
+    assert decide(facts) is expected
+
+
+def test_a_run_does_not_linger_after_the_renewal_that_ends_a_recovery():
+    facts = run([service()], asleep(0), plan=HURRIES)
+    facts.counts.note_move(CALL, "expire", facts)
+    assert settling_of(facts) is Settling.PAUSING
+    facts.counts.note_move(move("a.leasekeepalive.1", Kind.RENEWAL), "", facts)
+    assert settling_of(facts) is Settling.DONE
+
+
+@pytest.mark.parametrize(
+    ("client", "steps", "state"),
+    [(actor(), 2000, State.TOO_LONG), (service(is_routine=True), 8, State.AT_REST)],
+)
+def test_calls_do_not_go_on_for_ever(client, steps, state):
+    facts = run([client], asleep(0), CALL)
+    for _ in range(steps):
+        assert decide(facts) is State.READY
+        facts.counts.note_move(CALL, "", facts)
+    assert decide(facts) is state
