@@ -12,7 +12,7 @@ import pytest
 from chaos.__main__ import BROKEN, NOTHING, PASSED, main
 from chaos.disks.syscalls import available
 from rusd.testing.process import this_rusd
-from tests.chaos.runs.test_run import played
+from tests.chaos.runs.test_run import played, short_faults
 
 OTHERS = "all,-power-loss,-bit-flip,-clock,-crash-point"
 BUGS = {
@@ -52,7 +52,7 @@ def test_a_planted_bug_is_found_only_by_its_fault(
 def test_a_correct_member_passes(fault: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     if fault == "power-loss" and not available():
         pytest.skip("no seccomp user notification here")
-    arguments = ["--members=1", "--seed=7", "--rate=30", f"--faults={fault}"]
+    arguments = [*short_faults(fault, 7), "--rate=30"]
     status, _ = played(tmp_path, *arguments, until=lambda so_far: bool(so_far.faults))
     said = capsys.readouterr().out
     assert status == PASSED, said

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from unittest.mock import AsyncMock
 
 import attrs
@@ -25,6 +26,8 @@ from tests.chaos.served import served, simulated
 from tests.support.cluster import running_cluster
 
 HOST = "127.0.0.1"
+running_slowly = partial(running_cluster, heartbeat_interval=200)
+"""A cluster with few heartbeats, which saves CPU time."""
 
 
 class Restarts:
@@ -80,7 +83,7 @@ async def write_and_compact(settings) -> None:
 
 @pytest.mark.full
 async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_path, autojump_clock) -> None:
-    async with running_cluster(*"abc") as cluster, trio.open_nursery() as nursery:
+    async with running_slowly(*"abc") as cluster, trio.open_nursery() as nursery:
         settings = settings_for(cluster, fault := Restarts(cluster))
         nursery.start_soon(write_and_compact, settings)
         history, verdict = await played(settings, tmp_path)
@@ -99,7 +102,7 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
 
 
 async def test_addresses_must_be_those_of_all_members_and_each_once(tmp_path, autojump_clock) -> None:
-    async with running_cluster(*"abc") as cluster:
+    async with running_slowly(*"abc") as cluster:
         for names, advice in (("ab", "give the address of each"), ("aab", "the same member")):
             with pytest.raises(NotStartedError, match=advice):
                 await played(settings_for(cluster, Restarts(cluster), names=names), tmp_path)
@@ -128,16 +131,18 @@ async def led_by_b(cluster) -> None:
     assert await cluster.leader() is cluster["b"]
 
 
+@pytest.mark.full
 async def test_two_voters_get_a_warning_before_their_fault(tmp_path, autojump_clock) -> None:
-    async with running_cluster(*"ab", heartbeat_interval=200) as cluster:
+    async with running_slowly(*"ab") as cluster:
         verdict, said = await with_one_fault(cluster, "ab", tmp_path)
     assert verdict.passed
     assert "each fault takes its quorum away" in said
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_cut_off", [False, True])
 async def test_one_address_proves_no_health(is_cut_off, tmp_path, autojump_clock) -> None:
-    async with running_cluster(*"abc", heartbeat_interval=200) as cluster:
+    async with running_slowly(*"abc") as cluster:
         await led_by_b(cluster)
         if is_cut_off:
             cluster.cut(cluster["b"], cluster["c"])
@@ -147,8 +152,9 @@ async def test_one_address_proves_no_health(is_cut_off, tmp_path, autojump_clock
     assert verdict.untested.startswith("the cluster may have lost its quorum: member a ") == is_cut_off
 
 
+@pytest.mark.full
 async def test_no_member_is_broken_if_the_followers_reach_only_the_leader(tmp_path, autojump_clock) -> None:
-    async with running_cluster(*"abc", heartbeat_interval=200) as cluster:
+    async with running_slowly(*"abc") as cluster:
         await led_by_b(cluster)
         cluster.cut(cluster["a"], cluster["c"])
         await trio.sleep(6)  # until they have noticed it
@@ -169,7 +175,7 @@ async def test_a_proxy_that_lists_itself_gets_no_fault_but_can_be_tested(
         return answer
 
     monkeypatch.setattr(Client, "call", as_grpc_proxy)
-    async with running_cluster("a") as cluster:
+    async with running_slowly("a") as cluster:
         settings = one_fault(cluster, Restarts(cluster))
         with pytest.raises(NotStartedError, match="is a proxy that lists itself"):
             await played(settings, tmp_path)
@@ -199,7 +205,7 @@ async def test_a_member_that_never_tells_its_status_is_not_down(
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
     refuse(monkeypatch, "Status", Unclear("PERMISSION_DENIED: RBAC: access denied"))
-    async with running_cluster("a") as cluster:
+    async with running_slowly("a") as cluster:
         _, verdict = await played(one_fault(cluster, Restarts(cluster)), tmp_path)
     assert verdict.passed
     assert not any("quota" in note or "may be left" in note for note in verdict.notes)
@@ -208,7 +214,7 @@ async def test_a_member_that_never_tells_its_status_is_not_down(
 async def test_a_member_that_has_taken_our_rights_has_not_failed(
     tmp_path, autojump_clock, monkeypatch
 ) -> None:
-    async with running_cluster("a") as cluster:
+    async with running_slowly("a") as cluster:
         fault = Restarts(cluster)
         refuse(monkeypatch, "Range", Failed("permission denied"), since=lambda: fault.turns)
         _, verdict = await played(one_fault(cluster, fault), tmp_path)
@@ -217,7 +223,7 @@ async def test_a_member_that_has_taken_our_rights_has_not_failed(
 
 async def test_an_interrupted_run_cleans_up_and_says_who_is_down(tmp_path, autojump_clock) -> None:
     playing = trio.CancelScope()
-    async with running_cluster(*"abc") as cluster:
+    async with running_slowly(*"abc") as cluster:
         settings = settings_for(cluster, Restarts(cluster, meanwhile=playing.cancel))
         _, verdict = await played(settings, tmp_path, playing)
         assert await keys_of(cluster, settings) == []

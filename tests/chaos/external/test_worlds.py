@@ -9,13 +9,17 @@ from tests.chaos.external.worlds.run import play_world
 
 SEEDS = {
     "the successor of a replaced member gets a fault": (150, "PASS"),
-    "a weighted load balancer, with a login": (36, "PASS"),
+    "a weighted load balancer, with a login": (731, "PASS"),
     "one address, and another member is down": (457, "NOT TESTED"),
     "one address, and scripts that need a name": (10, "REFUSED"),
     "the scripts do nothing, behind a weighted load balancer that closes connections": (88, "NOT TESTED"),
     "the database is nearly full": (8, "NOT TESTED"),
     "the user interrupts": (43, "NOT TESTED"),
     "a member stays down": (57, "FAIL"),
+    "another client compacts what no watcher has got": (121, "PASS"),
+    "a restore with a bump loses nothing": (303, "PASS"),
+    "a restore with a bump loses writes before a fault": (49, "FAIL"),
+    "a restore with a bump loses writes after the last look": (107, "FAIL"),
 }
 """Worlds with the tool's result.  After a change of ``plan.choose``, look for such seeds again."""
 HARD_TO_PROVE = (34, 304, 374, 653)

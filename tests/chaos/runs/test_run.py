@@ -55,6 +55,21 @@ def played(
         return status, history.read(lines)
 
 
+def short_faults(fault: str, seed: int) -> list[str]:
+    """The flags for faults that begin soon and last about a second, in the shape of the seed's first one.
+
+    A slow machine can miss a fault, so there are several.
+    """
+    plans = make_schedule(seed, 1, 3000, [FAULTS[fault]])
+    numbers = [
+        number
+        for number, plan in enumerate(plans, 1)
+        if plan.shape == plans[0].shape and 0.7 < plan.seconds < 1.2
+    ]
+    only = ",".join(f"{number}@{0.7 + 8 * turn}" for turn, number in enumerate(numbers[:8]))
+    return ["--members=1", f"--seed={seed}", f"--faults={fault}", f"--only={only}"]
+
+
 def gone(pid: int) -> bool:
     """Whether there is no such process."""
     try:
@@ -80,8 +95,7 @@ def test_a_member_that_is_killed_under_load_comes_back_and_passes(
     def is_enough(so_far: History) -> bool:
         return bool(so_far.faults) and len(so_far.of(Operation)) > 50
 
-    arguments = ["--members=1", "--seed=4", "--faults=kill", "--only=1@0.5", "--rate=100"]
-    status, happened = played(tmp_path, *arguments, until=is_enough)
+    status, happened = played(tmp_path, *short_faults("kill", 4), "--rate=100", until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     assert {fault.name for fault in happened.faults} == {"kill"}
     assert len(happened.of(Operation)) > 50
@@ -101,12 +115,7 @@ def test_a_member_that_is_killed_at_work_comes_back_and_passes(
     def is_enough(so_far: History) -> bool:
         return bool(so_far.faults) and Compact in asked(so_far)
 
-    # A slow machine can miss a fault, so there are more of the same shape.
-    plans = make_schedule(4, 1, 600, [FAULTS["crash"]])
-    numbers = [number for number, plan in enumerate(plans, 1) if plan.shape == "compact"][:8]
-    only = ",".join(f"{number}@{0.5 + 10 * turn}" for turn, number in enumerate(numbers))
-    arguments = ["--members=1", "--seed=4", "--faults=crash", f"--only={only}", "--rate=50"]
-    status, happened = played(tmp_path, *arguments, until=is_enough)
+    status, happened = played(tmp_path, *short_faults("crash", 4), "--rate=50", until=is_enough)
     assert status == PASSED, capsys.readouterr().out
     (fault, *_) = happened.faults
     assert re.match("kills during compact: [1-9]", fault.detail)
