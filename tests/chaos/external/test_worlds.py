@@ -17,7 +17,6 @@ SEEDS = {
     "the user interrupts": (43, "NOT TESTED"),
     "a member stays down": (57, "FAIL"),
     "another client compacts what no watcher has got": (121, "PASS"),
-    "a restore with a bump loses nothing": (303, "PASS"),
     "a restore with a bump loses writes before a fault": (49, "FAIL"),
     "a restore with a bump loses writes after the last look": (107, "FAIL"),
 }
@@ -38,6 +37,12 @@ def check(seed: int) -> str:
 @pytest.mark.parametrize(("seed", "word"), SEEDS.values(), ids=SEEDS)
 def test_a_world(seed: int, word: str) -> None:
     assert check(seed) == word
+
+
+@pytest.mark.full
+def test_a_world_whose_restore_loses_nothing_passes() -> None:
+    truth = play_world(0, [])
+    assert (errors(truth), len(truth.restores), truth.word) == ([], 1, "PASS")
 
 
 @pytest.mark.long
