@@ -139,8 +139,9 @@ class SuiteRunner:
     ) -> SuiteRun:
         async with self._jobs:
             for _ in range(_ATTEMPTS):
+                began = trio.current_time()
                 run = await self._suite.run(package, plan, focus, seconds)
                 self._coverage.runs += 1
                 if run.tests or run.has_started:
                     break
-        return run
+        return attrs.evolve(run, seconds=trio.current_time() - began)

@@ -28,7 +28,7 @@ from rusd.explore.envtest.runner import SuiteRunner
 from rusd.explore.envtest.signature import WriteSignature
 from rusd.explore.envtest.sources import START_A_MANAGER, how_to_turn_off_metrics
 from rusd.explore.envtest.story import message_lines
-from rusd.explore.envtest.subject import SHORT_SECONDS, Subject
+from rusd.explore.envtest.subject import Subject
 from rusd.explore.envtest.suite import Suite
 from rusd.explore.options import ExploreError, ProgramError, output_lines
 from rusd.explore.schedules.coverage import Stop, count
@@ -69,13 +69,12 @@ class SuiteSearch:
     async def _learn(self) -> list[Subject]:
         replay = self._settings.replay
         packages = await self._suite.find_packages(replay.package if replay else None)
-        began = trio.current_time()
         subjects = [await self._runner.learn(package, replay) for package in packages]
         if not any(each.cached or any(map(meets_write, each.failing)) for each in subjects):
             raise _why_no_test(subjects, replay)
         writes = (step for each in subjects for test in each.plain.tests.values() for step in test.writes())
         kinds = count(len({step.resource for step in writes}), "kind")
-        took = "" if replay else f", and take {trio.current_time() - began:.0f} s"
+        took = "" if replay else f", and take {sum(each.plain.seconds for each in subjects):.0f} s"
         lines = {"Your tests": f"write {kinds} of object{took}"}
         if status := self._suite.status:
             lines["The command"] = f"ends with status {status}, so it may not have reached each package"
@@ -240,7 +239,7 @@ class SuiteSearch:
         """Return an experiment whose runs leave out the tests that have their verdict, if that saves time."""
         subject, plan = experiment.subject, experiment.plan
         is_most = 2 * len(subject.with_needs(plan.tests)) > len(subject.plain.tests)
-        if subject.seconds <= SHORT_SECONDS or is_most:
+        if subject.is_short or is_most:
             return experiment
         narrow = await self._runner.narrow(subject, plan.tests)
         if narrow.tests.keys() != plan.tests.keys():

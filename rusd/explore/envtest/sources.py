@@ -32,7 +32,8 @@ def how_to_turn_off_metrics(has_metrics_options: bool) -> list[str]:
     start = f"Port {METRICS_PORT} is the default for metrics. For a faster search, add this to ctrl.Options:"
     if not has_metrics_options:
         return [start, '  MetricsBindAddress: "0",']
-    return [start, f'  Metrics: server.Options{{BindAddress: "0"}}, // import "{METRICS_PACKAGE}"']
+    option = 'Metrics: metricsserver.Options{BindAddress: "0"},'
+    return [start, f'  {option} // import metricsserver "{METRICS_PACKAGE}"']
 
 
 def obstacles(root: Path) -> Iterator[str]:

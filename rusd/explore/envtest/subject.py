@@ -13,10 +13,11 @@ from rusd.explore.envtest.plan import NEVER, QUIET_SECONDS, KubeFault, Race, Sui
 from rusd.explore.envtest.signature import Verb, WriteSignature
 from rusd.explore.envtest.suite import Package, SuiteRun
 
-SHORT_SECONDS = 40.0
+_SHORT_SECONDS = 40.0
 """Tests that take less time together are not divided, because each run also has to start an API server."""
 
 _FIRST_ROUND_SECONDS = 15.0
+_SHARE_WITH_FIXED_PORT = 0.5  # of these two times, because the runs of a round then follow each other
 _GROWTH = 4  # of each round's time
 _MOST_FOCUSED = 100  # tests, whose names must fit into one argument
 _TIMER_SECONDS = 5.0  # the longest that a test is held for the timer of a controller
@@ -69,6 +70,15 @@ class Subject:
             reactions=frozenset(step.signature for step in self.writes if step.writer is not Writer.TEST),
         )
 
+    @property
+    def is_short(self) -> bool:
+        """Whether a run with fewer tests would save too little."""
+        return self.seconds <= _SHORT_SECONDS * self._share
+
+    @property
+    def _share(self) -> float:
+        return _SHARE_WITH_FIXED_PORT if self.plain.fixed_ports else 1
+
     def key_of(self, test: str) -> TestKey:
         """Return what tells a test from its namesakes in other packages."""
         return self.package.name, test
@@ -104,12 +114,12 @@ class Subject:
 
         They only give early rows.  A last round has all tests, because a later one may check an earlier one.
         """
-        if self.seconds <= SHORT_SECONDS:
+        if self.is_short:
             return
         left = {name: {step.signature for step in test.writes()} for name, test in self.tests.items()}
         costs = {name: sum(self._seconds[each] for each in self.with_needs([name])) for name in left}
         seen: set[WriteSignature] = set()
-        seconds = _FIRST_ROUND_SECONDS
+        seconds = _FIRST_ROUND_SECONDS * self._share
         while self.seconds > _GROWTH / 2 * seconds:
             chosen: list[str] = []
             room = seconds

@@ -97,6 +97,7 @@ class SuiteRun:
     """How many specs have not run, because an earlier one in their ``Ordered`` container has failed."""
     serves_metrics: bool = False
     """Whether it has listened at the default address for a manager's metrics."""
+    seconds: float = 0.0
 
 
 class Suite:

@@ -1,11 +1,18 @@
 """Searches whose time ends, and fixed ports, which make that likely."""
 
+from functools import partial
+
 import pytest
 import trio
 
 from rusd.explore.envtest.plan import KubeFault
 from rusd.explore.findings.summary import describe_result, last_line
 from tests.explore.envtest.simulated import Suite, checks, creates, gets_ready, ready, search_suite, signs
+
+
+async def idles(cluster, seconds=45):
+    await cluster.create("pods/a")
+    await trio.sleep(seconds)
 
 
 @pytest.mark.parametrize("turns", [{"jobs": 1}, {"jobs": 4, "fixed_ports": (8080,)}], ids=["job", "port"])
@@ -42,15 +49,18 @@ async def test_a_row_that_has_passed_one_of_its_plans_gets_no_tick_but_is_a_verd
 
 
 async def test_a_row_that_has_seen_only_some_tests_is_not_finished(autojump_clock):
-    async def idles(cluster):
-        await cluster.create("pods/a")
-        await trio.sleep(45)
-
     suite = Suite(ready, {"TestIdle": idles, "TestReady": gets_ready})
     result = await search_suite(suite, faults=["conflict"], seconds=10)
     assert signs(result) == {"✓"}
     assert "  an update has a conflict, in 1 of 2 tests" in result.how_to_go_on()
     assert last_line(result).startswith("Not finished")
+
+
+@pytest.mark.parametrize(("ports", "focus"), [((8080,), ["TestReady"]), ((), ())])
+async def test_a_fixed_port_gives_even_a_shorter_suite_an_early_round(ports, focus, autojump_clock):
+    suite = Suite(ready, {"TestIdle": partial(idles, seconds=25), "TestReady": gets_ready}, fixed_ports=ports)
+    await search_suite(suite, faults=["conflict"], seconds=1)
+    assert next(focus for plan, focus in suite.runs if plan.fault) == focus
 
 
 async def test_a_finished_search_leaves_nothing_out(autojump_clock):
@@ -67,6 +77,6 @@ async def test_the_port_for_metrics_comes_with_the_line_that_closes_it(
         await checks(cluster)
 
     result = await search_suite(Suite(ready, {"TestReady": gets_status}, fixed_ports=(port,)), seconds=1)
-    start, line = capsys.readouterr().out, 'Metrics: server.Options{BindAddress: "0"},'
+    start, line = capsys.readouterr().out, 'Metrics: metricsserver.Options{BindAddress: "0"},'
     assert f"fixed port {port}" in start
     assert (line in start) == (line in "".join(result.how_to_go_on())) == is_for_metrics
