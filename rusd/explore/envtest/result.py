@@ -238,16 +238,17 @@ class SuiteResult(Result):
     def how_to_go_on(self) -> list[str]:
         if not (rows := self._unfinished()):
             return []
-        total = self.coverage.tests
+        flags = ",".join(dict.fromkeys(each.flag for each in rows))
         return [
             "The time has ended before these faults were tried to the end:",
-            *(
-                f"  {each.title}" + (f", in {total - each.tests} of {total} tests" * bool(each.tests))
-                for each in rows
-            ),
+            *(f"  {self._describe_rest(each)}" for each in rows),
             *self._how_to_speed_up,
-            f"Go on with:  {self._command_for(','.join(dict.fromkeys(each.flag for each in rows)))}",
+            f"Go on with:  {self._command_for(flags)}",
         ]
+
+    def _describe_rest(self, state: RowState) -> str:
+        total = self.coverage.tests
+        return f"{state.title}, in {total - state.tests} of {total} tests" if state.tests else state.title
 
     # -- rows
 

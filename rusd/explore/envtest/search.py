@@ -13,13 +13,14 @@ import math
 import operator
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 
 import attrs
 import trio
 
 from rusd.explore.envtest.flaky import flaky, meets_write
 from rusd.explore.envtest.history import KubeHistory, Writer
-from rusd.explore.envtest.plan import FLAGS, NEVER, KubeFault, Replay, Settings, SuitePlan
+from rusd.explore.envtest.plan import FLAGS, NEVER, KubeFault, Replay, Settings, SuitePlan, WritePosition
 from rusd.explore.envtest.polling import MOST_DUMPS, failed_positions, first_of_each_signature, unknown_writes
 from rusd.explore.envtest.result import Doubt, RowState, SuiteResult, quoted
 from rusd.explore.envtest.review import Experiment, RunReviewer
@@ -206,34 +207,44 @@ class SuiteSearch:
             if has_failed_before and not experiment.plan.fault.fails_writes:
                 experiment.row_state.impatient.add(experiment.subject.key_of(test.name))
 
+    # -- controllers that poll
+
     async def _try_polled_writes(
         self, first: Experiment, tests: Mapping[str, KubeHistory], untried: _Untried
     ) -> None:
-        """Fail the writes that a controller has made outside a window, with and without a fault."""
-        subject, usual = first.subject, set(unknown_writes(first.subject.tests.values()))
-        passed = [test for test in tests.values() if not test.report.has_failed]
-        unknown = [
-            each for each in unknown_writes(passed) if each in usual and each.signature in first.plan.failing
-        ]
-        if not unknown or self._result.has_bug(first.row_state):
+        """Fail the writes outside a window that are the controller's, and count those that may be."""
+        if self._result.has_bug(first.row_state) or not (unknown := _unknown_targets(first, tests)):
             return
-        asked = sorted(first_of_each_signature(unknown), key=lambda each: each.signature not in untried)
-        with trio.fail_at(self._deadline):
-            answers = {
-                each: await self._runner.is_by_controller(subject, each) for each in asked[:MOST_DUMPS]
-            }
-        polled = {each for each, is_by_controller in answers.items() if is_by_controller}
+        untried_first = sorted(
+            first_of_each_signature(unknown), key=lambda each: each.signature not in untried
+        )
+        by_controller: set[WritePosition] = set()
+        of_tests: set[WriteSignature] = set()
+        for position in untried_first[:MOST_DUMPS]:
+            with trio.fail_at(self._deadline):
+                match await self._runner.is_by_controller(first.subject, position):
+                    case True:
+                        by_controller.add(position)
+                    case False:
+                        of_tests.add(position.signature)
+        await self._fail_each(by_controller, first, untried)
+        first.row_state.unknown_writes |= {
+            each for each in unknown if each.signature in untried and each.signature not in of_tests
+        }
+
+    async def _fail_each(
+        self, polled: AbstractSet[WritePosition], first: Experiment, untried: _Untried
+    ) -> None:
+        """Fail these writes.  That can take several runs, because an ignored error spares the next write."""
         while polled and not self._result.has_bug(first.row_state):
             names = dict.fromkeys(sorted(each.test for each in polled), 0)
             plan = attrs.evolve(first.plan, failing=frozenset(), polled=frozenset(polled), tests=names)
             run = await self._run_until_judged(attrs.evolve(first, plan=plan), untried)
             if not (hit := polled & failed_positions(run.values())):
-                break
-            polled -= hit  # an ignored error keeps the later writes of its phase from failing
-        of_tests = {each.signature for each, is_by_controller in answers.items() if is_by_controller is False}
-        first.row_state.unknown_writes |= {
-            each for each in unknown if each.signature in untried and each.signature not in of_tests
-        }
+                return
+            polled = polled - hit
+
+    # -- tests without a verdict
 
     async def _narrowed(self, experiment: Experiment) -> Experiment:
         """Return an experiment whose runs leave out the tests that have their verdict, if that saves time."""
@@ -311,6 +322,16 @@ class _Untried:
         names = set[str]().union(*self._tests.values()) if self._has_shrunk else ()
         self._has_shrunk = False
         return attrs.evolve(plan, failing=frozenset(self._tests), tests=dict.fromkeys(sorted(names), 0))
+
+
+def _unknown_targets(first: Experiment, tests: Mapping[str, KubeHistory]) -> list[WritePosition]:
+    """Return the writes that the plan has spared in passing ``tests``, because their author was unknown.
+
+    Such a write must be unknown without a fault too.  Otherwise a busy machine has only made it late.
+    """
+    usual = set(unknown_writes(first.subject.tests.values()))
+    passed = [test for test in tests.values() if not test.report.has_failed]
+    return [each for each in unknown_writes(passed) if each in usual and each.signature in first.plan.failing]
 
 
 def _limits_of(subject: Subject, where: str) -> dict[str, str]:
