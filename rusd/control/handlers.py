@@ -168,6 +168,8 @@ class Unary:
                 answer = await self._ask(call, request)
             if self._lists_members(entry):
                 answer = self._with_own_addresses(entry.client, answer)
+            elif effect.ttl is not None:
+                answer = _with_ttl(answer, effect.ttl)
             elif self._name == "Maintenance/Status":
                 answer = self._plan.status_for(entry, answer)
             elif self._name == "Auth/Authenticate":
@@ -240,6 +242,14 @@ class _RecordedParts:
                 self._timeline.answer(self._entry, self._kept, self._size)
                 self._timeline.finish(self._entry)
         await self._out.send(part)
+
+
+def _with_ttl(answer: bytes, seconds: int) -> bytes:
+    """Return the answer about a lease with so many seconds left, unless the lease is gone."""
+    response = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer)
+    if response.grantedTTL:
+        response.TTL = seconds
+    return response.SerializeToString()
 
 
 def stale_request(entry: Entry, revision: int) -> rpc_pb2.RangeRequest:

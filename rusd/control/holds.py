@@ -34,7 +34,8 @@ class Effect:
 
     With ``applied``, the call fails only after it was carried out.  With ``revision``, a read is answered as
     it would have been at that revision.  With ``answer_after``, a held call is carried out at once, and its
-    answer waits for that event.
+    answer waits for that event.  With ``ttl``, a client that asks for a lease is told that so many seconds are
+    left, because the explorer keeps the time of leases itself.
     """
 
     held: HeldCall | None = None
@@ -44,6 +45,7 @@ class Effect:
     unanswered: bool = False
     revision: int = 0
     answer_after: trio.Event | None = None
+    ttl: int | None = None
 
 
 class HeldCall:
@@ -73,6 +75,7 @@ class HeldCall:
         revision: int = 0,
         after: HeldCall | None = None,
         answer_after: trio.Event | None = None,
+        ttl: int | None = None,
     ) -> None:
         """Let the call go on, but not before ``after`` has settled.  See :class:`Effect` for the rest."""
         if applied and not has_one_answer(self.call):
@@ -85,7 +88,9 @@ class HeldCall:
             self.entry.faults.append(describe_failure(error, applied))
         if revision:
             self.entry.faults.append(f"stale, as at revision {revision}")
-        self._fate = Effect(error=error, applied=applied, revision=revision, answer_after=answer_after)
+        self._fate = Effect(
+            error=error, applied=applied, revision=revision, answer_after=answer_after, ttl=ttl
+        )
         self._after = after
         self._released.set()
         self._on_free(self)

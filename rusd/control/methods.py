@@ -20,6 +20,7 @@ METHODS: Mapping[str, MethodDescriptor] = {
 
 WATCH = "Watch/Watch"
 RENEWAL = "Lease/LeaseKeepAlive"
+TIME_TO_LIVE = "Lease/LeaseTimeToLive"
 LOGIN = "Auth/Authenticate"
 RANGE_STREAM = "KV/RangeStream"
 

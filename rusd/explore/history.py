@@ -5,6 +5,7 @@ Every run records its history.  The rules and the story only read it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import Literal, NamedTuple, TypeVar
@@ -71,6 +72,8 @@ class Call(Record):
     """Whether the call went on at once, and was no move of the schedule."""
     met: Obstacle | None = None
     """The obstacle that has failed it."""
+    pause: float = math.inf
+    """For how many seconds the program has paused between its last answer and this call, if that is known."""
 
     @property
     def call(self) -> SeenCall:

@@ -14,6 +14,10 @@ OBSERVATION = 5.5
 """The long control run lasts so long.  That is 66 s, to show what comes once a minute."""
 LATE_READ_SECONDS = 5.0
 """A read so long after a fault is taken for polling, and not for a reaction to the error."""
+PAUSE_SECONDS = 0.02
+"""A program that makes its next call sooner after an answer has not paused."""
+BUSY_INTERVAL_SECONDS = 0.1
+"""A service that repeats a call more often without a fault is always busy, so no fault is blamed for it."""
 
 # -- Limits.  If one of these is too short, a run has no verdict.
 
@@ -40,6 +44,11 @@ OUTAGE = 0.25
 """An outage lasts so long."""
 SILENCE = 0.5
 """etcd answers nothing for so long.  That is 6 s, because many clients have a timeout of 5 s."""
+LATE_WRITE = 0.55
+"""The late write of a service waits so long for its retry.  That is 6.6 s, because pauses of 5 s are usual.
+"""
+REACTION_SECONDS = 0.5
+"""A service gets so long to react to a renewal that has failed, before its routine is looked at."""
 START_SECONDS = 1.0
 """By so much a start may take longer than in the control run, besides a share of that time."""
 NEW_WORK_SECONDS = 4.0

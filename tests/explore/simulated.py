@@ -80,7 +80,7 @@ def now():
 # -- for the tests
 
 
-def explore(test, *, replay=None, memory=None, progress=None, call_seconds=0.002, **options):
+def explore(test, *, replay=None, memory=None, command=str, call_seconds=0.002, **options):
     """Call ``test(etcd)`` for each schedule, and return the whole result.
 
     A program computes for ``call_seconds`` before each call.  ``options`` are those of :class:`Exploration`.
@@ -88,8 +88,8 @@ def explore(test, *, replay=None, memory=None, progress=None, call_seconds=0.002
     host = SimulatedHost(call_seconds)
     exploration = Exploration(
         memory or Memory(None, ""),
-        lambda token: token,
-        progress or Progress(None),
+        command,
+        Progress(None),
         replay=replay and Plan.from_token(replay),
         host=host,
         **options,
@@ -304,7 +304,7 @@ class _Thread:
         return result, None
 
     def plan(self, function, *arguments):
-        """In the thread: let the next :meth:`call` await ``function`` first, which saves a switch of threads."""
+        """In the thread: let the next :meth:`call` await ``function`` first, which saves a switch."""
         self._planned.append((function, *arguments))
 
     def call(self, function, *arguments):

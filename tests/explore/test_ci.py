@@ -6,25 +6,17 @@ from xml.etree import ElementTree
 import pytest
 
 from rusd.explore.findings.baseline import Baseline, entry_of, read_baseline
-from rusd.explore.findings.exploration import Exploration
 from rusd.explore.findings.junit import write_junit
-from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.command import main
-from rusd.explore.frontends.progress import Progress
-from rusd.explore.frontends.script import conduct, player
 from rusd.explore.rules.failure import Failure
 from rusd.explore.schedules.schedule import Plan
 from tests.explore.programs import EtcdError, blind_increment, counter, get, put, retrying_increment
+from tests.explore.simulated import explore
 
 FAULTS = ("lost", "applied", "expire")
-
-
-def result_of(test, command=lambda token: token, **options):
-    exploration = Exploration(Memory(None, ""), command, Progress(None), **options)
-    return conduct(exploration, player(exploration, test, {}, None), None)
 
 
 def counting(actor, **options):
@@ -42,7 +34,7 @@ def verdicts(path):
 @pytest.mark.full
 def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
     path = tmp_path / "junit.xml"
-    write_junit(path, result_of(counting(retrying_increment)))
+    write_junit(path, explore(counting(retrying_increment)))
     assert verdicts(path) == {
         "the search": "passed",
         "no fault": "passed",
@@ -51,7 +43,7 @@ def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
         "expire": "skipped",
     }
     names = list(verdicts(path))
-    write_junit(path, result_of(counting(blind_increment)))
+    write_junit(path, explore(counting(blind_increment)))
     assert (list(verdicts(path)), verdicts(path)["no fault"]) == (names, "failure")
     write_junit(path, Result(), "no actor has made a call", FAULTS)
     assert verdicts(path) == dict.fromkeys(names, "skipped") | {"the search": "error"}
@@ -64,12 +56,12 @@ def test_junit_is_valid_with_any_characters(tmp_path):
         etcd.explore(lambda address: put(address, "k", 1), depth=0)
         raise AssertionError(odd)
 
-    write_junit(tmp_path / "junit.xml", result_of(test, lambda token: odd), odd)
+    write_junit(tmp_path / "junit.xml", explore(test, command=lambda token: odd), odd)
     assert verdicts(tmp_path / "junit.xml")["no fault"] == "failure"
 
 
 def baseline_for(test, path):
-    result = result_of(test, baseline=Baseline(str(path), accepts_all=True))
+    result = explore(test, baseline=Baseline(str(path), accepts_all=True))
     result.baseline.write(str(path), [(entry, finding.title) for finding, entry in result.accepted.items()])
     return read_baseline(str(path))
 
@@ -85,16 +77,14 @@ def test_a_baseline_accepts_one_cause_and_not_another(tmp_path):
 
     baseline = baseline_for(counting(increment, faults="none"), tmp_path / "known")
     assert list(baseline.entries) == ["check: Two increments gave N [lost-update]"]
-    result = result_of(counting(increment, faults="lost", first=True), baseline=baseline)
+    result = explore(counting(increment, faults="lost", first=True), baseline=baseline)
     assert (result.failures, len(result.accepted)) == ([], 1)
     assert re.search(r"Accepted by \S+known:4: Two(?s:.*)No new bug, 1 accepted: ", describe_result(result))
     write_report(tmp_path / "page.html", result)
     assert "ACCEPTED" in (tmp_path / "page.html").read_text()
-    result = result_of(counting(increment, first=True), baseline=baseline)
+    result = explore(counting(increment, first=True), baseline=baseline)
     assert [finding.faults for finding in result.failures] == [["applied"]]
-    assert "Not found this time" in describe_result(
-        result_of(counting(retrying_increment), baseline=baseline)
-    )
+    assert "Not found this time" in describe_result(explore(counting(retrying_increment), baseline=baseline))
 
 
 def test_an_accepted_check_hides_no_other_message_with_the_same_cause(tmp_path):
@@ -106,7 +96,7 @@ def test_an_accepted_check_hides_no_other_message_with_the_same_cause(tmp_path):
 
         return test
 
-    result = result_of(writing("x", "y"), baseline=baseline_for(writing("x"), tmp_path / "known"))
+    result = explore(writing("x", "y"), baseline=baseline_for(writing("x"), tmp_path / "known"))
     assert [finding.headline for finding in result.failures] == ["y is missing"]
 
 
@@ -173,4 +163,4 @@ def test_a_replay_that_passes_shows_its_calls_if_verbose(verbose):
     def test(etcd):
         etcd.explore(lambda address: get(address, "k"), verbose=verbose)
 
-    assert ("a  get k" in describe_result(result_of(test, replay=Plan()))) == verbose
+    assert ("a  get k" in describe_result(explore(test, replay=Plan()))) == verbose

@@ -26,6 +26,8 @@ from tests.explore.programs import (
 )
 from tests.explore.simulated import pause, result_of, run_test, sleep, verdicts
 
+pytestmark = pytest.mark.full
+
 
 def fragile(address):
     """Watch k, and recover from a broken watch only if the next read succeeds."""

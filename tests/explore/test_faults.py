@@ -26,6 +26,8 @@ from tests.explore.programs import (
 )
 from tests.explore.simulated import pause, run_test, spawn
 
+pytestmark = pytest.mark.full
+
 
 def finding_of(test, **options):
     with pytest.raises(Finding) as caught:

@@ -12,6 +12,8 @@ from tests.explore.histories import move
 from tests.explore.programs import EtcdError, get, watch
 from tests.explore.simulated import connect, pause, run_test
 
+pytestmark = pytest.mark.full
+
 READ, RETRY = "a.after1.range.75d.1", "a.after1.range.75d.2"
 FIRST = f"a.idle.1=break-watch,{READ}=lost"
 

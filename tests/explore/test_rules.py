@@ -359,12 +359,12 @@ def test_a_long_lease_that_is_not_renewed_is_no_routine_beside_a_short_one(lease
 
 def test_the_time_for_a_lost_lease_counts_from_when_the_service_can_know():
     play = leader_without_lease(ttl=60)
-    (suspicion,) = missing_routines(play.history, {"a": LEADER})
+    suspicion, *_ = missing_routines(play.history, {"a": LEADER})
     assert suspicion.since == play.now + 30
     play.renew("a", 7, ttl=0)
-    (suspicion,) = missing_routines(play.history, {"a": LEADER})
+    suspicion, *_ = missing_routines(play.history, {"a": LEADER})
     assert suspicion.since == play.now
-    (suspicion,) = missing_routines(leader_without_lease(ttl=3600).history, {"a": LEADER})
+    suspicion, *_ = missing_routines(leader_without_lease(ttl=3600).history, {"a": LEADER})
     assert isinstance(suspicion, Unprovable) and "shorter lease" in suspicion.reason
 
 

@@ -1,5 +1,6 @@
 """Whole explorations without a check: each rule tells a bad program from its repair."""
 
+import itertools
 import re
 from contextlib import closing, nullcontext, suppress
 from xml.etree import ElementTree
@@ -13,6 +14,7 @@ from rusd.explore.findings.junit import write_junit
 from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.report import write_report
 from rusd.explore.findings.summary import describe_result
+from rusd.explore.rules.failure import Advice
 from rusd.explore.schedules.keys import label
 from rusd.explore.schedules.schedule import Plan
 from rusd.testing.ports import free_port
@@ -31,7 +33,9 @@ from tests.explore.programs import (
     retrying_increment,
     watch,
 )
-from tests.explore.simulated import connect, explore, pause, result_of, run_test, verdicts
+from tests.explore.simulated import connect, explore, pause, result_of, run_test, signs, verdicts
+
+pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize(
@@ -327,14 +331,18 @@ def test_an_allowed_rule_does_not_hide_the_check():
         run_test(test)
 
 
-def test_a_warning_does_not_hide_a_failure_in_the_same_place():
+def test_a_warning_and_a_bug_in_the_same_place_each_have_a_story():
     def serve(address):
         with suppress(EtcdError):
             list(watch(address, "k", read(address, "k")[1] + 1))
         list(watch(address, "nothing"))
 
     result = result_of(lambda address: get(address, "x"), services=[serve], faults="lost,break-watch")
-    assert verdicts(result) == [("no-recovery", False)]
+    assert signs(result) == "!✗"
+    assert [(each.is_warning, each.faults) for each in result.findings] == [
+        (False, ["break-watch"]),
+        (True, ["lost"]),
+    ]
 
 
 def test_a_read_that_cannot_be_out_of_date_is_not_shown_as_passed():
@@ -443,3 +451,37 @@ def test_a_story_is_short_and_cannot_steer_a_terminal(tmp_path):
     assert [each.get("type") for each in ElementTree.parse(tmp_path / "junit.xml").iter("failure")] == [
         "error"
     ]
+
+
+def test_after_a_lost_login_the_advice_is_to_log_in_again():
+    def serve(address):
+        def log_in():
+            return post(address, "auth/authenticate", name=address.user, password=address.password)["token"]
+
+        token = log_in()
+        while True:
+            try:
+                post(address, "kv/range", token, key="aw==")
+            except EtcdError as error:
+                if "invalid auth token" in str(error):
+                    token = ""
+                    with suppress(EtcdError):
+                        token = log_in()
+            pause(0.9)
+
+    (finding,) = result_of(services=[serve], faults="token,lost", auth=True, depth=2, first=True).failures
+    assert Advice.FAILED_LOGIN in finding.advice
+
+
+def test_a_schedule_whose_call_an_earlier_fault_has_taken_away_gets_a_run_of_its_own():
+    result = result_of(
+        services=[follower("read")], values=["k"], faults="delete,break-watch", depth=2, runs=14
+    )
+    assert (signs(result), result.coverage.unrepeated) == ("✓✓", 0)
+
+
+def test_runs_that_went_another_way_are_summed_up_without_tokens():
+    keys = ("x" + "/x" * number for number in itertools.count())
+    text = describe_result(result_of(lambda address: put(address, next(keys), 1), faults="lost"))
+    assert 'In 3 runs, the calls did not come as planned. For example, a did not come to "put x".' in text
+    assert "--replay" not in text

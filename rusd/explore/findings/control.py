@@ -204,7 +204,13 @@ def _has_lasted(outcome: Outcome) -> bool:
 
 
 def _activities(reference: Reference) -> set[object]:
-    return {(name, each.name) for name, routine in reference.routines.items() for each in routine.activities}
+    routines = reference.routines
+    # Without a key, nothing else says that a run must wait for a rare renewal.
+    renewals = {name for name, routine in routines.items() if routine.renews and not routine.keys}
+    return {
+        *renewals,
+        *((name, each.name) for name, routine in routines.items() for each in routine.activities),
+    }
 
 
 def _demands(reference: Reference | None) -> list[object]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections.abc import Sequence
 
 import attrs
 
@@ -17,7 +18,7 @@ from rusd.explore.findings.reporter import Origin, Reporter
 from rusd.explore.findings.result import Result
 from rusd.explore.findings.story import Finding
 from rusd.explore.rules.failure import RULES, Evidence, Failure
-from rusd.explore.rules.harm import Data, judge_data, view
+from rusd.explore.rules.harm import Data, differing_keys, harm_to_keys, judge_data, keys_of_race, view
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.runs.outcome import Outcome
 from rusd.explore.schedules.schedule import Plan
@@ -38,8 +39,9 @@ class DataHarm:
     base: Outcome | None = None
     """The run without departures."""
     _undisturbed: list[Data] = attrs.Factory(list)
-    _serial: list[Data | None] | None = None
+    _serial: list[Outcome | None] | None = None
     _unstable: set[tuple[str, str]] = attrs.Factory(set)  # the failures whose keys differ in every run
+    _unstable_keys: set[str] = attrs.Factory(set)
 
     def take_data(self, data: Data) -> None:
         """Take note of the data after a run without faults."""
@@ -63,18 +65,55 @@ class DataHarm:
             return known
         # Without harm, it is not worth a second warning, or one beside a check, or one about equal values.
         needs_harm = known is not None or outcome.has_check or mistake.is_idempotent
-        failure = yield from self._judge(outcome, mistake)
-        if (needs_harm and not failure.details) or failure.signature in self._unstable:
+        needs_harm |= (mistake.rule, mistake.place) in self._unstable
+        failure, again = yield from self._harm_to_own_keys(case, mistake)
+        if not failure.details and (harm := (yield from self._harm_to_other_keys(case, mistake))):
+            failure = attrs.evolve(failure, details=(harm,), is_warning=False)
+        if needs_harm and not failure.details:
             return None
-        again = yield from self._with_story(case)
-        if failure.details and not (yield from self._is_stable(mistake, outcome, again)):
-            self._unstable.add(failure.signature)
-            failure = attrs.evolve(failure, details=(), is_warning=True)
-        if (needs_harm and not failure.details) or mistake.rule not in again.hints:
+        again = again or (yield from self._with_story(case))
+        if mistake.rule not in again.hints:
             return None
         if outcome.has_check:  # it has passed, and it knows better which data are right
             failure = attrs.evolve(failure, is_warning=True)
         return (yield from self._reporter.report(Case(plan, again), failure, origin))
+
+    def _harm_to_own_keys(self, case: Case, mistake: Mistake) -> Work[tuple[Failure, Outcome | None]]:
+        """Return the verdict on the keys of the mistake, and the run with a story if that has needed one."""
+        failure = yield from self._judge(case.outcome, mistake)
+        harmless = attrs.evolve(failure, details=(), is_warning=True)
+        if not failure.details or failure.signature in self._unstable:
+            return harmless, None
+        again = yield from self._with_story(case)
+        if (yield from self._is_stable(mistake, case.outcome, again)):
+            return failure, again
+        self._unstable.add(failure.signature)
+        return harmless, again
+
+    def _harm_to_other_keys(self, case: Case, mistake: Mistake) -> Work[str]:
+        """Describe what a lost update has done to all keys of its two actors, or return "".
+
+        After a fault, these keys could differ for that reason alone.  And a check judges them itself.
+        """
+        plan, outcome = case
+        if not mistake.victim or plan.faults or outcome.has_check:
+            return ""
+        serial = yield from self._serial_runs(outcome)
+        if not _can_take_turns(mistake, outcome, serial) or not self._describe_harm(mistake, outcome, serial):
+            return ""
+        # Leave out the keys with ids or times, which differ when any of these runs is made again.
+        again = yield RunRequest(case.pinned, attrs.evolve(self._confirmation.mode, deadline=math.inf))
+        repeated = yield from self._take_turns(outcome)
+        for one, other in zip((outcome, *serial), (again, *repeated), strict=True):
+            if one is None or other is None or one.data is None or other.data is None:
+                return ""
+            self._unstable_keys |= differing_keys(one.data, other.data)
+        return self._describe_harm(mistake, outcome, serial)
+
+    def _describe_harm(self, mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> str:
+        assert outcome.data is not None
+        names = keys_of_race(mistake, [run.authors for run in (outcome, *serial) if run])
+        return harm_to_keys(names - self._unstable_keys, outcome.data, _data_of(serial))
 
     def _with_story(self, case: Case) -> Work[Outcome]:
         if case.outcome.lines:
@@ -90,26 +129,28 @@ class DataHarm:
             verdict = judge_data(mistake, outcome.data, references, is_complete=True)
             if not verdict.details:
                 return verdict
-        serial = yield from self._serial_data(outcome)
-        references += [data for data in serial if data is not None]
-        is_complete = bool(references)
-        if needs_turns:  # services never end, so they can't take turns
-            is_complete &= None not in serial and {mistake.actor, mistake.victim}.isdisjoint(outcome.services)
+        serial = yield from self._serial_runs(outcome)
+        references += _data_of(serial)
+        is_complete = _can_take_turns(mistake, outcome, serial) if needs_turns else bool(references)
         return judge_data(mistake, outcome.data, references, is_complete=is_complete)
 
-    def _serial_data(self, outcome: Outcome) -> Work[list[Data | None]]:
-        """Return the data for each order in which the actors can take turns, or None where unknown."""
+    def _serial_runs(self, outcome: Outcome) -> Work[list[Outcome | None]]:
         if self._serial is None:
-            self._reporter.listener.show("letting the actors take turns")
-            actors = [name for name in outcome.trace.actors if name not in outcome.services]
-            self._serial = []
-            for turns in itertools.islice(itertools.permutations(actors), _MOST_TURNS):
-                run = yield RunRequest(Plan(), attrs.evolve(self._confirmation.mode, turns=turns))
-                has_ended = not run.doubt and run.passes_but_for_check
-                self._serial.append(run.data if has_ended else None)
-            if math.factorial(len(actors)) > _MOST_TURNS:
-                self._serial.append(None)
+            self._serial = yield from self._take_turns(outcome)
         return self._serial
+
+    def _take_turns(self, outcome: Outcome) -> Work[list[Outcome | None]]:
+        """Return a run for each order in which the actors can take turns, or None where it has no data."""
+        self._reporter.listener.show("letting the actors take turns")
+        actors = [name for name in outcome.trace.actors if name not in outcome.services]
+        runs: list[Outcome | None] = []
+        for turns in itertools.islice(itertools.permutations(actors), _MOST_TURNS):
+            run = yield RunRequest(Plan(), attrs.evolve(self._confirmation.mode, turns=turns))
+            has_ended = not run.doubt and run.passes_but_for_check and run.data is not None
+            runs.append(run if has_ended else None)
+        if math.factorial(len(actors)) > _MOST_TURNS:
+            runs.append(None)
+        return runs
 
     def _is_stable(self, mistake: Mistake, outcome: Outcome, again: Outcome) -> Work[bool]:
         """Return whether the keys of a mistake hold no ids or times, which differ in every run.
@@ -121,6 +162,15 @@ class DataHarm:
         mode = attrs.evolve(self._confirmation.mode, observes=seconds, deadline=math.inf)
         base = yield RunRequest(Plan(), mode)
         return _have_same_data(mistake, outcome, again) and _have_same_data(mistake, self.base, base)
+
+
+def _can_take_turns(mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> bool:
+    """Return whether all orders of the actors are known.  A service never ends, so it can't take turns."""
+    return all(serial) and {mistake.actor, mistake.victim}.isdisjoint(outcome.services)
+
+
+def _data_of(runs: Sequence[Outcome | None]) -> list[Data]:
+    return [run.data for run in runs if run is not None and run.data is not None]
 
 
 def _have_same_data(mistake: Mistake, one: Outcome | None, other: Outcome) -> bool:

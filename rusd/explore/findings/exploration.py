@@ -147,6 +147,8 @@ class Exploration:
 
     def _finish_replay(self, case: Case, examiner: Examiner) -> Work[None]:
         plan, outcome = yield from examiner.complete(case)
+        if not outcome.fails and plan.has_late_write_without_place:
+            plan, outcome = yield from self._try_earlier_order(Case(plan, outcome), examiner)
         for _ in range(TRIES - 1):
             is_faithful = outcome.has_departed and outcome.misplaced is None
             if outcome.fails or (is_faithful and not outcome.is_disturbed):
@@ -161,6 +163,14 @@ class Exploration:
         self.result.coverage = Replayed(len(plan.departures), runs=runs, is_in_other_order=is_in_other_order)
         self.result.replayed = outcome.lines if outcome.options.verbose else ()
         yield from examiner.report_known(Case(plan, outcome), Origin.REPLAY, REPEATS)
+
+    def _try_earlier_order(self, case: Case, examiner: Examiner) -> Work[Case]:
+        """Let late writes arrive as in the release that has printed a token.  The worse run counts."""
+        plan = attrs.evolve(case.plan, hurries_late_writes=True)
+        outcome = yield from examiner.confirmation.run_with_story(plan)
+        has_new_warning = bool(outcome.warnings) and not case.outcome.warnings
+        is_worse = outcome.fails or has_new_warning or not case.outcome.has_departed
+        return Case(plan, outcome) if is_worse else case
 
     def _search(self, first: Outcome, budget: float | None, examiner: Examiner) -> None:
         driver, is_survey = examiner.driver, first.is_survey
@@ -295,8 +305,10 @@ class Exploration:
 
 def _check_replay_has_verdict(plan: Plan, outcome: Outcome) -> None:
     """Raise :class:`ExploreError` if a replay without a failure says nothing about the story of its token."""
-    # A repair may add calls before a fault at a call.  But for an idle service, only the place says when.
-    has_missed_place = outcome.misplaced is not None and outcome.misplaced.is_at_rest
+    # A repair may add calls before a fault at a call.  But only the place says when an idle service is
+    # struck, or when a late write arrives.
+    misplaced = outcome.misplaced
+    has_missed_place = misplaced is not None and (misplaced.is_at_rest or misplaced.at.is_late)
     if not outcome.has_departed or has_missed_place:
         raise ExploreError(describe_misfit(plan, outcome.trace))
     if outcome.doubt:

@@ -17,7 +17,7 @@ from rusd.explore.findings.suspicions import OpenSuspicion
 from rusd.explore.findings.table import Mark, Tally
 from rusd.explore.findings.table import Row as Row  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.table import Sign as Sign  # noqa: PLC0414 - its earlier path
-from rusd.explore.rules.failure import RULES, Evidence, Failure
+from rusd.explore.rules.failure import RULES, Advice, Evidence, Failure
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.equivalence import Trace
@@ -34,6 +34,8 @@ class _Known:
     errors: frozenset[str]
     subject: str
     entry: str  # its line in a baseline
+    advice: Advice | None
+    is_replaced: bool = False  # by a later finding in the same place that shows more
 
 
 class Result:
@@ -73,29 +75,35 @@ class Result:
         """The findings that fail the search."""
         accepted = self.accepted
         return [
-            each.finding for each in self._known if not (each.finding.is_warning or each.finding in accepted)
+            each.finding
+            for each in self._told
+            if not each.finding.is_warning and each.finding not in accepted
         ]
 
     @property
     def accepted(self) -> dict[Finding, str]:
         """The bugs that the baseline accepts, each with its line.  They are not among the findings."""
-        bugs = [each for each in self._known if not each.finding.is_warning]
-        return {
-            each.finding: each.entry for each in bugs if self.baseline and self.baseline.accepts(each.entry)
-        }
+        if self.baseline is None:
+            return {}
+        bugs = [each for each in self._told if not each.finding.is_warning]
+        return {each.finding: each.entry for each in bugs if self.baseline.accepts(each.entry)}
 
     @property
     def warnings(self) -> list[Finding]:
-        """The findings that only warn, unless a failure shows the same mistake."""
-        shown = {
-            line.rule
-            for finding in (*self.failures, *self.accepted)
-            if RULES[finding.kind].has_own_words
-            for line in finding.lines
-        }
-        return [
-            each.finding for each in self._known if each.finding.is_warning and each.finding.kind not in shown
-        ]
+        """The findings that only warn.  Those that a failed check shows are left out, unless in a row."""
+        checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_own_words]
+        shown = {line.rule for finding in checks for line in finding.lines}
+        warnings = [each.finding for each in self._told if each.finding.is_warning]
+        return [each for each in warnings if each.kind not in shown or self._is_in_table(each)]
+
+    @property
+    def _told(self) -> list[_Known]:
+        """The findings that get a story.  Each sign in the table has one."""
+        return [each for each in self._known if not each.is_replaced or self._is_in_table(each.finding)]
+
+    def _is_in_table(self, finding: Finding) -> bool:
+        marks = (mark for tally in self._tallies.values() for mark in tally.marks.values())
+        return bool(self.routines) and any(mark.finding is finding for mark in marks)
 
     @property
     def has_judged_no_fault(self) -> bool:
@@ -136,7 +144,7 @@ class Result:
     def find(self, failure: Failure, plan: Plan, hints: frozenset[str] = frozenset()) -> Finding | None:
         """Return the finding that has the same cause as ``failure``."""
         signature = self.copies.signature(failure)
-        for known in self._known:
+        for known in sorted(self._told, key=lambda each: each.is_replaced):
             if signature in known.signatures and self._has_same_cause(known, failure, plan, hints):
                 return known.finding
         return None
@@ -152,7 +160,9 @@ class Result:
                 return False
             # A check can fail for many reasons.  So it needs the same mistakes, or kinds of departures.
             return known.cause <= hints | _families(plan)
-        if failure.rule.evidence is Evidence.ROUTINE and not failure.is_warning:
+        if failure.advice is not None and failure.advice.names_cause and failure.advice is known.advice:
+            return True
+        if failure.rule.evidence is Evidence.ROUTINE and known.is_proven:
             # A service has other code for each kind of error.  It may lack that for a compaction too.
             return known.errors <= _errors(plan)
         return True
@@ -161,12 +171,16 @@ class Result:
         """Add a finding that stands for all these ``failures``.  It replaces a warning about the same."""
         signatures = frozenset(self.copies.signature(failure) for failure in failures)
         is_proven = not failures[0].is_warning
-        self._known = [each for each in self._known if each.is_proven or not each.signatures & signatures]
+        for index, known in enumerate(self._known):
+            if not known.is_proven and known.signatures & signatures:
+                self._known[index] = attrs.evolve(known, is_replaced=True)
         cause = hints or _families(plan)
         subject, entry = subject_of(failures[0]), entry_of(failures[0], cause, _errors(plan))
         entries = self.baseline.entries if self.baseline else ()
         entry = next((each for each in entries if self.is_same_entry(each, entry)), entry)
-        self._known.append(_Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry))
+        self._known.append(
+            _Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry, failures[0].advice)
+        )
 
     # -- the kinds of faults
 
@@ -176,6 +190,8 @@ class Result:
         """Count a schedule for each kind of fault in it."""
         hits = [kind for episode in episodes for kind in episode.hits]
         self._has_caused_faults |= bool(hits)
+        for kind in (kind for episode in episodes for kind in episode.unnoticed):
+            self._tallies[kind].is_unnoticed |= is_decided
         if is_decided and len(plan.departures) == 1 and plan.departures[0].is_at_rest:
             self._count_try_at_rest(FORMS[plan.departures[0].fault], hits)
         for kind in {*hits} if is_decided else {*_kinds(plan)}:
@@ -216,11 +232,10 @@ class Result:
     def lacks_mark(self, failure: Failure, plan: Plan) -> bool:
         """Return whether ``plan`` has one fault, and the table does not show ``failure`` for it yet."""
         kinds = _kinds(plan)
-        return (
-            bool(self.routines)
-            and len(kinds) == 1
-            and self.copies.signature(failure) not in self._tallies[kinds[0]].marks
-        )
+        if not self.routines or len(kinds) != 1:
+            return False
+        mark = self._tallies[kinds[0]].marks.get(self.copies.signature(failure))
+        return mark is None or (not mark.is_proven and not failure.is_warning)
 
     def mark(self, failure: Failure, plan: Plan, trace: Trace, finding: Finding) -> None:
         """Show ``failure`` in the row of the first fault of ``plan``.  ``finding`` tells its story."""
@@ -229,7 +244,9 @@ class Result:
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)
         brief = failure.brief if failure.brief and len(self.routines) == 1 else failure.headline
-        mark = self._mark(finding, f"{failure.kind}: {_condition(trace)}{brief}{_story_note(finding, title)}")
+        mark = self._mark(
+            failure, finding, f"{failure.kind}: {_condition(trace)}{brief}{_story_note(finding, title)}"
+        )
         marks = self._tallies[first].marks
         if (
             signature not in marks or marks[signature].is_warning
@@ -237,13 +254,20 @@ class Result:
             marks[signature] = mark
         for kind in later:  # the finding needs these too
             if KINDS[kind].title != title:
-                mark = self._mark(finding, f'{failure.kind}: after "{title}", {brief}')
+                mark = self._mark(failure, finding, f'{failure.kind}: after "{title}", {brief}')
                 self._tallies[kind].marks.setdefault(signature, mark)
 
-    def _mark(self, finding: Finding, text: str) -> Mark:
-        if finding in self.accepted:
-            return Mark(is_warning=True, text=printable(f"{text} (accepted)"))
-        return Mark(finding.is_warning, printable(text))
+    def _mark(self, failure: Failure, finding: Finding, text: str) -> Mark:
+        is_accepted = finding in self.accepted
+        text = printable(f"{text} (accepted)" if is_accepted else text)
+        return Mark(finding.is_warning or is_accepted, text, finding, is_proven=not failure.is_warning)
+
+    def _marks_of(self, kinds: Sequence[str]) -> list[Mark]:
+        """Return the findings of a row, each once, and the bugs first."""
+        marks = {
+            (key, mark.is_warning): mark for kind in kinds for key, mark in self._tallies[kind].marks.items()
+        }
+        return sorted(marks.values(), key=lambda mark: (mark.is_warning, mark.text))
 
     def faults_of(self, finding: Finding) -> set[str]:
         """Return the kinds of faults that a finding needs."""
@@ -260,10 +284,11 @@ class Result:
             titles[KINDS[kind].title].append(kind)
         for words, kinds in titles.items():
             title = f"{words} ({', '.join(kinds)})"
-            tally = sum((self._tallies[kind] for kind in kinds), Tally())
-            for mark in sorted(tally.marks.values()):
+            marks = self._marks_of(kinds)
+            for mark in marks:
                 yield Row(Sign.WARNING if mark.is_warning else Sign.BUG, title, mark.text)
-            if not tally.marks:
+            if not marks:
+                tally = sum((self._tallies[kind] for kind in kinds), Tally())
                 left, missed = self._describe_left(kinds), KINDS[kinds[0]].untried
                 sign, text = tally.verdict(left=left, missed=missed, untried=self._why_untried(kinds))
                 yield Row(sign, title, text)

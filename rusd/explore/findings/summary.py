@@ -10,7 +10,7 @@ from rusd.base.printable import printable
 from rusd.explore.findings.exploration import Replayed
 from rusd.explore.findings.result import Result, Row
 from rusd.explore.findings.story import Finding, story_rows
-from rusd.explore.schedules.coverage import Coverage, count
+from rusd.explore.schedules.coverage import Coverage, Unrepeated, count
 
 
 def describe_result(result: Result, *, has_table: bool = True, told: Collection[Finding] = ()) -> str:
@@ -83,13 +83,18 @@ def failed_test_blocks(result: Result) -> Iterator[str]:
 
 
 def undecided_lines(coverage: Coverage) -> Iterator[str]:
-    """Yield each reason for which runs have no verdict, with their tokens."""
+    """Yield each reason for which runs have no verdict, with the tokens that are worth a replay."""
     tokens: dict[str, list[str]] = {}
-    for token, reason in coverage.undecided:
-        tokens.setdefault(reason, []).append(token)
+    for run in coverage.undecided:
+        if not isinstance(run, Unrepeated):  # a replay of those would only say that the token doesn't fit
+            tokens.setdefault(run.reason, []).append(run.token)
     for reason, each in tokens.items():
         yield f"No verdict for {count(len(each), 'run')}: {reason}"
         yield from (f"  --replay {token}" for token in each)
+    if any(isinstance(run, Unrepeated) for run in coverage.undecided):
+        example = f" For example, {coverage.deviation}." if coverage.deviation else ""
+        yield f"In {count(coverage.unrepeated, 'run')}, the calls did not come as planned.{example}"
+        yield "Timers and random choices cause that. It is no bug, and there is nothing to repair."
 
 
 def score(result: Result) -> str:

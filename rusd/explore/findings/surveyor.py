@@ -85,14 +85,17 @@ class Surveyor:
         if outcome.cutoff is Cutoff.TIME_UP:
             survey.coverage.stopped_by = Stop.TIME
             schedules.pop()  # its last schedule was not tried to the end
-        due = [(case, joined) for case, joined in schedules if self._take_in(case, version)]
+        due = [(case, joined) for case, joined in schedules if self._take_in(case, joined, version)]
         for case, joined in due:  # only now, so that the user sees a suspicion before any long wait
             driver.start(self._examine(case, joined), case)
 
-    def _take_in(self, case: Case, version: int) -> bool:
+    def _take_in(self, case: Case, joined: Plan | None, version: int) -> bool:
         """Learn from a schedule what needs no verdict, and return whether it is to get one."""
         plan, outcome = case
         if outcome.failure is None and not outcome.doubt:
+            if joined is not None and not outcome.warnings and outcome.trace.follow(plan.departures).left:
+                self._survey.retry_alone(plan)
+                return False
             self._survey.extend(plan, outcome.trace)
         if outcome.failure is None and not plan.departures:
             return False  # a new first run is only to show further schedules

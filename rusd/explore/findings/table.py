@@ -11,6 +11,7 @@ from typing import NamedTuple
 import attrs
 
 from rusd.explore.fault_kinds import OTHER_ERRORS
+from rusd.explore.findings.story import Finding
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.coverage import count
 from rusd.explore.schedules.schedule import Plan
@@ -44,6 +45,9 @@ class Mark(NamedTuple):
 
     is_warning: bool
     text: str
+    finding: Finding
+    is_proven: bool
+    """Whether the rule has failed the run, whatever the options and the baseline make of that."""
 
 
 @attrs.define
@@ -55,6 +59,8 @@ class Tally:
     undecided: int = 0
     has_missed: bool = False
     """Whether the fault was aimed at an idle service, and had nothing to hit."""
+    is_unnoticed: bool = False
+    """Whether the fault has struck, but the program has never come to notice."""
     has_found_watched_key: bool | None = None
     """For a fault that needs a watched key: whether there was one.  It is None until that was tried."""
     suspicion: str = ""
@@ -79,7 +85,7 @@ class Tally:
             ]
 
     def __add__(self, other: Tally) -> Tally:
-        """Return the tally of a row that has two kinds of faults."""
+        """Return the counts of a row that has two kinds of faults."""
         found = (
             other.has_found_watched_key if self.has_found_watched_key is None else self.has_found_watched_key
         )
@@ -88,12 +94,12 @@ class Tally:
             failed=self.failed + other.failed,
             undecided=self.undecided + other.undecided,
             has_missed=self.has_missed or other.has_missed,
+            is_unnoticed=self.is_unnoticed or other.is_unnoticed,
             has_found_watched_key=found,
             suspicion=self.suspicion or other.suspicion,
             fleeting=self.fleeting + other.fleeting,
             recoveries=self.recoveries + other.recoveries,
             has_restarts=self.has_restarts or other.has_restarts,
-            marks=self.marks | other.marks,
         )
 
     def verdict(self, *, left: str, missed: str, untried: str) -> tuple[Sign, str]:
@@ -110,6 +116,8 @@ class Tally:
             return self._verdict_with_passes(left)
         if self.failed:
             return Sign.UNDECIDED, "tried only in runs that have failed"
+        if self.is_unnoticed:
+            return Sign.UNTRIED, "not tested, because it has not used the lease again"
         if self.has_missed and not self.fleeting:
             return Sign.UNTRIED, f"not tried, because {missed}"
         if self.undecided:

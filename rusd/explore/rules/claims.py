@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from rusd.explore.rules.busy_loops import is_always_busy
 from rusd.explore.rules.failure import Claim, Failure
 from rusd.explore.rules.leaders import keys_of_leaders
 from rusd.explore.rules.mistakes import reread_pause
@@ -19,6 +20,8 @@ def is_borne_out(failure: Failure, routines: Mapping[str, Routine]) -> bool:
     def holds(claim: Claim) -> bool:
         if claim.verb == "lead":
             return pattern(claim.keys.key) in map(pattern, keys_of_leaders(routines))
+        if claim.call is not None:
+            return not is_always_busy(claim.call, routines)
         if claim.verb == "trust":
             return failure.actor in routines and not reread_pause(routine, claim.keys)
         shown = activities.get(name_of(claim.verb, claim.keys))

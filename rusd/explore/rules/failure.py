@@ -13,6 +13,7 @@ from typing import Any, Literal
 import attrs
 
 from rusd.control.calls import KeyRange
+from rusd.explore.schedules.names import Label
 
 
 class Evidence(Enum):
@@ -100,6 +101,8 @@ RULES = {row.name: row for row in (
          advice="After this error, start over: read the keys again, grant a new lease, or log in again."),
     Rule("no-recovery", Evidence.ROUTINE, lets_check_run=True,
          advice="After an error, set the watch, the lease or the work up again, or exit and be restarted."),
+    Rule("busy-loop", Evidence.RETRIES, lets_check_run=True,
+         advice="Set up again what has ended, such as a watch, and pause before each further try."),
     Rule("missed-events", Evidence.GAP, lets_check_run=True,
          advice="Start the watch at the revision of the last read or event plus one."),
     Rule("two-leaders", Evidence.LONG_WAIT, excuses_routines=True,
@@ -152,7 +155,11 @@ class Advice(StrEnum):
     LOGIN = "When the login has expired, log in again, and use the new token for streams too."
     LEASE = "When the lease is gone, grant a new one, and write its keys again."
     RENEWALS = "Keep renewing after an error. If the lease is gone, grant a new one and write its keys again."
-    LATE_WRITE = "A put that has timed out may still arrive with its old lease, so retry with the same lease."
+    FAILED_LOGIN = "When a login fails, log in again until that succeeds, or exit and be restarted."
+    LATE_WRITE = (
+        "A put that has timed out may still arrive, so keep its lease, or revoke that before a retry."
+    )
+    OWN_KEY = "Watch your own key or read it now and then, and write it again when it is gone."
     WATCH = "When a watch ends or can't be opened, read the keys and watch again, or exit and be restarted."
     WORK = "Keep the periodic work going after an error, or exit and be restarted."
     REGISTER = "Repeat the grant and the write until both have succeeded, or exit and be restarted."
@@ -167,19 +174,26 @@ class Advice(StrEnum):
     READ_DIRECTLY = "Give the test a client from client.New, which has no cache, or read inside Eventually."
     RETRY_UPDATE = "Read and update the object inside retry.RetryOnConflict, or send a patch."
 
+    @property
+    def names_cause(self) -> bool:
+        """Whether the calls have shown this very mistake, so that two failures with it are one bug."""
+        return self in (Advice.FAILED_LOGIN, Advice.LATE_WRITE, Advice.OWN_KEY)
+
 
 @attrs.frozen
 class Claim:
     """A failure's assumption about a service without faults.  A control run must confirm it.
 
     The service keeps up this activity with ``keys``.  Or with "lead", it is the only one that writes them.
-    Or with "trust", it relies on its watch, and does not read them again by the clock.
+    Or with "trust", it relies on its watch, and does not read them again by the clock.  Or with
+    "pause", it pauses between the repetitions of ``call``.
     """
 
-    verb: Literal["watch", "keep", "read", "write", "lead", "trust"]
+    verb: Literal["watch", "keep", "read", "write", "lead", "trust", "pause"]
     keys: KeyRange
     pause: float = 0.0
     may_expire: bool = False
+    call: Label | None = None
 
 
 @attrs.frozen

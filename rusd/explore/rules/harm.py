@@ -7,12 +7,14 @@ the actors come one after the other that of Line-Up (Burckhardt et al., 2010).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 
 import attrs
 
+from rusd.control.calls import KeyRange
 from rusd.control.values import show_value
+from rusd.explore.history import Call, History
 from rusd.explore.rules.failure import RULES, Evidence, Failure
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.schedules.keys import without_ids
@@ -25,6 +27,70 @@ Data = Mapping[str, tuple[str, ...]]
 """The values of the keys that a run has changed, by their names without ids."""
 
 _SHOWN_CHARACTERS = 40
+
+
+@attrs.frozen
+class Authors:
+    """Which actors have changed which keys in a run.  The keys have their names as in :data:`Data`."""
+
+    by_key: Mapping[str, frozenset[str]] = attrs.Factory(dict)
+    arbitrary: frozenset[str] = frozenset()
+    """The keys whose last value says nothing about a lost update.  Those with a lease may have run out.  And
+    if two actors write a key without having read it, the order decides, as for ``last-seen``.
+    """
+
+    @classmethod
+    def of(cls, history: History) -> Authors:
+        """Return the authors of a run."""
+        read: defaultdict[str, set[KeyRange]] = defaultdict(set)
+        writers: defaultdict[str, set[str]] = defaultdict(set)
+        blind: defaultdict[bytes, set[str]] = defaultdict(set)
+        leased = set()
+        for call in history.of(Call):
+            read[call.actor].update(call.call.access.reads)
+            for change in call.changes:
+                writers[_name(change.key)].add(call.actor)
+                if change.lease:
+                    leased.add(change.key)
+                elif not any(keys.contains(change.key) for keys in read[call.actor]):
+                    blind[change.key].add(call.actor)
+        arbitrary = leased | {key for key, actors in blind.items() if len(actors) > 1}
+        return cls(
+            {name: frozenset(each) for name, each in writers.items()}, frozenset(map(_name, arbitrary))
+        )
+
+
+def keys_of_race(mistake: Mistake, runs: Sequence[Authors]) -> set[str]:
+    """Return the keys that a lost update may have affected: those that only its two actors write."""
+    names = {name for run in runs for name in run.by_key}
+    for run in runs:
+        names -= run.arbitrary
+        names -= {name for name, actors in run.by_key.items() if actors - {mistake.actor, mistake.victim}}
+    return names
+
+
+def differing_keys(one: Data, other: Data) -> set[str]:
+    """Return the names of the keys whose values differ."""
+    return {name for name in {*one, *other} if one.get(name) != other.get(name)}
+
+
+def harm_to_keys(names: Collection[str], data: Data, serial: Sequence[Data]) -> str:
+    """Describe how these keys differ from each run in which the actors take turns, or return "".
+
+    Example: one actor moves an account to a new key, while the other adds to the old one.  The old key is
+    gone in any order, and only the new one shows the loss.
+    """
+    differences = [differing_keys(data, each) & set(names) for each in serial]
+    if not differences or not all(differences):
+        return ""
+    if always := set.intersection(*differences):
+        name = min(always)
+        usual = " or ".join(sorted({_text([each.get(name, ())]) for each in serial})[:3])
+        return (
+            f"In the end, {name} is {_text([data.get(name, ())])}. It is {usual} when the actors take turns."
+        )
+    shown = [f"{name} is {_text([data.get(name, ())])}" for name in sorted(set(map(min, differences)))]
+    return f"In the end, {' and '.join(shown)}. That never happens when the actors take turns."
 
 
 def data_of(changed: Mapping[bytes, bytes | None]) -> Data:

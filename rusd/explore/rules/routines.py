@@ -6,6 +6,7 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
+from statistics import median
 from typing import Literal, NamedTuple
 
 import attrs
@@ -13,7 +14,7 @@ import attrs
 from rusd.control.calls import KeyRange
 from rusd.control.methods import QUEUEING, RENEWAL
 from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Start
-from rusd.explore.schedules.keys import first_key, label_of, pattern, without_ids
+from rusd.explore.schedules.keys import first_key, label, label_of, pattern, without_ids
 from rusd.explore.schedules.names import EVENT_LABEL, Label
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
 
@@ -85,6 +86,10 @@ class Routine:
     """The longest time between its events, if they keep coming."""
     lapsed: frozenset[KeyRange] = frozenset()
     """The keys whose leases it has let run out."""
+    renewal_periods: Mapping[int, float] = attrs.Factory(dict)
+    """See :func:`renewal_periods`."""
+    intervals: Mapping[Label, float] = attrs.Factory(dict)
+    """The usual seconds between the calls that it has made several times."""
 
     def of(self, *verbs: Verb) -> list[Activity]:
         """Return the activities with these verbs."""
@@ -171,7 +176,15 @@ class _Life:
             most_watches=self._most_watches(),
             event_pause=self._pause([each.at for each in self._records if isinstance(each, Event)]),
             lapsed=frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
+            renewal_periods=renewal_periods(self._calls, self._now),
+            intervals=self._intervals(),
         )
+
+    def _intervals(self) -> dict[Label, float]:
+        times: defaultdict[Label, list[float]] = defaultdict(list)
+        for call in self._calls:
+            times[label(call.call)].append(call.at)
+        return {name: median(_gaps(each)) for name, each in times.items() if len(each) >= _FREQUENT_FROM}
 
     def _renewal_pause(self) -> float | None:
         pauses = [self._pause(times) for times in self._renewals.values()]
@@ -197,7 +210,7 @@ class _Life:
         """Return the longest pause of something that has happened at ``times``, or None if it has ended."""
         if len(times) < 2 or not self._patience:
             return None
-        pause = max(later - earlier for earlier, later in pairwise(times))
+        pause = max(_gaps(times))
         return pause if self._now - times[-1] <= 1.5 * pause + self._patience / 12 else None
 
     def _spans(self, verb: Verb) -> Iterator[tuple[KeyRange, list[float]]]:
@@ -314,6 +327,30 @@ def lapses_of(records: Sequence[Record]) -> Iterator[tuple[float, Change]]:
     for record in records:
         if isinstance(record, Incident) and not record.fault:
             yield from ((record.at, change) for change in record.changes if change.lease in granted)
+
+
+def renewal_periods(calls: Sequence[Call], now: float) -> dict[int, float]:
+    """Return after how many seconds a service renews its leases, by their TTL.
+
+    The TTL tells the leases that it renews from those that are meant to run out.  If a lease was renewed
+    only right after its grant, as etcd's client for Go does at first, the period is taken to be half the TTL.
+    """
+    times: dict[int, list[float]] = {}
+    for call in calls:
+        if call.call == "Lease/LeaseGrant" and call.entry.applied:
+            times[call.entry.response.ID] = [call.at]
+        elif call.call == RENEWAL and call.call.request.ID in times:
+            times[call.call.request.ID].append(call.at)
+    ttls, periods = ttls_of(calls), {}
+    for lease, each in times.items():
+        if len(each) > 1 and not is_long_lease(ttls[lease]):
+            is_known = len(each) > 2 or now - each[-1] <= max(_gaps(each))
+            periods[ttls[lease]] = max(_gaps(each)) if is_known else ttls[lease] / 2
+    return periods
+
+
+def _gaps(times: Sequence[float]) -> list[float]:
+    return [later - earlier for earlier, later in pairwise(times)]
 
 
 def is_long_lease(ttl: int) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Hashable
 
 import attrs
@@ -9,6 +10,7 @@ import attrs
 from rusd.control.holds import HeldCall
 from rusd.control.leaderless import requires_leader
 from rusd.control.methods import LOGIN, WATCH
+from rusd.explore.waits import LINGER_SECONDS, PAUSE_SECONDS
 
 
 @attrs.define
@@ -39,6 +41,20 @@ class Reaction:
     """Whether the last move has failed, so that the actor may sleep before it tries again."""
     has_repeated: bool = False
     """Whether the last move was a call of its routine, without a fault."""
+    answered_at: float = -math.inf
+    """When its last call was let through."""
+    has_slept: bool = False
+    """Whether all threads were seen asleep since then, or there is one that never sleeps."""
+
+    def pause(self, now: float) -> float:
+        """Return for how long the actor has paused before a call that comes now.
+
+        Time in which it was awake is no pause, so a busy machine doesn't make one.  Example: a shell script
+        starts etcdctl again at once.
+        """
+        seconds = now - self.answered_at
+        has_paused = seconds >= LINGER_SECONDS or (self.has_slept and seconds >= PAUSE_SECONDS)
+        return seconds if has_paused else 0.0
 
 
 @attrs.define

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Hashable
 from typing import NamedTuple
 
@@ -43,6 +44,8 @@ class Offer:
 
     held: HeldCall
     since: float
+    pause: float = 0.0
+    """For how many seconds its actor has paused before it."""
     name: MoveName | None = None
     text: str = ""
     kind: Kind = Kind.CALL
@@ -62,7 +65,7 @@ class Offer:
 
     def as_late(self) -> Offer:
         """Return the offer that is left of a write which has failed for its client."""
-        return Offer(self.held, self.since, self.move().name.late(), kind=Kind.LATE)
+        return Offer(self.held, self.since, name=self.move().name.late(), kind=Kind.LATE)
 
 
 class UnheldCall(NamedTuple):
@@ -74,6 +77,8 @@ class UnheldCall(NamedTuple):
     """The fault that counts as a hit only now that it has failed this call."""
     is_explored: bool = False
     """Whether it would have been a move, had it not come during an outage."""
+    pause: float = math.inf
+    """For how many seconds its actor has paused before it, if that is known."""
 
 
 class CallFilter:
@@ -174,6 +179,7 @@ class Client:
             is_blocked=reaction.is_blocked,
             cause=reaction.cause,
             expects_retry=reaction.expects_retry,
+            has_late_write=bool(self.late),
             has_repeated=reaction.has_repeated,
         )
 
@@ -206,7 +212,7 @@ class Client:
             elif refusal := self.lasting.take_refusal(held):
                 self.refuse(held, refusal)
             elif self._filter.is_explored(held.call):
-                new.append(Offer(held, trio.current_time()))
+                new.append(Offer(held, trio.current_time(), self.reaction.pause(trio.current_time())))
             else:
                 passed.append(held.call)
                 self.background[held.entry] = UnheldCall()
@@ -265,7 +271,7 @@ class Client:
         for offer in list(self.offers):
             if offer.held.call == RENEWAL and offer.name is None and not self._is_move(offer, expected):
                 self.offers.remove(offer)
-                self.background[offer.held.entry] = UnheldCall()
+                self.background[offer.held.entry] = UnheldCall(pause=offer.pause)
                 self.release(offer.held)
 
     def _is_move(self, renewal: Offer, expected: Collection[MoveName] | None) -> bool:
@@ -360,10 +366,17 @@ class Client:
         self.repetitions.note_progress()
 
     def release(
-        self, held: HeldCall, error: StatusError | None = None, *, applied: bool = False, revision: int = 0
+        self,
+        held: HeldCall,
+        error: StatusError | None = None,
+        *,
+        applied: bool = False,
+        revision: int = 0,
+        ttl: int | None = None,
     ) -> None:
-        """Let a call go on.  It may fail with ``error`` although ``applied``, or read at ``revision``."""
-        held.release(error=error, applied=applied, revision=revision)
+        """Let a call go on.  The arguments are those of :meth:`HeldCall.release`."""
+        held.release(error=error, applied=applied, revision=revision, ttl=ttl)
+        self.reaction.answered_at, self.reaction.has_slept = trio.current_time(), False
         self.unanswered.append(held.entry)
         if held.call == OBSERVE and error is None:
             self._observed += held.call.access.reads

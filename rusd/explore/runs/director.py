@@ -4,7 +4,7 @@ The director only connects the parts:
 
 * :mod:`.intake` and :mod:`.quiet` see what the programs do, and :mod:`.lives` starts them.
 * :mod:`.settling` says when they have reacted to a move, and :mod:`.waiting` what comes then.
-* :mod:`.steps` and :mod:`.faults` make the moves.
+* :mod:`.steps` and :mod:`.faults` make the moves, and :mod:`.late_writes` keeps some of them back.
 * :mod:`.holdups` says why a run at rest goes on.  It asks :mod:`.judge`, which applies the rules.
 """
 
@@ -26,6 +26,7 @@ from rusd.explore.runs.facts import Facts, MoveCounts, PlanFacts
 from rusd.explore.runs.holdups import Holdups
 from rusd.explore.runs.intake import Intake
 from rusd.explore.runs.judge import Judge
+from rusd.explore.runs.late_writes import LateWrites
 from rusd.explore.runs.lives import Lives
 from rusd.explore.runs.places import FaultPlaces
 from rusd.explore.runs.quiet import Quiet
@@ -52,6 +53,7 @@ class Director:
     def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals, host: Host) -> None:
         self.seen = Observations(dict(script.plan.timers))
         self.places = FaultPlaces(script.plan.places, script.periodic)
+        self.late_writes = LateWrites(script)
         self._steps = steps
         self._judge = judge
         self._script = script
@@ -65,7 +67,11 @@ class Director:
             steps, judge, script, self.seen, self._lives, arrivals, self._quiet, self.places
         )
         self._counts = MoveCounts()
-        self._plan_facts = PlanFacts(periodic=script.periodic, timers=dict(script.plan.timers))
+        self._plan_facts = PlanFacts(
+            periodic=script.periodic,
+            timers=dict(script.plan.timers),
+            hurries_late_writes=script.plan.hurries_late_writes,
+        )
         self._expected = script.plan.expected
         self._is_settling = True
         self._is_watching = False  # services at rest, for a rule or the plan
@@ -130,6 +136,9 @@ class Director:
         for client in self._clients.values():
             is_busy |= self._intake.take(client, self._step, is_settling=self._is_settling)
         self._quiet.look(is_served=not is_busy)
+        if self._quiet.is_still or self._script.timings.busy_streak:
+            for client in self._clients.values():
+                client.reaction.has_slept = True
 
     def _facts(self, moves: Moves = ()) -> Facts:
         clients = [client.facts() for client in self._clients.values()]
@@ -141,6 +150,7 @@ class Director:
             is_fault_due=is_fault_due,
             has_call_after_fault=is_fault_due and any(map(self.places.counts, moves)),
             is_observing=self._holdups.is_observing,
+            keeps_write_back=self.late_writes.is_waiting,
         )
         return Facts(
             limits=self._script.limits,
@@ -226,10 +236,10 @@ class Director:
         if await self._end_due_leases():
             return _WAIT
         self._steps.note_holdings()
-        moves = tuple(move for client in self._clients.values() for move in client.moves(self._faults_for))
+        moves = self._possible_moves()
         self._is_settling = self._is_watching = False
         self._look_ahead()
-        if is_excused := self._holdups.excuses_programs():
+        if is_excused := self._holdups.excuses_programs() or self.late_writes.is_waiting:
             self._counts.steps = 0
         if self._holdups.is_over:
             return _END
@@ -238,6 +248,15 @@ class Director:
         if state in (State.AT_REST, State.STUCK, State.STALLED) and (self._awaits_start() or is_excused):
             self._is_watching, state = state is State.AT_REST, State.BLOCKED
         return _END if self._holdups.is_over else await self._act_on(state, facts)
+
+    def _possible_moves(self) -> Moves:
+        clients = self._clients.values()
+        return self.late_writes.arrange(
+            [move for client in clients for move in client.moves(self._faults_for)],
+            trio.current_time(),
+            running=[each.name for each in clients if each.life.is_live or self._lives.is_down(each)],
+            has_actors=any(each.life.is_live and not each.is_service for each in clients),
+        )
 
     async def _act_on(self, state: State, facts: Facts) -> Moves | None:
         moves, limits = tuple(facts.moves), self._script.limits
@@ -354,6 +373,7 @@ class Director:
             move, fault, client, client.begin(move, fault), now, fault, source=source
         )
         step.reads |= set(map(span, client.awaited))
+        self.late_writes.note_move(move, fault, step.offer.held.call if step.offer else None, now)
         if move.kind is Kind.IDLE:
             self._rested.add(client.name)
         if fault:

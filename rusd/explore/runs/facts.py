@@ -61,6 +61,8 @@ class ClientFacts:
     """What it reacts to, as a value that is equal in all runs.  It is None while the program starts."""
     expects_retry: bool = False
     """Whether its last move has failed, so that it may sleep before it tries again."""
+    has_late_write: bool = False
+    """Whether a write that has failed for it is still on its way."""
     has_repeated: bool = False
     """Whether its last move was a call of its routine, without a fault."""
 
@@ -84,6 +86,10 @@ class PlanFacts:
     """Whether a call is held that the story has only after that fault."""
     is_observing: bool = False
     """Whether this is a control run whose services have come to rest, so that they are only watched."""
+    keeps_write_back: bool = False
+    """Whether a late write waits for a further call of its client."""
+    hurries_late_writes: bool = False
+    """Whether such a write is to arrive at the first pause of its client instead."""
 
 
 @attrs.define(kw_only=True)

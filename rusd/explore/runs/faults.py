@@ -126,7 +126,10 @@ class Fault:
         raise NotImplementedError
 
     async def begin(self, step: CurrentStep, steps: Steps, script: Script) -> None:
-        """Make the move with the fault, and note in ``step`` which keys that touches."""
+        """Make the move with the fault, and note in ``step`` which keys that touches.
+
+        Calls stay held meanwhile.  So a fault that strikes again later also needs a move, as ``late`` has.
+        """
         raise NotImplementedError
 
     def end(self, client: Client) -> None:
@@ -297,7 +300,10 @@ class Outage(Fault):
         begun = {client: steps.server.faults.begin_outage(self.kind, client.name) for client in steps.clients}
         try:
             await self._go_down(step, steps)
-            await self._stay_down(steps, begun, script, first_record)
+            seconds = self._seconds(script)
+            if step.move.kind is Kind.IDLE:  # or a service could sleep through it
+                seconds = max(seconds, 1.1 * script.longest_rest)
+            await self._stay_down(steps, begun, seconds, script.limits.silence, first_record)
         finally:
             with trio.CancelScope(shield=True):
                 for outage in begun.values():
@@ -311,17 +317,22 @@ class Outage(Fault):
                 offer.since = trio.current_time()
 
     def _seconds(self, script: Script) -> float:
-        """Return how long the outage lasts."""
+        """Return how long the outage lasts at least."""
         return OUTAGE * script.limits.fault
 
     async def _stay_down(
-        self, steps: Steps, begun: Mapping[Client, outages.Outage], script: Script, first_record: int
+        self,
+        steps: Steps,
+        begun: Mapping[Client, outages.Outage],
+        seconds: float,
+        silence: float,
+        first_record: int,
     ) -> None:
-        """Meet the calls of the clients until the end of the outage, and record those that still wait."""
-        began, seconds = trio.current_time(), self._seconds(script)
+        """Meet the calls of the clients for so many ``seconds``, and record those that still wait then."""
+        began = trio.current_time()
         waiting: dict[Entry, float] = {}  # the calls of the first half, with the time at which they came
         # To confirm that a call has no timeout, the outage goes on while such a call still waits.
-        longest = max(seconds, script.limits.silence)
+        longest = max(seconds, silence)
         while (now := trio.current_time()) - began < (longest if waiting else seconds):
             held = [entry for client in steps.clients for entry in client.held_requests]
             is_early = now - began < seconds / 2

@@ -101,7 +101,8 @@ class Holdups:
         judge, now = self._judge, trio.current_time()
         if self._first_rest_at is None:
             self._first_rest_at = now
-        must_wait = judge.review(now, is_at_rest=True)
+        hasty = [each.name for each in self._lives.services if any(not offer.pause for offer in each.offers)]
+        must_wait = judge.review(now, is_at_rest=True, hasty=hasty)
         if seconds := self._script.limits.observe:  # a control run lasts so long, whatever the rules suspect
             must_wait = self.is_observing = now < self._first_rest_at + seconds
         if judge.failure is not None:

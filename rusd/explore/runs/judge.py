@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
-from rusd.explore.fault_kinds import FORMS
+from rusd.explore.fault_kinds import FORMS, Leases
 from rusd.explore.history import Call, End, Event, FaultBegan, History, Holding, Incident, Record, Start
+from rusd.explore.rules.busy_loops import busy_loops
 from rusd.explore.rules.endings import judge_end
 from rusd.explore.rules.failure import Concern, Evidence, Failure, Pending, Suspicion, Unprovable
 from rusd.explore.rules.hangs import judge_hang
@@ -74,14 +75,29 @@ class Episode:
     recovery_seconds: float | None = None
     has_restarts: bool = False
     warnings: tuple[Failure, ...] = ()
+    unnoticed: tuple[str, ...] = ()
+    """The kinds of the faults that have ended a lease which no program has used afterwards.  They are no
+    hits.
+    """
 
     @classmethod
     def of(cls, records: Sequence[Record], warnings: tuple[Failure, ...]) -> Episode:
         """Sum up the records of an episode."""
         struck = [each for each in records if isinstance(each, Call | Event | Incident) and each.fault]
         has_restarts = any(isinstance(each, End) and each.is_restarted for each in records)
-        hits = tuple(FORMS[each.fault].name for each in struck)
-        return cls(hits, _recovery_seconds(records), has_restarts, warnings)
+        unnoticed = [each for each in struck if isinstance(each, Incident) and _is_unnoticed(each, records)]
+        hits = tuple(FORMS[each.fault].name for each in struck if each not in unnoticed)
+        kinds = tuple(FORMS[each.fault].name for each in unnoticed)
+        return cls(hits, _recovery_seconds(records), has_restarts, warnings, kinds)
+
+
+def _is_unnoticed(incident: Incident, records: Sequence[Record]) -> bool:
+    """Return whether a fault has only ended leases without keys, which no later call has named."""
+    if FORMS[incident.fault].leases is not Leases.EXPIRED or incident.changes:
+        return False
+    later = records[records.index(incident) :]
+    named = {lease for each in later if isinstance(each, Call) for lease in each.call.access.leases}
+    return named.isdisjoint(incident.leases)
 
 
 def _recovery_seconds(records: Sequence[Record]) -> float | None:
@@ -129,10 +145,11 @@ class Judge:
         self._next_review = 0.0
         self._open: Suspicion | None = None  # the first suspicion that the last review has left open
 
-    def review(self, now: float, *, is_at_rest: bool) -> bool:
+    def review(self, now: float, *, is_at_rest: bool, hasty: Collection[str] = ()) -> bool:
         """Apply the rules, and return whether the run must wait.
 
         Services are compared with their routines only if ``is_at_rest``, as they may still be recovering.
+        The ``hasty`` ones have made a further call without a pause, which is still held.
         """
         self._read_new_records()
         if self.failure is not None:
@@ -143,7 +160,10 @@ class Judge:
         if now < self._next_review and (self.is_waiting or not is_at_rest):
             return self.is_waiting
         self._next_review = now + self._read * REVIEW_SECONDS
-        self._weigh(list(self._concerns(now, is_at_rest=is_at_rest)), now)
+        concerns = list(self._concerns(now, is_at_rest=is_at_rest))
+        if is_at_rest:
+            concerns += list(self._busy_loops(concerns, hasty, now))
+        self._weigh(concerns, now)
         return self.failure is None and self.is_waiting
 
     def _read_new_records(self) -> None:
@@ -167,6 +187,17 @@ class Judge:
             yield from missing_routines(history, routines)
             yield from filter(self._is_of_service, missed_events(self._find_mistakes(), routines))
             yield from leaks_after_faults(history, routines)
+
+    def _busy_loops(self, others: Sequence[Concern], hasty: Collection[str], now: float) -> Iterator[Concern]:
+        """Look for a busy loop in the services that no other rule suspects, because those say more."""
+        failures = [each.failure for each in others if isinstance(each, Suspicion)]
+        suspected, routines = (
+            {each.actor for each in failures if not each.is_warning},
+            self._reference.routines,
+        )
+        for name in routines:
+            if name not in suspected:
+                yield from busy_loops(self._history, name, routines, now, calls_again=name in hasty)
 
     def _weigh(self, concerns: Sequence[Concern], now: float) -> None:
         """Give the verdict for the concerns that have lasted for long enough, and note the others as open."""

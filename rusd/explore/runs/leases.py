@@ -1,11 +1,16 @@
 """The time of leases in a run.  Sans-IO.
 
 The server's own clock stands still, because the explorer would else end the lease of a program that it holds
-back.  So each lease has a timer of its own, which runs only while its owner is free.
+back.  So each lease has a timer of its own, which runs only while its owner is free.  That timer both
+ends the lease, and answers a program that asks how long the lease lasts.
+
+The timer of a lease that was left behind stands still, because the run ends such a lease when a program needs
+that.  It runs again once a program has asked for it, which then expects the time to pass.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 
 from rusd.control.methods import RENEWAL
@@ -23,6 +28,7 @@ class LeaseTimers:
         self._read = 0  # so many records
         self._ttls: dict[int, float] = {}
         self._left: dict[int, float] = {}
+        self._asked: set[int] = set()
         self._ticked_at: float | None = None
 
     def tick(self, now: float, running: Iterable[int]) -> None:
@@ -33,6 +39,18 @@ class LeaseTimers:
         for lease in running:
             if lease in self._left:
                 self._left[lease] -= seconds
+
+    def ask(self, lease: int) -> int | None:
+        """Return the seconds that are left as etcd tells them, or None for a lease of the set-up."""
+        self._catch_up()
+        if lease not in self._left:
+            return None
+        self._asked.add(lease)
+        return max(0, math.ceil(self._left[lease]) - 1)  # etcd rounds down, and some time has always passed
+
+    def was_asked_for(self, lease: int) -> bool:
+        """Return whether a program has asked how long a lease lasts."""
+        return lease in self._asked
 
     def refill(self) -> None:
         """Give each lease its full time, as a new leader does."""

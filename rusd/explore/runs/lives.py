@@ -29,9 +29,9 @@ class Lives:
         """Return whether an undisturbed run has shown that a service never ends."""
         return service.name in self._script.routines or self._script.timings.senders.get(service.name, False)
 
-    def is_down(self, service: Client) -> bool:
-        """Return whether a service has ended, and will be started again."""
-        return self._supervisors[service.name].is_pending
+    def is_down(self, client: Client) -> bool:
+        """Return whether a program is a service that has ended, and will be started again."""
+        return client.is_service and self._supervisors[client.name].is_pending
 
     def start(self, client: Client) -> None:
         """Start a program."""

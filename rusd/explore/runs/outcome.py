@@ -11,7 +11,7 @@ import attrs
 from rusd.explore.findings.story import Line
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import RULES, Evidence, Failure
-from rusd.explore.rules.harm import Data
+from rusd.explore.rules.harm import Authors, Data
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
@@ -166,6 +166,8 @@ class Outcome:
     """The data at the end, if all actors have succeeded."""
     reference: Reference | None
     """The observations of the run, if it had no fault."""
+    authors: Authors = attrs.Factory(Authors)
+    """Which actor has written which keys, if a mistake may have to be judged by them."""
     is_waiting: bool = False
     """Whether the run has ended while a suspicion was open."""
     observed: float = 0.0
@@ -181,7 +183,9 @@ class Outcome:
     cutoff: Cutoff | None = None
     """The reason that ``overrun`` gives in words."""
     places: Places = ()
-    """The places of its faults, for a :class:`~rusd.explore.schedules.schedule.Plan` that repeats the run."""
+    """The places of its faults and late writes, for a :class:`~rusd.explore.schedules.schedule.Plan` that
+    repeats the run.
+    """
     misplaced: Departure | None = None
     """The first fault that has come after another call than the plan says."""
 

@@ -22,7 +22,7 @@ class FaultPlaces:
         """The moves of the faults after the first one, each with its place."""
         self.misplaced: Departure | None = None
         """The first fault that has missed its planned place."""
-        self._planned = dict(planned)
+        self._planned = {name: place for name, place in planned if not name.is_late}
         self._periodic = periodic
         self._made: set[MoveName] = set()
         self._made_at: dict[Series, float] = {}

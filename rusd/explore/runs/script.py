@@ -41,6 +41,13 @@ class Script:
             for label, seconds in routine.periodic_moves().items()
         }
 
+    @property
+    def longest_rest(self) -> float:
+        """The longest time between two calls or renewals of a routine, as far as a fault can last so long."""
+        pauses = [each.pause for routine in self.routines.values() for each in routine.of("read", "write")]
+        pauses += [each for routine in self.routines.values() for each in routine.renewal_periods.values()]
+        return max((seconds for seconds in pauses if seconds <= self.limits.fault), default=0.0)
+
 
 @attrs.define
 class Observations:

@@ -85,7 +85,9 @@ def _pause_of(client: ClientFacts, facts: Facts) -> float:
         return facts.plan.timers.get(client.name, 0.0)
     if _would_cause_timeout(facts):
         return TIMER_SECONDS
-    return BUSY_SECONDS if _will_surely_call(client) else LINGER_SECONDS
+    if _will_surely_call(client) or _may_overtake_own_write(client, facts):
+        return BUSY_SECONDS
+    return LINGER_SECONDS
 
 
 def _has_finished_heartbeat(client: ClientFacts, facts: Facts) -> bool:
@@ -125,6 +127,15 @@ def _would_cause_timeout(facts: Facts) -> bool:
     """
     is_held = any(client.held_calls for client in facts.live)
     return facts.timings.has_short_timeouts and is_held and not facts.actors
+
+
+def _may_overtake_own_write(client: ClientFacts, facts: Facts) -> bool:
+    """Return whether a retry may come before a late write, beside actors.
+
+    Example: an actor in Go pauses for one second after an error.  The usual wait would end just then.
+    """
+    may_retry = client.has_late_write and client.expects_retry
+    return may_retry and bool(facts.actors) and not facts.plan.hurries_late_writes
 
 
 def _will_surely_call(client: ClientFacts) -> bool:

@@ -11,7 +11,7 @@ import trio
 from rusd.control.calls import KeyRange
 from rusd.control.data import Backend
 from rusd.control.faults import Faults
-from rusd.control.methods import QUEUEING, RANGE_STREAM, RENEWAL
+from rusd.control.methods import QUEUEING, RANGE_STREAM, RENEWAL, TIME_TO_LIVE
 from rusd.control.timeline import Entry
 from rusd.explore.history import Call, Change, Event, History, Holding, Incident, Printed, Record
 from rusd.explore.runs.client import Client, Offer, UnheldCall
@@ -127,7 +127,8 @@ class Steps:
         step.writes |= writes
         step.scope = [ALL_KEYS] if held.call == "Lease/LeaseRevoke" else held.call.access.writes
         step.before = await self.ledger.read(step.scope)
-        step.client.release(held, error, applied=error is not None, revision=revision)
+        ttl = self.lease_timers.ask(held.call.request.ID) if held.call == TIME_TO_LIVE else None
+        step.client.release(held, error, applied=error is not None, revision=revision, ttl=ttl)
 
     async def end_leases(self, step: CurrentStep, leases: Sequence[int], text: str) -> None:
         """Let leases expire."""
@@ -160,10 +161,10 @@ class Steps:
             revision = self._revision_of(entry)
             after = await self.ledger.read(step.scope)
             changes = self.ledger.note_changes(client.name, step.before, after, revision)
+            assert step.offer is not None
             frozen, is_late = self.history.frozen(entry), step.move.kind is Kind.LATE
-            self.history.add(
-                Call(client.name, step.at, frozen, revision, step.label, changes, step.source, is_late)
-            )
+            record = Call(client.name, step.at, frozen, revision, step.label, changes, step.source, is_late)
+            self.history.add(attrs.evolve(record, pause=step.offer.pause))
             step.label = ""
             self._note_changes(step, changes)
         if not client.life.is_live:  # the server may have granted a lease in this step, for a lock
@@ -199,7 +200,9 @@ class Steps:
         for client in self.clients:
             if follow_clock:
                 running += self.ledger.leases_of(client.name)
-            elif client.life.is_live and not client.offers and not client.has_event:
+                continue
+            running += filter(self.lease_timers.was_asked_for, client.life.orphans)
+            if client.life.is_live and not client.offers and not client.has_event:
                 running += self.leases(client)
         self.lease_timers.tick(trio.current_time(), running)
 
@@ -236,6 +239,7 @@ class Steps:
                 unheld.fault,
                 is_background=not unheld.is_explored,
                 met=unheld.met,
+                pause=unheld.pause,
             )
             self.later(record)
 

@@ -25,7 +25,7 @@ from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, g
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
-from rusd.explore.rules.harm import RULES_OF_DATA, data_of
+from rusd.explore.rules.harm import RULES_OF_DATA, Authors, data_of
 from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.client import Client
 from rusd.explore.runs.director import Director
@@ -365,8 +365,8 @@ class Trial:
             has_departed=director.has_departed,
             is_disturbed=seen.is_disturbed,
             overrun=seen.overrun,
-            places=director.places.found if history.services else (),
-            misplaced=director.places.misplaced,
+            places=(director.places.found if history.services else ()) + director.late_writes.found,
+            misplaced=director.late_writes.misplaced or director.places.misplaced,
             services=history.services,
             has_check=has_check,
             on_etcd=steps.server.is_real_etcd,
@@ -378,6 +378,7 @@ class Trial:
             episodes=judge.episodes,
             hints=frozenset(mistake.rule for mistake in judge.mistakes),
             mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
+            authors=Authors.of(history) if mode.turns or judge.mistakes else Authors(),
             data=data_of(steps.ledger.changed) if have_succeeded else None,
             reference=None if history.faults else Reference.of(history, trio.current_time(), patience),
             observed=mode.observes,

@@ -90,6 +90,8 @@ def orphaned(facts: Facts) -> list[ClientFacts]:
     """
     if not facts.limits.hurries_leases and not facts.counts.has_had_fault:
         return []
+    if facts.plan.keeps_write_back:  # it may need such a lease
+        return []
     return [client for client in facts.clients if client.has_orphans and (facts.actors or client.gave_up)]
 
 

@@ -28,6 +28,10 @@ class Undecided(NamedTuple):
     reason: str
 
 
+class Unrepeated(Undecided):
+    """A run in which the program has made other calls than in the run from which its schedule was built."""
+
+
 @attrs.define
 class Coverage:
     """A summary of the schedules that a search has tried.  :func:`run_test` returns it.  ``str()`` gives it
@@ -165,7 +169,7 @@ class Recorder:
             coverage.unrepeated += 1
             coverage.deviation = coverage.deviation or deviation
             reason = "the program did not repeat itself" + (f": {deviation}" if deviation else "")
-            coverage.undecided.append(Undecided(plan.token, reason))
+            coverage.undecided.append(Unrepeated(plan.token, reason))
         else:
             return True
         return False

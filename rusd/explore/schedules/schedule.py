@@ -19,10 +19,11 @@ from enum import IntEnum
 import attrs
 
 from rusd.explore.fault_kinds import FAULTS as FAULTS  # noqa: PLC0414 - its path in earlier releases
-from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS, traits_of
+from rusd.explore.fault_kinds import FORMER_NAMES, FORMS, OTHER_ERRORS, Answer, traits_of
 from rusd.explore.schedules.names import IDLE_LABEL, MoveName
 
 _AFTER = ":after:"
+_ARRIVES_AFTER = "=after:"
 _ON = ".on"
 _MORE_POLLS = 12
 """A departure that keeps polling lets an actor poll so often in a row, so that it can run out of tries."""
@@ -129,7 +130,9 @@ class Departure:
 
 
 Places = tuple[tuple[MoveName, MoveName], ...]
-"""Some moves, each with the move that must come right before it.  See :mod:`rusd.explore.runs.places`."""
+"""Faults and late writes, each with the move that must come before it.  See :mod:`rusd.explore.runs.places`
+and :mod:`rusd.explore.runs.late_writes`.
+"""
 
 
 @attrs.frozen
@@ -145,6 +148,14 @@ class Plan:
     observed: float = attrs.field(default=0.0, eq=False)
     """The length of the control run in seconds, if the usual one is too short for this schedule."""
     places: Places = attrs.field(default=(), eq=False)
+    hurries_late_writes: bool = attrs.field(default=False, eq=False)
+    """Whether a late write arrives at the first pause of its client, as it did up to release 0.5."""
+
+    @property
+    def has_late_write_without_place(self) -> bool:
+        """Whether the plan leaves open when a late write arrives, as the tokens of earlier releases do."""
+        late = [each.at.late() for each in self.departures if traits_of(each.fault).answer is Answer.LATE]
+        return not dict(self.places).keys() >= set(late)
 
     @property
     def faults(self) -> list[str]:
@@ -155,6 +166,7 @@ class Plan:
     def token(self) -> str:
         """The plan as one word that needs no quoting in a shell."""
         parts = [self._with_place(departure) for departure in self.departures]
+        parts += [f"{name}{_ARRIVES_AFTER}{place}" for name, place in self.places if name.is_late]
         parts += [f"{actor}={round(seconds * 1000)}ms" for actor, seconds in self.timers]
         if self.observed:
             parts.append(f"observe={math.ceil(self.observed)}s")
@@ -185,6 +197,9 @@ class Plan:
             return attrs.evolve(self, timers=(*self.timers, (timer[1], int(timer[2]) / 1000)))
         if seconds := re.fullmatch(r"observe=(\d{1,5})s", part):
             return attrs.evolve(self, observed=int(seconds[1]))
+        late_write, is_arrival, place = part.partition(_ARRIVES_AFTER)
+        if is_arrival and (name := MoveName.parse(late_write)).is_late:
+            return attrs.evolve(self, places=(*self.places, (name, MoveName.parse(place))))
         text, has_place, place = part.partition(_AFTER)
         departure = Departure.parse(text)
         places = (*self.places, (departure.at, MoveName.parse(place))) if has_place else self.places

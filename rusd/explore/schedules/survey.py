@@ -163,6 +163,15 @@ class Survey:
         for each in self._joined.pop(plan, [plan]):
             self._requeue(each, Rank.NEW_FAULT if each.departures[0].is_at_rest else Rank.PROMISING)
 
+    def retry_alone(self, plan: Plan) -> None:
+        """Queue a schedule for a run of its own, because the faults before it have taken its call away.
+
+        Example: an earlier episode has deleted the key whose event this schedule needs.
+        """
+        if (queued := self._out.get(plan)) is not None:
+            self._out[plan] = queued._replace(needs_start=True)
+            self._requeue(plan, Rank.NEW_CALL)
+
     def renew(self) -> None:
         """Try all faults again after a new first run, because the services have further activities."""
         self._needs_first_run = self.coverage.depth > 0

@@ -1,7 +1,7 @@
 """The rule ``no-recovery``: after a fault, a service must come back to each activity of its routine.
 
 * :mod:`.watches`, :mod:`.keys` and :mod:`.calls` each look for one kind of activity that is missing.
-* :mod:`.renewals` keeps a run going until the leases of a service have been renewed again.
+* :mod:`.renewals` keeps a run going until a service has met the fault at its next renewal.
 * :mod:`.aftermath` has the facts that they share, and :mod:`.repairs` chooses the advice.
 """
 
@@ -15,7 +15,7 @@ from rusd.explore.rules.failure import Advice, Concern, Failure, Suspicion
 from rusd.explore.rules.recovery.aftermath import RULE, Aftermath, disturbed_at
 from rusd.explore.rules.recovery.calls import missing_calls
 from rusd.explore.rules.recovery.keys import missing_keys
-from rusd.explore.rules.recovery.renewals import missing_renewals
+from rusd.explore.rules.recovery.renewals import missing_renewals, unnoticed_losses
 from rusd.explore.rules.recovery.watches import missing_watches
 from rusd.explore.rules.routines import Routine
 
@@ -29,6 +29,7 @@ def missing_routines(history: History, routines: Mapping[str, Routine]) -> Itera
         if service.faults:
             yield from missing_watches(service)
             yield from missing_keys(service)
+            yield from unnoticed_losses(service)
             yield from missing_renewals(service)
             yield from missing_calls(service)
 

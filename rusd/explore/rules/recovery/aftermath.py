@@ -7,10 +7,11 @@ from functools import cached_property
 from typing import NamedTuple
 
 from rusd.control.calls import KeyRange
-from rusd.control.methods import RENEWAL, WATCH
+from rusd.control.methods import RENEWAL, TIME_TO_LIVE, WATCH
 from rusd.explore.history import Call, Change, FaultBegan, History, Holding, Incident, Obstacle, Start
 from rusd.explore.rules.failure import Advice, Claim, Failure
-from rusd.explore.rules.routines import Activity, Routine, covers, last_holding, ttls_of
+from rusd.explore.rules.retries import is_hopeless
+from rusd.explore.rules.routines import Activity, Routine, covers, last_holding, renewal_periods, ttls_of
 from rusd.explore.waits import LATE_READ_SECONDS
 
 RULE = "no-recovery"
@@ -65,8 +66,41 @@ class Aftermath:
     @cached_property
     def ended_leases(self) -> list[int]:
         """Those of its leases that have ended in this episode without a call."""
-        incidents = self.history.of(Incident, self.history.episode)
-        return [lease for incident in incidents for lease in incident.leases if lease in self.ttls]
+        return [lease for incident in self._incidents for lease in incident.leases if lease in self.ttls]
+
+    @cached_property
+    def leases_in_use(self) -> dict[int, float]:
+        """The latest lease of each kind that the service renews, with the seconds between its renewals."""
+        periods = {**renewal_periods(self.calls, self.since), **self.routine.renewal_periods}
+        latest = {ttl: lease for lease, ttl in self.ttls.items()}
+        return {lease: periods[ttl] for ttl, lease in latest.items() if ttl in periods}
+
+    def told_of_loss(self, lease: int) -> float | None:
+        """Return when a renewal or a question has first shown the service that a lease is gone."""
+        for call in self.calls:
+            is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
+            if is_about_it and (is_hopeless(call) or (call.entry.applied and call.entry.response.TTL < 0)):
+                return call.at
+        return None
+
+    @cached_property
+    def noticed_at(self) -> float:
+        """When the service has met the faults, which can be long after their end.
+
+        Example: it goes on with its work until its next renewal fails, and stops only then.
+        """
+        first, last = self.faults[0].at, self.faults[-1].at
+        hopeless = (call.at for call in self.calls if call.at >= first and is_hopeless(call))
+        failed = (call.at for call in self.renewals if call.at >= last and not call.is_answered)
+        lapses = (each.at for each in self._incidents if self.leases_in_use.keys() & each.leases)
+        # Only the first of each counts, or a service that keeps failing would never be due.
+        lost = next((each.leases for each in self._incidents if each.leases), ())
+        told = [self.told_of_loss(lease) or 0.0 for lease in lost]
+        return max(self.since, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
+
+    @cached_property
+    def _incidents(self) -> list[Incident]:
+        return list(self.history.of(Incident, self.history.episode))
 
     @cached_property
     def last_changes(self) -> dict[bytes, Change]:
@@ -89,14 +123,12 @@ class Aftermath:
         """Whether the service was started again since the faults."""
         return self.started_at > self.faults[0].at
 
-    def due(self, activities: Sequence[Activity]) -> float:
-        """Return by when these activities would have come back if the fault had done no harm.
+    def due(self, activities: Sequence[Activity], since: float) -> float:
+        """Return by when these activities would have come back after the time ``since`` without harm.
 
         Each gets two of its usual pauses.  After a start, it also gets the time that it needs to begin.
         """
-        return max(
-            max(self.since, self.started_at + 1.5 * each.begin) + 2 * each.pause for each in activities
-        )
+        return max(max(since, self.started_at + 1.5 * each.begin) + 2 * each.pause for each in activities)
 
     def polls(self, keys: KeyRange) -> bool:
         """Return whether the service has gone on reading ``keys`` since the last fault.
@@ -137,6 +169,8 @@ def disturbed_at(history: History) -> float:
                 at, has_expired = record.at, False
             case Call() if _is_request_without_leader(record) and not has_timed_out:
                 at, has_timed_out = record.at, True  # the first one fails only seconds after the fault
+            case Call() if record.is_late and record.changes:
+                at = record.at
             case Incident() if not record.leases or record.fault:
                 at = record.at
             case Incident() if record.changes and not has_expired:

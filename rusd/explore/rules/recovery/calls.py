@@ -9,7 +9,6 @@ from rusd.explore.history import Call, End
 from rusd.explore.rules.failure import Suspicion
 from rusd.explore.rules.recovery.aftermath import Aftermath
 from rusd.explore.rules.recovery.repairs import advice_for
-from rusd.explore.rules.retries import is_hopeless
 from rusd.explore.rules.routines import Activity, Name, covers, done_by, have_own_routines, listed, name_of
 from rusd.explore.schedules.keys import label, label_of
 
@@ -32,7 +31,7 @@ def missing_calls(service: Aftermath) -> Iterator[Suspicion]:
     brief = f"never {verb}s {what} again" if has_begun else f"never comes to {verb} {what}"
     advice = advice_for(service, lost[0])
     failure = service.failure(brief, f"{verb}s {what}", lost, advice, is_warning=not has_begun)
-    yield Suspicion(failure, service.due(lost))
+    yield Suspicion(failure, service.due(lost, service.noticed_at))
 
 
 class _CallsSinceFault:
@@ -42,8 +41,7 @@ class _CallsSinceFault:
         self._service = service
         recent = [call for call in service.calls if call.at >= service.faults[0].at]
         self._failed = {label(call.call) for call in recent if not call.is_answered}
-        # A service may stop its work only when it learns that its lease is gone.
-        self._since = max(service.since, next((call.at for call in recent if is_hopeless(call)), 0.0))
+        self._since = service.noticed_at
         later = [call for call in recent if call.at > self._since and call.is_answered]
         self._done = _names(later)
         self._followed = _followed_keys(service, later)

@@ -6,10 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from rusd.control.calls import KeyRange
 from rusd.explore.fault_kinds import Leases
-from rusd.explore.rules.failure import Concern, Suspicion, Unprovable
+from rusd.explore.rules.failure import Advice, Concern, Suspicion, Unprovable
 from rusd.explore.rules.recovery.aftermath import Aftermath
-from rusd.explore.rules.recovery.repairs import advice_for
-from rusd.explore.rules.retries import is_hopeless
+from rusd.explore.rules.recovery.repairs import LateWrite, advice_for, late_write_of
 from rusd.explore.rules.routines import Activity, covers, listed
 from rusd.explore.schedules.keys import pattern
 from rusd.explore.waits import LONGEST_NOTICE_SECONDS
@@ -21,6 +20,9 @@ def missing_keys(service: Aftermath) -> Iterator[Concern]:
     absent = [each for each in service.routine.of("keep") if pattern(each.keys.key) not in held]
     missing = [each for each in absent if not _queues_for(service, each.keys.key)]
     if not missing:
+        return
+    if all(late_write_of(service, each) is LateWrite.OF_FORMER_PROCESS for each in missing):
+        yield _lost_to_former_process(service, missing)
         return
     if not _has_lost_them(service):
         yield from _never_written(service, missing)
@@ -46,6 +48,18 @@ def _queues_for(service: Aftermath, key: bytes) -> bool:
     return covers(service.holding.awaits, KeyRange(key)) or service.polls(KeyRange(key))
 
 
+def _lost_to_former_process(service: Aftermath, lost: Sequence[Activity]) -> Suspicion:
+    """Return the warning for keys that a late put has tied to the lease of the process before this one.
+
+    Example: a worker exits when its put times out, and its next process registers again.  The harm is real.
+    But neither process has made a mistake, because the new one knows nothing of the old lease.
+    """
+    what = listed(each.keys for each in lost)
+    brief = f"loses {what} to a late put of its former process, and never writes it again"
+    failure = service.failure(brief, f"keeps {what}", lost, Advice.OWN_KEY, is_warning=True)
+    return Suspicion(failure, service.due(lost, service.since))
+
+
 def _has_lost_them(service: Aftermath) -> bool:
     """Return whether the keys have gone with a lease, as opposed to a start that has never written them.
 
@@ -68,7 +82,7 @@ def _never_written(service: Aftermath, missing: Sequence[Activity]) -> Iterator[
     failure = service.failure(
         f"never comes to write {what}", f"keeps {what}", missing, advice, is_warning=True
     )
-    yield Suspicion(failure, service.due(missing))
+    yield Suspicion(failure, service.due(missing, service.since))
 
 
 def _never_written_again(service: Aftermath, lost: Sequence[Activity]) -> Concern:
@@ -83,7 +97,7 @@ def _never_written_again(service: Aftermath, lost: Sequence[Activity]) -> Concer
     failure = service.failure(
         brief, f"keeps {what}", lost, advice_for(service, lost[0]), is_warning=is_warning
     )
-    return Suspicion(failure, max(service.due(lost), noticed_at))
+    return Suspicion(failure, max(service.due(lost, service.since), noticed_at))
 
 
 def _noticed_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
@@ -94,9 +108,8 @@ def _noticed_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
     lease_of = {pattern(key): change.lease for key, change in service.last_changes.items()}
     ended = set(service.ended_leases)
     leases = {lease_of.get(pattern(each.keys.key), 0) for each in lost} & ended or ended
-    for renewal in service.renewals:
-        if renewal.call.request.ID in leases and is_hopeless(renewal):
-            return renewal.at
+    if told := [at for at in map(service.told_of_loss, leases) if at is not None]:
+        return min(told)
     seconds = max(service.ttls[lease] for lease in leases) / 2
     return service.since + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
 

@@ -1,6 +1,8 @@
-"""Keeps a run going until each lease of a kept key is renewed again, or else until it has run out.
+"""Keeps a run going until a service has met a fault that it can notice only when it renews a lease.
 
-If the renewals have stopped, the key goes with its lease, and :mod:`.keys` misses it.
+Without that, a run would pass before the service has had to react.  The other modules of this package judge
+the reaction.  For example, if the renewals have stopped, a key goes with its lease, and :mod:`.keys` misses
+it.
 """
 
 from __future__ import annotations
@@ -10,12 +12,32 @@ from collections.abc import Iterator
 from rusd.explore.fault_kinds import Leases
 from rusd.explore.rules.failure import Concern, Pending, Unprovable
 from rusd.explore.rules.recovery.aftermath import Aftermath
-from rusd.explore.rules.routines import is_long_lease, ttls_of
+from rusd.explore.rules.routines import is_long_lease, live_leases, ttls_of
 from rusd.explore.schedules.keys import pattern
+from rusd.explore.waits import LONGEST_NOTICE_SECONDS, REACTION_SECONDS
+
+
+def unnoticed_losses(service: Aftermath) -> Iterator[Pending]:
+    """Wait until the service has learned that a lease has ended, and has reacted.
+
+    Example: a poller renews a lease without keys every 10 s, and stops for good when it finds the lease gone.
+    """
+    if service.was_restarted:
+        return
+    for lease, period in service.leases_in_use.items():
+        if lease not in service.ended_leases:
+            continue
+        told_at = service.told_of_loss(lease)
+        if told_at is None:
+            yield Pending(service.since + 1.5 * period + 1)
+        elif service.routine.keys:
+            yield Pending(told_at + REACTION_SECONDS)
+        else:  # no key shows that it goes on with the lost lease, so it takes two more renewals to see that
+            yield Pending(told_at + REACTION_SECONDS + min(2.2 * period, LONGEST_NOTICE_SECONDS))
 
 
 def missing_renewals(service: Aftermath) -> Iterator[Concern]:
-    """Yield a concern for each lease whose next renewal the run must see."""
+    """Wait until each lease that the service needs is renewed again, or else until it has run out."""
     last = service.faults[-1]
     renews_often = service.routine.renewal_pause is not None
     if not renews_often and not last.kind.threatens_renewals(is_at_rest=last.is_at_rest):
@@ -24,14 +46,18 @@ def missing_renewals(service: Aftermath) -> Iterator[Concern]:
     renewed = {call.call.request.ID for call in service.renewals if call.at > last.at and call.is_answered}
     # The first renewal of a new lease is not worth a long wait.
     new = set() if renews_often else set(ttls_of(later))
-    for lease in _leases_of_kept_keys(service) - renewed - new:
+    for lease in _needed_leases(service) - renewed - new:
         if lease in service.ttls and (concern := _wait_for_renewal(service, lease)):
             yield concern
 
 
-def _leases_of_kept_keys(service: Aftermath) -> set[int]:
+def _needed_leases(service: Aftermath) -> set[int]:
+    """Return the leases of the keys that the service keeps.  Without such keys, those that it renews."""
     usual = set(map(pattern, service.routine.keys))
-    return {lease for key, lease in service.holding.keys.items() if pattern(key) in usual}
+    if usual:
+        return {lease for key, lease in service.holding.keys.items() if pattern(key) in usual}
+    *_, live = frozenset[int](), *live_leases(service.history.records)
+    return service.leases_in_use.keys() & live
 
 
 def _wait_for_renewal(service: Aftermath, lease: int) -> Concern | None:
@@ -40,8 +66,8 @@ def _wait_for_renewal(service: Aftermath, lease: int) -> Concern | None:
     if is_long_lease(ttl):
         reason = f"the lease of {service.name} lives for {ttl} s; give it a shorter one"
         return Unprovable(service.since, reason) if hits_renewal else None
-    was_renewed = lease in {call.call.request.ID for call in service.renewals}
-    if was_renewed or service.routine.renewal_pause:
+    was_renewed = any(lease == call.call.request.ID for call in service.renewals)
+    if was_renewed or service.routine.renewal_pause or (hits_renewal and lease in service.leases_in_use):
         return Pending(service.since + 1.5 * ttl + 1)  # by then it has surely run out
     # It may never be renewed.  But a fault that waits for a renewal hits nothing before the first one.
     return Pending(service.since + ttl / 2) if hits_renewal else None

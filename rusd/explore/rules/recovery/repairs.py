@@ -2,15 +2,32 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
+
+from rusd.control.methods import LOGIN
 from rusd.explore.fault_kinds import Leases
+from rusd.explore.history import Call, Start
 from rusd.explore.rules.failure import Advice
 from rusd.explore.rules.recovery.aftermath import Aftermath
 from rusd.explore.rules.routines import Activity
 from rusd.explore.schedules.keys import pattern
 
 
+class LateWrite(Enum):
+    """Who has sent a write that has arrived late.  Only the same process knows its lease."""
+
+    OF_THIS_PROCESS = auto()
+    OF_FORMER_PROCESS = auto()
+
+
 def advice_for(service: Aftermath, missing: Activity) -> Advice:
-    """Return the repair for an activity that is ``missing``."""
+    """Return the repair for an activity that is ``missing``.  What the calls show comes before the last
+    fault.
+    """
+    if _has_no_login(service):
+        return Advice.FAILED_LOGIN
+    if missing.verb == "keep" and (late := late_write_of(service, missing)):
+        return Advice.LATE_WRITE if late is LateWrite.OF_THIS_PROCESS else Advice.OWN_KEY
     last = service.faults[-1]
     failed_calls = sum(1 for call in service.calls if call.met and call.at >= last.at)
     if advice := last.kind.advice_after(failed_calls):
@@ -19,15 +36,26 @@ def advice_for(service: Aftermath, missing: Activity) -> Advice:
         return Advice.WATCH
     if missing.verb != "keep":
         return Advice.WORK
-    if _was_overwritten_late(service, missing):
-        return Advice.LATE_WRITE
     if last.kind.times_out:
         return Advice.REGISTER
     return Advice.LEASE if last.kind.leases is Leases.EXPIRED else Advice.RENEWALS
 
 
-def _was_overwritten_late(service: Aftermath, kept: Activity) -> bool:
-    """Return whether the last write of a key had failed for the service, and has replaced a later one."""
+def _has_no_login(service: Aftermath) -> bool:
+    """Return whether the last login has failed.  Example: a poller then goes on without a token."""
+    logins = [call for call in service.calls if call.call == LOGIN]
+    return bool(logins) and not logins[-1].is_answered and logins[-1].at >= service.faults[0].at
+
+
+def late_write_of(service: Aftermath, kept: Activity) -> LateWrite | None:
+    """Return whose write has arrived late and replaced a later one, if that is the last write of a key."""
     key = pattern(kept.keys.key)
     writes = [call for call in service.calls if any(pattern(each.key) == key for each in call.changes)]
-    return len(writes) > 1 and writes[-1].is_late
+    if len(writes) < 2 or not writes[-1].is_late:
+        return None
+    records = service.history.records
+    sent = next(
+        i for i, each in enumerate(records) if isinstance(each, Call) and each.call is writes[-1].call
+    )
+    was_restarted = any(start.actor == service.name for start in service.history.of(Start, sent))
+    return LateWrite.OF_FORMER_PROCESS if was_restarted else LateWrite.OF_THIS_PROCESS

@@ -32,7 +32,7 @@ def missing_watches(service: Aftermath) -> Iterator[Suspicion]:
     brief = f"never watches {what} again" if has_ended_watches else f"never comes to watch {what}"
     advice = advice_for(service, missing[0])
     failure = service.failure(brief, f"watches {what}", missing, advice, is_warning=not has_ended_watches)
-    yield Suspicion(failure, service.due(missing))
+    yield Suspicion(failure, service.due(missing, service.noticed_at))
 
 
 def _needs_watch(service: Aftermath, keys: KeyRange) -> bool:

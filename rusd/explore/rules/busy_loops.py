@@ -1,0 +1,89 @@
+"""The rule ``busy-loop``: a fault must not leave a service repeating a call as fast as etcd answers.
+
+Example: a service reads its keys again after each answer of its watch.  When a compaction has ended the
+watch, nothing blocks that loop any more.  The reads keep its data fresh, but it now takes a core, and loads
+etcd.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+
+from rusd.control.calls import KeyRange
+from rusd.explore.history import Call, History
+from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, Suspicion
+from rusd.explore.rules.retries import FAST_REPEATS, MOST_CALLS_PER_SECOND
+from rusd.explore.rules.routines import Routine
+from rusd.explore.schedules.keys import describe, label
+from rusd.explore.schedules.names import Label
+from rusd.explore.waits import BUSY_INTERVAL_SECONDS, LINGER_SECONDS
+
+_MANY_ROUNDS = 200
+"""After so many rounds, the shorter wait for a fast loop is enough."""
+
+
+def busy_loops(
+    history: History, name: str, routines: Mapping[str, Routine], now: float, *, calls_again: bool
+) -> Iterator[Concern]:
+    """Yield a concern if the service ``name`` repeats a call without a pause since the last fault.
+
+    With ``calls_again``, its next call has already come, without a pause.
+    """
+    if not history.faults:
+        return
+    calls = [call for call in history.calls_of(name) if call.at >= history.faults[-1].at]
+    if not calls or is_always_busy(label(calls[-1].call), routines):
+        return
+    loop, last = _calls_without_pause(calls), calls[-1]
+    rounds = sum(_signature(call) == _signature(last) for call in loop)
+    if rounds >= FAST_REPEATS:
+        goes_on = calls_again or now - last.at <= LINGER_SECONDS
+        if goes_on and not _makes_progress(loop, rounds):
+            yield Suspicion(_failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at)
+    elif calls_again and len(calls) < _MANY_ROUNDS:  # it may be the beginning of a loop
+        yield Pending(math.inf)
+
+
+def is_always_busy(call: Label, routines: Mapping[str, Routine]) -> bool:
+    """Return whether a service repeats such a call quickly without a fault too.
+
+    Any service counts, because a fault may give one the role of another, such as a standby that spins.
+    """
+    intervals = [each.intervals[call] for each in routines.values() if call in each.intervals]
+    return any(seconds < BUSY_INTERVAL_SECONDS for seconds in intervals)
+
+
+def _calls_without_pause(calls: Sequence[Call]) -> Sequence[Call]:
+    """Return the latest calls, as far back as the last one is repeated with hardly a pause.
+
+    A few pauses are allowed, because a busy machine interrupts any program.
+    """
+    first, rounds, paused = len(calls), 0, 0.0
+    for index in reversed(range(len(calls))):
+        if paused * MOST_CALLS_PER_SECOND > len(calls):
+            break
+        if _signature(calls[index]) == _signature(calls[-1]):
+            rounds += 1
+            if rounds > 1 and paused * MOST_CALLS_PER_SECOND < rounds:
+                first = index
+        paused += calls[index].pause
+    return calls[first:]
+
+
+def _makes_progress(loop: Sequence[Call], rounds: int) -> bool:
+    """Return whether the rounds use new keys.  Example: a worker empties a long queue."""
+    return len(set(map(_signature, loop))) > rounds / 2
+
+
+def _signature(record: Call) -> Hashable:
+    call = record.call
+    return str(call), call.access.reads, call.access.writes
+
+
+def _failure(loop: Sequence[Call], rounds: int) -> Failure:
+    name, calls = loop[-1].actor, sorted({describe(each.call) for each in loop[-FAST_REPEATS:]})
+    brief = f"repeats {' and '.join(calls[:2])} without a pause"
+    detail = f"It has done so {rounds} times in {loop[-1].at - loop[0].at:.1f} s, but not without the fault."
+    claim = Claim("pause", KeyRange(b""), call=label(loop[-1].call))
+    return Failure.of("busy-loop", name, brief, detail, claims=(claim,))

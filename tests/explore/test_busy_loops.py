@@ -1,0 +1,70 @@
+"""A busy loop is no recovery, but a quick poller or a backlog is no busy loop."""
+
+from contextlib import suppress
+
+import pytest
+
+from tests.explore.programs import ERRORS, delete, get, put, read, watch
+from tests.explore.simulated import pause, result_of, signs, verdicts
+
+pytestmark = pytest.mark.full
+
+BRIEFLY = {"patience": 2, "runs": 2, "call_seconds": 0.015}  # each simulated call of a loop costs real time
+
+
+def falls_back(then):
+    """Return a service that watches k, and calls ``then`` again and again once the watch has ended."""
+
+    def serve(address):
+        with suppress(*ERRORS):
+            next(each for each in watch(address, "k", read(address, "k")[1] + 1) if each.get("canceled"))
+        while True:
+            then(address)
+
+    return serve
+
+
+@pytest.mark.parametrize("call_seconds", [0.015, 0.06], ids=["a library", "a process for each call"])
+def test_reading_without_a_pause_does_not_replace_a_watch(call_seconds):
+    service = falls_back(lambda address: get(address, "k"))
+    result = result_of(services=[service], faults="compact", **BRIEFLY | {"call_seconds": call_seconds})
+    assert [each.title for each in result.findings] == ["busy-loop: a repeats get k without a pause"]
+
+
+def test_polling_quickly_does():
+    service = falls_back(lambda address: [get(address, "k"), get(address, "k"), pause(0.05)])
+    result = result_of(services=[service], faults="compact", **BRIEFLY)
+    assert not result.findings and "✗" not in signs(result)
+
+
+def test_a_loop_that_leaves_the_watch_out_is_still_no_recovery():
+    service = falls_back(lambda address: get(address, "other"))
+    assert verdicts(result_of(services=[service], faults="compact", **BRIEFLY | {"call_seconds": 0.06})) == [
+        ("no-recovery", False)
+    ]
+
+
+@pytest.mark.parametrize(("usual_pause", "expected"), [(0.5, [("busy-loop", False)]), (0, [])])
+def test_a_poller_must_not_lose_its_pause_by_a_fault(usual_pause, expected):
+    def serve(address):
+        seconds = usual_pause
+        while True:
+            try:
+                get(address, "k")
+            except ERRORS:
+                seconds = 0
+            pause(seconds)
+
+    assert verdicts(result_of(services=[serve], faults="lost", **BRIEFLY)) == expected
+
+
+def test_working_through_a_backlog_is_no_busy_loop():
+    def serve(address):
+        with suppress(*ERRORS):
+            list(watch(address, "k"))
+        for job in range(100):
+            put(address, f"jobs/{job}", get(address, "k"))
+            delete(address, f"jobs/{job}")
+        list(watch(address, "k"))
+
+    assert not result_of(services=[serve], faults="break-watch", **BRIEFLY).findings

@@ -1,0 +1,87 @@
+"""A lost update is judged by all keys that it can have affected."""
+
+import itertools
+
+import pytest
+
+from tests.explore.programs import create, delete, get, put, swap
+from tests.explore.simulated import explore, result_of, verdicts
+
+pytestmark = pytest.mark.full
+
+BUG, WARNING = [("lost-update", False)], [("lost-update", True)]
+
+
+def move(address):
+    put(address, "new", get(address, "old"))
+    delete(address, "old")
+
+
+def deposit(address):
+    for key in itertools.cycle(["old", "new"]):
+        if (value := get(address, key)) and swap(address, key, value, int(value) + 10):
+            return
+
+
+def test_a_deposit_is_lost_in_a_move_and_the_token_shows_that_again():
+    result = result_of(move, deposit, values=["old"], faults=[])
+    assert verdicts(result) == BUG
+    assert result.failures[0].details == ("In the end, new is 0. It is 10 when the actors take turns.",)
+    assert verdicts(result_of(move, deposit, values=["old"], replay=result.failures[0].replay)) == BUG
+
+
+def test_two_winners_are_a_bug_although_each_key_alone_looks_right():
+    def claim(address):
+        if not get(address, "owner"):
+            put(address, "owner", address.name)
+            put(address, f"won/{address.name}", 1)
+
+    (finding,) = result_of(claim, claim, faults=[]).failures
+    assert finding.details[0].endswith("That never happens when the actors take turns.")
+
+
+def test_a_key_that_is_never_written_shows_the_loss():
+    def drain(address):
+        for item in get(address, "list") or "":
+            put(address, f"done/{item}", 1)
+        delete(address, "list")
+
+    def append(address):
+        while not (
+            swap(address, "list", old, old + "x")
+            if (old := get(address, "list"))
+            else create(address, "list", "x")
+        ):
+            pass
+
+    assert verdicts(result_of(drain, append, values=["list"], faults=[])) == BUG
+
+
+NUMBERS = itertools.count()
+
+
+@pytest.mark.parametrize(
+    "also",
+    [
+        lambda address: put(address, f"at/{address.name}", next(NUMBERS)),
+        lambda address: put(address, f"pid/{next(NUMBERS) % 90 + 10}", 1),
+        lambda address: put(address, "last-seen", address.name),
+    ],
+    ids=["a time", "a name that differs", "a key that both only write"],
+)
+def test_keys_that_differ_for_another_reason_are_no_harm(also):
+    def work(address):
+        also(address)
+        get(address, "k")
+        put(address, "k", address.name)
+
+    assert verdicts(result_of(work, work, faults=[], runs=12)) == WARNING
+
+
+def test_a_check_that_passes_has_the_last_word():
+    def test(etcd):
+        etcd.put("old", "0")
+        etcd.explore(move, deposit, faults=[], depth=1)
+        assert etcd.get("new")
+
+    assert not explore(test).findings

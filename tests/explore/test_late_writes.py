@@ -1,0 +1,126 @@
+"""A write that arrives late: the same verdict for any pause, and a replay in the order of its token."""
+
+from contextlib import suppress
+
+import pytest
+
+from rusd.explore import ExploreError, Finding
+from rusd.explore.rules.failure import Advice
+from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew
+from tests.explore.simulated import pause, result_of, run_test, signs, spawn, verdicts
+
+pytestmark = pytest.mark.full
+
+
+def registrar(seconds, *, ttl=10, revokes=False):
+    """Return a service that grants, puts and renews.  After an error, it pauses and begins again."""
+
+    def serve(address):
+        while True:
+            lease = 0
+            with suppress(*ERRORS):
+                put(address, "w", "up", lease := grant(address, ttl))
+                keep_alive(address, lease)
+            pause(seconds)
+            if revokes:
+                with suppress(*ERRORS):
+                    post(address, "lease/revoke", ID=lease)
+
+    return serve
+
+
+@pytest.fixture(scope="module")
+def token():
+    (finding,) = result_of(services=[registrar(0.05)], faults="late").failures
+    assert Advice.LATE_WRITE in finding.advice
+    return finding.replay
+
+
+@pytest.mark.parametrize(("seconds", "call_seconds"), [(0.99, 0.002), (1.01, 0.002), (1, 0.05), (5, 0.002)])
+def test_the_pause_before_a_retry_does_not_change_the_finding(seconds, call_seconds, token):
+    result = result_of(services=[registrar(seconds)], faults="late", call_seconds=call_seconds)
+    assert [finding.replay for finding in result.failures] == [token]
+
+
+def test_other_calls_during_the_pause_do_not_let_the_write_in():
+    def serve(address):
+        def report():
+            while True:
+                with suppress(*ERRORS):
+                    put(address, "load", get(address, "config"))
+                pause(1.7)
+
+        spawn(report)
+        registrar(3)(address)
+
+    assert ("no-recovery", False) in verdicts(result_of(services=[serve], faults="late", first=True))
+
+
+def test_a_service_that_revokes_its_old_lease_passes():
+    assert signs(result_of(services=[registrar(1, revokes=True)], faults="late")) == "✓"
+
+
+def test_a_replay_waits_for_the_call_that_its_token_names(token):
+    assert token.endswith(".1.late=after:" + token.partition(".1=")[0] + ".2")
+    assert verdicts(result_of(services=[registrar(8)], replay=token)) == [("no-recovery", False)]
+
+
+def test_a_replay_in_which_that_call_never_comes_has_no_verdict():
+    token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
+    with pytest.raises(ExploreError, match=r"does not fit.* waits for a\.put\.75d\.2 "):
+        result_of(lambda address: put(address, "k", 1), replay=token)
+
+
+def reporter(seconds, *, expected):
+    """Return a test whose actor reports two states, and pauses after an error."""
+
+    def report(address):
+        try:
+            put(address, "k", "running")
+        except ERRORS:
+            pause(seconds)
+        put(address, "k", "done")
+
+    def test(etcd):
+        run = etcd.explore(report, faults="late", depth=1)
+        assert not run.faults or run.gave_up or etcd.get("k") == expected
+
+    return test
+
+
+@pytest.mark.parametrize("seconds", [0.99, 1.01, 3])
+def test_an_actor_overtakes_its_own_write_after_a_pause(seconds):
+    with pytest.raises(Finding) as caught:
+        run_test(reporter(seconds, expected=b"done"))
+    assert caught.value.replay == "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
+
+
+def test_a_replay_lets_the_write_arrive_before_a_call_that_comes_sooner_now():
+    token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.1"
+    assert not run_test(reporter(0, expected=b"done"), replay=token).failed
+
+
+@pytest.mark.parametrize("expected", [b"done", b"running"])
+def test_a_token_of_an_earlier_release_fails_in_either_order(expected):
+    with pytest.raises(Finding):
+        run_test(reporter(2, expected=expected), replay="a.put.75d.1=late")
+
+
+def worker(*, reads_own_key):
+    """Return the worker of the tutorial, which exits at any error."""
+
+    def serve(address):
+        while True:
+            put(address, "w", "up", lease := grant(address))
+            while renew(address, lease) and (not reads_own_key or get(address, "w")):
+                pause(0.5)
+
+    return serve
+
+
+def test_a_late_put_of_a_former_process_is_one_warning_whose_advice_works():
+    options = {"faults": "expire,late", "depth": 2, "runs": 12}
+    result = result_of(services=[worker(reads_own_key=False)], **options)
+    assert verdicts(result) == [("no-recovery", True)]
+    assert Advice.OWN_KEY in result.warnings[0].advice
+    assert not result_of(services=[worker(reads_own_key=True)], **options).findings

@@ -1,0 +1,121 @@
+"""A lease has one clock, and a run passes only after the service has met its fault."""
+
+from contextlib import suppress
+
+import pytest
+
+from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew, rest
+from tests.explore.simulated import now, pause, result_of, signs, sleep, spawn
+
+pytestmark = pytest.mark.full
+
+
+def seconds_left(address, lease):
+    return int(post(address, "lease/timetolive", ID=lease).get("TTL", 0))
+
+
+def test_a_service_may_renew_by_the_time_that_is_left():
+    def serve(address):
+        while True:
+            put(address, "w", "up", lease := grant(address, 6))
+            while (left := seconds_left(address, lease)) > 0:
+                if left < 4:
+                    renew(address, lease)
+                pause(0.5)
+
+    result = result_of(services=[serve], faults="expire", runs=4)
+    assert (result.findings, result.routines) == ([], {"a": "keeps w with a lease"})
+
+
+def test_a_lease_ends_when_its_answers_say_so():
+    seen = []
+
+    def work(address):
+        put(address, "k", 1, lease := grant(address, 4))
+        for _ in range(5):
+            seen.append((seconds_left(address, lease), get(address, "k")))
+            sleep(1.1)
+
+    assert not result_of(work, faults=[]).findings
+    assert seen[-5:] == [(3, "1"), (2, "1"), (1, "1"), (0, "1"), (-1, None)]
+
+
+def test_the_lease_of_an_actor_that_has_ended_runs_out_in_the_time_that_it_tells():
+    def leave(address):
+        put(address, "lease", lease := grant(address, 3))
+        put(address, "k", 1, lease)
+
+    def follow(address):
+        while not (lease := get(address, "lease")) or not get(address, "k"):
+            pause(0.3)
+        before = seconds_left(address, lease)
+        pause(2)
+        assert seconds_left(address, lease) < before
+        rest(address)
+
+    assert not result_of(leave, services=[follow], faults=[], depth=0).findings
+
+
+def poller(period, after_trouble):
+    """Return a service that polls, and renews a lease without keys every ``period`` seconds."""
+
+    def serve(address):
+        lease, renewed_at = grant(address, 3 * period), now()
+        while True:
+            with suppress(*ERRORS):
+                get(address, "k")
+            pause(0.9)
+            if now() - renewed_at < period:
+                continue
+            renewed_at, is_alive = now(), False
+            with suppress(*ERRORS):
+                is_alive = renew(address, lease)
+            if not is_alive and after_trouble == "stop":
+                pause(3600)
+            elif not is_alive and after_trouble == "grant":
+                with suppress(*ERRORS):
+                    lease = grant(address, 3 * period)
+
+    return serve
+
+
+@pytest.mark.parametrize(
+    ("fault", "period", "after_trouble", "bug"),
+    [
+        ("expire", 10, "stop", "no-recovery"),
+        ("expire", 20, "stop", "no-recovery"),  # only the long control run sees such a renewal
+        ("expire", 10, "go on", "endless-retry"),
+        ("expire", 10, "grant", None),
+        ("break-renewals", 10, "stop", "no-recovery"),
+        ("break-renewals", 10, "grant", None),
+        ("outage", 10, "stop", "no-recovery"),
+    ],
+)
+def test_a_run_lasts_until_the_renewal_that_meets_the_fault(fault, period, after_trouble, bug):
+    result = result_of(services=[poller(period, after_trouble)], faults=fault, first=True, time=400)
+    assert [each.kind for each in result.failures] == ([bug] if bug else [])
+    assert bug or signs(result) == "✓"
+
+
+def test_a_lease_that_is_never_used_again_gets_no_tick():
+    def serve(address):
+        grant(address, 600)
+        rest(address)
+
+    (row,) = result_of(services=[serve], faults="expire").rows()
+    assert (row.sign, row.text) == ("-", "not tested, because it has not used the lease again")
+
+
+def test_a_second_lease_with_rare_renewals_is_waited_for_too():
+    def serve(address):
+        def register():
+            while True:
+                with suppress(*ERRORS):
+                    put(address, "w", "up", lease := grant(address))
+                    keep_alive(address, lease)
+
+        spawn(register)
+        poller(10, "stop")(address)
+
+    result = result_of(services=[serve], faults="expire", first=True)
+    assert [each.headline for each in result.failures] == ["a never reads k again"]
