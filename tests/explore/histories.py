@@ -103,14 +103,14 @@ class Play:
 
     def grant(self, actor, lease, ttl=10):
         request, response = rpc_pb2.LeaseGrantRequest(TTL=ttl), rpc_pb2.LeaseGrantResponse(ID=lease, TTL=ttl)
-        self.call(actor, "Lease/LeaseGrant", request, response)
+        return self.call(actor, "Lease/LeaseGrant", request, response)
 
     def renew(self, actor, lease, ttl=10):
         request, response = (
             rpc_pb2.LeaseKeepAliveRequest(ID=lease),
             rpc_pb2.LeaseKeepAliveResponse(ID=lease, TTL=ttl),
         )
-        self.call(actor, RENEWAL, request, response, is_background=True)
+        return self.call(actor, RENEWAL, request, response, is_background=True)
 
     def expire(self, actor, lease, key):
         self.strike(actor, "expire")

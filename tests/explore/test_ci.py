@@ -12,7 +12,6 @@ from rusd.explore.findings.result import Result
 from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends.command import main
 from rusd.explore.rules.failure import Failure
-from rusd.explore.schedules.schedule import Plan
 from tests.explore.programs import EtcdError, blind_increment, counter, get, put, retrying_increment
 from tests.explore.simulated import explore
 
@@ -163,4 +162,4 @@ def test_a_replay_that_passes_shows_its_calls_if_verbose(verbose):
     def test(etcd):
         etcd.explore(lambda address: get(address, "k"), verbose=verbose)
 
-    assert ("a  get k" in describe_result(explore(test, replay=Plan()))) == verbose
+    assert ("a  get k" in describe_result(explore(test, replay="default"))) == verbose

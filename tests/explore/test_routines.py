@@ -323,11 +323,11 @@ def test_keys_that_come_in_another_order_are_not_masked():
 
 def test_a_lease_runs_out_only_in_the_time_in_which_its_owner_is_free():
     play = Play("a")
-    timers = LeaseTimers(play.history)
+    timers = LeaseTimers()
     for lease in (7, 8, 9):
-        play.grant("a", lease, ttl=2)
+        timers.note_call(play.grant("a", lease, ttl=2).entry)
     for tick in range(1, 7):
-        play.renew("a", 9, ttl=2)
+        timers.note_call(play.renew("a", 9, ttl=2).entry)
         timers.tick(tick / 2, [7, 9])
     assert timers.due([7, 8, 9]) == [7]
     timers.refill()

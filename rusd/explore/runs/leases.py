@@ -14,26 +14,28 @@ import math
 from collections.abc import Iterable
 
 from rusd.control.methods import RENEWAL
-from rusd.explore.history import Call, History
+from rusd.control.timeline import Entry
 from rusd.explore.waits import LONGEST_TICK_SECONDS
 
 _WITH_NEW_TIME = ("Lease/LeaseGrant", RENEWAL)
 
 
 class LeaseTimers:
-    """The seconds that are left of each lease in ``history``."""
+    """The seconds that are left of each lease."""
 
-    def __init__(self, history: History) -> None:
-        self._history = history
-        self._read = 0  # so many records
+    def __init__(self) -> None:
         self._ttls: dict[int, float] = {}
         self._left: dict[int, float] = {}
         self._asked: set[int] = set()
         self._ticked_at: float | None = None
 
+    def note_call(self, entry: Entry) -> None:
+        """Start the time of a lease, if a call that is done has granted or renewed one."""
+        if entry.applied and entry.call in _WITH_NEW_TIME and (answer := entry.response).TTL > 0:
+            self._left[answer.ID] = self._ttls[answer.ID] = answer.TTL
+
     def tick(self, now: float, running: Iterable[int]) -> None:
         """Let the time since the last tick pass for the ``running`` leases."""
-        self._catch_up()
         seconds = min(now - (self._ticked_at or now), LONGEST_TICK_SECONDS)
         self._ticked_at = now
         for lease in running:
@@ -42,7 +44,6 @@ class LeaseTimers:
 
     def ask(self, lease: int) -> int | None:
         """Return the seconds that are left as etcd tells them, or None for a lease of the set-up."""
-        self._catch_up()
         if lease not in self._left:
             return None
         self._asked.add(lease)
@@ -54,18 +55,8 @@ class LeaseTimers:
 
     def refill(self) -> None:
         """Give each lease its full time, as a new leader does."""
-        self._catch_up()
         self._left |= self._ttls
 
     def due(self, leases: Iterable[int]) -> list[int]:
         """Return those of ``leases`` whose time is up."""
-        self._catch_up()
         return [lease for lease in leases if self._left.get(lease, 1.0) <= 0]
-
-    def _catch_up(self) -> None:
-        for record in self._history.records[self._read :]:
-            if isinstance(record, Call) and record.entry.applied and record.call in _WITH_NEW_TIME:
-                answer = record.entry.response
-                if answer.TTL > 0:
-                    self._left[answer.ID] = self._ttls[answer.ID] = answer.TTL
-        self._read = len(self._history.records)

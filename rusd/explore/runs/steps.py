@@ -75,7 +75,7 @@ class Steps:
         self.server = server
         self.ledger = ledger
         self.history = history
-        self.lease_timers = LeaseTimers(history)
+        self.lease_timers = LeaseTimers()
         self.backup: Any = None
         """The state of the server at the beginning of the run, if a fault may need it."""
         self._keeps_output = keeps_output
@@ -220,6 +220,7 @@ class Steps:
         queued = []
         for entry in client.take_answered():
             self.ledger.note_call(entry)
+            self.lease_timers.note_call(entry)
             unheld = client.background.pop(entry, None)
             if unheld is not None:
                 self._record_unheld(client, entry, unheld)
