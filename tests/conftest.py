@@ -16,6 +16,9 @@ FULL_FOLDERS = tuple(
 )
 """All tests in these folders have the mark ``full``."""
 
+YOUNG_OBJECTS = 30_000
+"""The garbage collector waits for so many new objects.  With the usual 700, it takes a tenth of the time."""
+
 # A shell starts background jobs with SIGINT ignored, and so would be all programs that the tests start and
 # interrupt.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -49,4 +52,5 @@ def pytest_collection_finish():
     """Hide the modules and tests from the garbage collector, whose pauses would otherwise last a second."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)
     gc.enable()
