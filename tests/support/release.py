@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+from tests.support.prepare import CACHE, installing
 from tests.support.tools import missing, program
 
 RELEASES = ("f5bf907", "4e9f0d8", "480ce26", "26797c24", "c390aa74", "c0b53e0a")
@@ -54,9 +56,26 @@ def released_go_files(release: str) -> dict[str, str]:
 
 def released_program(release: str, directory: Path) -> str:
     """Return the path of a program in ``directory`` that runs the commit ``release``."""
-    source = released_source(release, directory)
-    python = ["env", f"PYTHONPATH={source}", sys.executable, "-P"]
-    return _script(directory / f"rusd-{release}", [*python, "-m", "rusd"])
+    return _script(directory / f"rusd-{release}", [*_python_of(release), "-m", "rusd"])
+
+
+@functools.cache
+def _python_of(release: str) -> tuple[str, ...]:
+    """Return the command of a Python that imports the commit ``release``.
+
+    All tests share its files, because each new copy takes seconds to compile to bytecode, and the members of
+    a cluster would all do that at once.
+    """
+    folder = CACHE / f"release-{release}"
+    python = ("env", f"PYTHONPATH={folder / 'source'}", sys.executable, "-P")
+    with installing(folder.name):
+        if not (done := folder / "installed").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            folder.mkdir()
+            released_source(release, folder)
+            subprocess.run([*python, "-c", "from rusd import serve"], check=True, timeout=100)
+            done.touch()
+    return python
 
 
 def next_release(directory: Path) -> str:
