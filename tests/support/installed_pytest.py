@@ -34,11 +34,18 @@ def with_rusd_installed(folder: Path) -> dict[str, str]:
     return {"PYTHONPATH": f"{ROOT}{os.pathsep}{folder}", "PYTEST_ADDOPTS": ""}
 
 
+def _unused_plugins(folder: Path) -> list[str]:
+    """Return our plugins that the tests in ``folder`` don't need.  They cost a third of a short run."""
+    uses_trio = any("mark.trio" in path.read_text() for path in folder.rglob("*.py"))
+    return ["anyio", "hypothesispytest", *([] if uses_trio else ["trio"])]
+
+
 def run_pytest(folder: Path, *arguments: str, python: str = sys.executable, **variables: str) -> Run:
     """Run the tests in ``folder`` with the interpreter ``python``."""
     own = with_rusd_installed(folder.parent / f"{folder.name}-installed")
+    unused = ["cacheprovider", *(_unused_plugins(folder) if python == sys.executable else ())]
     done = subprocess.run(
-        [python, "-m", "pytest", "-p", "no:cacheprovider", "--color=no", *arguments],
+        [python, "-m", "pytest", *(f"-pno:{name}" for name in unused), "--color=no", *arguments],
         cwd=folder,
         env=os.environ | own | variables,
         capture_output=True,
