@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 
 import attrs
@@ -147,10 +148,12 @@ def test_a_cut_in_the_last_segment_keeps_every_complete_batch(kind: str, places:
     # A batch is complete without its last byte.  The padding before it is zeros, whether written or not.
     needed = {opening_end: log.batch_ends[0][1]}
     needed |= {len(data[: end - 1].rstrip(b"\0")): count for end, count in log.batch_ends[1:]}
+    # All cuts in a run of zeros give the same file, once it is filled up with zeros.
+    recover_once = functools.cache(functools.partial(recover, log, log.last))
     for cut in places(opening_end, len(data)):
         whole = max(count for bytes_needed, count in needed.items() if bytes_needed <= cut)
         for torn in (data[:cut], data[:cut].ljust(len(data), b"\0")):
-            assert recover(log, log.last, torn) == log.rows[:whole], f"cut at {cut}"
+            assert recover_once(torn) == log.rows[:whole], f"cut at {cut}"
 
 
 @pytest.mark.parametrize("kind", ["small"])
@@ -179,11 +182,13 @@ def test_a_byte_that_becomes_zero_never_loses_an_entry(kind: str, places: Places
     """Such a byte may look unwritten.  Then no acknowledged entry may be dropped with it."""
     log = LOGS[kind]
     name, data = log.last, log.files[log.last]
+    assert recover(log, name, data) == log.rows  # for all bytes that have the value already
     disk = disk_with(log.files)
     for at in places(len(data)):
-        for value in (0, MAGIC[0], CONTINUATION[0], END[0]):
-            if at % SECTOR_BYTES not in {0, SECTOR_BYTES - 1} and value:
-                continue
+        values = (
+            (0, MAGIC[0], CONTINUATION[0], END[0]) if at % SECTOR_BYTES in {0, SECTOR_BYTES - 1} else (0,)
+        )
+        for value in set(values) - {data[at]}:
             if not refuses_byte(log, disk, name, at, value):
                 changed = data[:at] + bytes((value,)) + data[at + 1 :]
                 assert recover(log, name, changed) == log.rows, f"{value} at {at}"
