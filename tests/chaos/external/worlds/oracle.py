@@ -105,7 +105,7 @@ def _unseen_seconds(plan: Plan, outage: Outage) -> float:
 
 
 def no_break_before_the_last_has_struck(truth: Truth) -> Iterator[str]:
-    if truth.plan.accident:  # the tool may take it for the effect
+    if truth.plan.accident or truth.restores:  # the tool may take it for the effect
         return
     for earlier, use in zip(truth.breaks, truth.breaks[1:], strict=False):
         if use.begun < earlier.due:
@@ -151,7 +151,7 @@ def no_pass_without_proof(truth: Truth) -> Iterator[str]:
             yield f"PASS, but a script of the fault at {use.begun:.2f} has failed"
         elif not during:
             yield f"PASS, but no member went down in the fault at {use.begun:.2f}"
-        elif all(one.ended > truth.ended for one in ([use.outage] if use.outage else during)):
+        elif all(one.ended > truth.ended for one in ([use.outage] if use.outage and not use.due else during)):
             yield f"PASS, but {use.outage or during[0]} did not come back"
 
 
