@@ -5,8 +5,11 @@ Everything else is in ``setup.cfg``.  ``pyproject.toml`` lists the modules to co
 
 import os
 import re
+import shutil
 import sys
+import tempfile
 import tomllib
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from configparser import ConfigParser
 from glob import glob
@@ -22,6 +25,9 @@ C_FLAGS = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
 
 This saves 3 % of the CPU time of a call (benchmarks "get" and "txn"), and 0.6 MB of code.
 """
+
+NO_CHECK_OF_INDENTATION = "-Wno-misleading-indentation"
+"""In the long files that mypyc writes, this check takes a quarter of the time of an unoptimized build."""
 
 
 def compiled_files() -> list[str]:
@@ -59,6 +65,42 @@ def repair_deallocators(c_files: list[str]) -> None:
         raise RuntimeError(f"found {repaired} of {expected} deallocators of acyclic classes in the C code")
 
 
+COMMON_INCLUDES = (
+    '#include "__native_rusd.h"\n#include "__native_internal_rusd.h"\n',
+    "#include <Python.h>\n",
+)
+"""The first lines of each module's C code, and of the small library through which Python imports it."""
+
+
+class PrecompiledHeaders:
+    """Lets GCC read the headers that most C files share only once.  The machine code stays the same.
+
+    They have some megabytes, which take longer to parse than a typical module.
+    """
+
+    def __init__(self, compile_files: Callable[..., list[str]], folder: Path) -> None:
+        self._compile_files = compile_files
+        self._folder = folder
+
+    def flags_for(self, source: str, settings: dict[str, object]) -> list[str]:
+        """Return the flags with which ``source`` uses a precompiled header.  Make it if it is missing."""
+        text = Path(source).read_text(encoding="utf-8")
+        for number, includes in enumerate(COMMON_INCLUDES):
+            if sys.platform == "linux" and text.startswith(includes):
+                header = self._folder / f"common_{number}.h"
+                if not header.exists():
+                    self._precompile(header, includes, settings)
+                return ["-include", str(header)]
+        return []
+
+    def _precompile(self, header: Path, includes: str, settings: dict[str, object]) -> None:
+        source = header.with_suffix(".c")  # setuptools compiles no file with another ending
+        source.write_text(includes)
+        [made] = self._compile_files([str(source)], extra_preargs=["-x", "c-header"], **settings)
+        shutil.move(made, f"{header}.gch")
+        header.write_text(includes)
+
+
 class CompileInParallel(build_ext):
     """Compiles as many C files at a time as there are processors."""
 
@@ -67,14 +109,19 @@ class CompileInParallel(build_ext):
         compile_files = self.compiler.compile
 
         def compile_in_parallel(sources: list[str], **settings: object) -> list[str]:
+            flags = {source: headers.flags_for(source, settings) for source in sources}
             with ThreadPoolExecutor(os.cpu_count()) as pool:
-                made = pool.map(lambda source: compile_files([source], **settings), sources)
+                made = pool.map(
+                    lambda source: compile_files([source], extra_preargs=flags[source], **settings), sources
+                )
                 return [path for paths in made for path in paths]
 
         self.compiler.compile = compile_in_parallel
         for extension in self.extensions:
-            extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS]
-        super().build_extensions()
+            extension.extra_compile_args = [*extension.extra_compile_args, *C_FLAGS, NO_CHECK_OF_INDENTATION]
+        with tempfile.TemporaryDirectory() as folder:
+            headers = PrecompiledHeaders(compile_files, Path(folder))
+            super().build_extensions()
 
 
 options: dict[str, object] = {}
