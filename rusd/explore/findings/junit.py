@@ -11,7 +11,7 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from rusd.base.printable import printable
-from rusd.explore.findings.result import Result, Sign
+from rusd.explore.findings.result import Result, Row, Sign
 from rusd.explore.findings.story import Finding
 from rusd.explore.findings.summary import baseline_lines, last_line, undecided_lines
 from rusd.explore.schedules.coverage import count
@@ -53,18 +53,31 @@ def _fill(case: Element, kind: str, result: Result) -> None:
     """Give a test its verdict.  It fails if a bug needs its fault, and passes only if that was tried."""
     rows = list(result.rows([kind])) if kind != _NO_FAULT and result.coverage.runs else []
     bugs = [each for each in result.failures if kind in _kinds(each, result)]
-    others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each, result)]
+    marks = [row.text for row in rows if row.sign is Sign.BUG]
     if bugs:
         _add(case, "failure", "\n\n".join(map(str, bugs)), message=bugs[0].title, type=bugs[0].kind)
-    elif marks := [row.text for row in rows if row.sign is Sign.BUG]:  # another test has the story
+    elif marks:  # another test has the story
         _add(case, "failure", "\n".join(marks), message=marks[0], type=marks[0].partition(":")[0])
-    elif not result.coverage.runs:
-        _add(case, "skipped", "", message="not tried, because the search has ended before")
-    elif unjudged := [row.text for row in rows if row.sign in (Sign.UNDECIDED, Sign.UNTRIED)]:
-        _add(case, "skipped", "", message=unjudged[0])
-    elif rows and result.failures and not result.routines and (failed := result.failed_runs(kind)):
-        # Only for services is a known bug confirmed with each kind of fault.
-        _add(case, "skipped", "", message=f"{count(failed, 'run')} failed with the bug of another test")
+    elif reason := _why_unjudged(kind, rows, result):
+        _add(case, "skipped", "", message=reason)
+    _add_output(case, kind, rows, result)
+
+
+def _why_unjudged(kind: str, rows: Sequence[Row], result: Result) -> str:
+    """Return why a fault without a bug has no verdict, or ""."""
+    if not result.coverage.runs:
+        return "not tried, because the search has ended before"
+    for row in rows:
+        if row.sign in (Sign.UNDECIDED, Sign.UNTRIED):
+            return row.text
+    # Only for services is a known bug confirmed with each kind of fault.
+    if rows and result.failures and not result.routines and (failed := result.failed_runs(kind)):
+        return f"{count(failed, 'run')} failed with the bug of another test"
+    return ""
+
+
+def _add_output(case: Element, kind: str, rows: Sequence[Row], result: Result) -> None:
+    others = [each for each in (*result.warnings, *result.accepted) if kind in _kinds(each, result)]
     blocks = [
         *(f"{row.sign} {row.title}: {row.text}" for row in rows),
         *(f"Accepted: {each}" if each in result.accepted else str(each) for each in others),

@@ -111,20 +111,26 @@ def score(result: Result) -> str:
 
 def last_line(result: Result, *, has_reasons: bool = True) -> str:
     """Return the verdict with the coverage.  With ``has_reasons``, it says why runs have no verdict."""
-    coverage = result.coverage if has_reasons else attrs.evolve(result.coverage, doubt="", deviation="")
-    if not has_reasons:  # the lines above the table name them
-        coverage.silent = tuple(name for name in coverage.silent if name not in _senders(result))
-    if result.left_out and not (result.failures or result.has_judged_no_fault):
-        return f"{result.left_out}. {score(result)} so far: {coverage}"
+    coverage = result.coverage
+    if not has_reasons:  # the lines above name them
+        silent = tuple(name for name in coverage.silent if name not in _senders(result))
+        coverage = attrs.evolve(coverage, doubt="", deviation="", silent=silent)
+    return f"{_verdict(result)}: {coverage}"
+
+
+def _verdict(result: Result) -> str:
+    if result.failures:
+        return score(result)
+    if result.left_out and not result.has_judged_no_fault:
+        return f"{result.left_out}. {score(result)} so far"
+    so_far = " so far" if result.is_cut_short else ""
     if result.findings or result.accepted:
-        is_open = result.is_cut_short and not result.failures
-        return f"{score(result)}{' so far' if is_open else ''}: {coverage}"
+        return score(result) + so_far
     if suspicions := result.open_suspicions:
-        return f"No verdict, with {count(len(suspicions), 'open suspicion')}: {coverage}"
+        return f"No verdict, with {count(len(suspicions), 'open suspicion')}"
     if result.has_judged_no_fault:
-        return f"No fault could be judged: {coverage}"
-    noun = "No bug" if result.failed_tests.names else "Nothing"
-    return f"{noun} was found{' so far' if result.is_cut_short else ''}: {coverage}"
+        return "No fault could be judged"
+    return f"{'No bug' if result.failed_tests.names else 'Nothing'} was found{so_far}"
 
 
 def row_line(row: Row, width: int) -> str:

@@ -54,32 +54,8 @@ def main(arguments: Sequence[str]) -> int:
     )
     prepare = partial(_prepare_suite, arguments) if flags.envtest else _prepare_programs
     result, search = prepare(flags, progress, partial(_replay_command, arguments))
-    problem = ""
-    try:
-        interrupt_once()
-        with progress:
-            search()
-        status = 1 if result.failures else 2 if result.has_judged_no_fault else 0
-    except (ExploreError, OSError) as error:
-        status, problem = 1 if result.failures else 2, str(error)
-        result.coverage.stopped_by = Stop.ERROR
-        start = "The search has ended early" if result.coverage.runs > 1 else "Nothing could be explored"
-        if isinstance(error, ProgramError):
-            progress.explain(error, f"{start}: ")
-        else:
-            sys.stderr.write(f"{start}: {error}\n")
-    except Exception:  # Python would end with status 1, which means a finding
-        traceback.print_exc()
-        status, problem = 2, "the explorer has failed"
-        sys.stderr.write("There is no verdict, because the explorer itself has failed. Please report this.\n")
-        result.coverage.stopped_by = Stop.ERROR
-    except KeyboardInterrupt as interruption:
-        status, problem = 128 + int(next(iter(interruption.args), signal.SIGINT)), "interrupted"
-        result.coverage.stopped_by = Stop.INTERRUPTION
-        if not result.coverage.runs and not result.findings:
-            sys.stderr.write("Interrupted, so there is no verdict.\n")
-    has_news = bool(result.findings or result.accepted or result.open_suspicions)
-    is_shown = not problem or has_news or result.coverage.runs > (status == 2)
+    status, problem = _run_search(search, result, progress)
+    is_shown = not problem or _has_something_to_show(result, status)
     if status == 2 and not problem:
         problem = "no run with a fault has given a verdict"
         if result.coverage.stopped_by == Stop.TIME:
@@ -93,6 +69,46 @@ def main(arguments: Sequence[str]) -> int:
         sys.stderr.write(f"The result could not be written: {error}\n")
         return status or 2
     return status
+
+
+def _run_search(search: Callable[[], None], result: Result, progress: Progress) -> tuple[int, str]:
+    """Return the exit status, and what has ended the search early, or ""."""
+    try:
+        interrupt_once()
+        with progress:
+            search()
+    except (ExploreError, OSError) as error:
+        result.coverage.stopped_by = Stop.ERROR
+        _explain(error, result, progress)
+        return 1 if result.failures else 2, str(error)
+    except Exception:  # Python would end with status 1, which means a finding
+        result.coverage.stopped_by = Stop.ERROR
+        traceback.print_exc()
+        sys.stderr.write("There is no verdict, because the explorer itself has failed. Please report this.\n")
+        return 2, "the explorer has failed"
+    except KeyboardInterrupt as interruption:
+        result.coverage.stopped_by = Stop.INTERRUPTION
+        if not result.coverage.runs and not result.findings:
+            sys.stderr.write("Interrupted, so there is no verdict.\n")
+        return 128 + int(next(iter(interruption.args), signal.SIGINT)), "interrupted"
+    if result.failures:
+        return 1, ""
+    return 2 if result.has_judged_no_fault else 0, ""
+
+
+def _explain(error: Exception, result: Result, progress: Progress) -> None:
+    start = "The search has ended early" if result.coverage.runs > 1 else "Nothing could be explored"
+    if isinstance(error, ProgramError):
+        progress.explain(error, f"{start}: ")
+    else:
+        sys.stderr.write(f"{start}: {error}\n")
+
+
+def _has_something_to_show(result: Result, status: int) -> bool:
+    """Return whether a search that has ended early has a result.  After an error, its first run is none."""
+    if result.findings or result.accepted or result.open_suspicions:
+        return True
+    return result.coverage.runs > (1 if status == 2 else 0)
 
 
 def _prepare_programs(

@@ -99,29 +99,45 @@ def _complete(flags: argparse.Namespace) -> None:
         raise ValueError(f"--{error}".replace("--time ", "--duration ")) from None
     for name in ("allow", "strict"):
         setattr(flags, name, [rule for names in getattr(flags, name) for rule in choose_rules(name, names)])
-    if flags.jobs not in ("auto", None) and not (flags.jobs.isdecimal() and int(flags.jobs) >= 1):
-        raise ValueError(f"--jobs must be a number of at least 1, or auto, not {flags.jobs}")
-    if flags.jobs is not None or flags.port:
-        flags.jobs = int(bool(flags.port)) if flags.jobs in ("auto", None) else int(flags.jobs)
-    if flags.port and flags.jobs != 1:
-        raise ValueError("--port needs --jobs 1, because only one run at a time can have the port")
-    if flags.etcd_binary and not shutil.which(flags.etcd_binary):
-        raise ValueError(f"--etcd-binary must be a program, and {flags.etcd_binary} is none")
-    if flags.etcd_binary and flags.tls:
-        raise ValueError(
-            "--etcd-binary can't be used with --tls, because the proxy in front of etcd has no TLS"
-        )
+    flags.jobs = _jobs(flags.jobs, has_port=bool(flags.port))
+    if flags.etcd_binary:
+        _check_etcd_binary(flags)
     if flags.write_baseline == "":
         if not flags.baseline:
             raise ValueError("--write-baseline needs the name of a file")
         flags.write_baseline = flags.baseline
     for name in ("report", "junit", "write_baseline"):
         if path := getattr(flags, name):
-            folder = os.path.dirname(path) or "."
-            if os.path.isdir(path) or not os.path.isdir(folder) or not os.access(folder, os.W_OK):
-                flag = name.replace("_", "-")
-                raise ValueError(f"--{flag} must name a file in a folder that can be written, unlike {path}")
+            _check_writable(name.replace("_", "-"), path)
     flags.baseline = _baseline(flags.baseline, flags.write_baseline)
+
+
+def _jobs(text: str | None, *, has_port: bool) -> int | None:
+    """Return the number of ``--jobs``.  It is 0 for "auto", and None if the explorer is to choose."""
+    if text is None or text == "auto":
+        if has_port:
+            return 1
+        return None if text is None else 0
+    if not text.isdecimal() or int(text) < 1:
+        raise ValueError(f"--jobs must be a number of at least 1, or auto, not {text}")
+    if has_port and int(text) != 1:
+        raise ValueError("--port needs --jobs 1, because only one run at a time can have the port")
+    return int(text)
+
+
+def _check_etcd_binary(flags: argparse.Namespace) -> None:
+    if not shutil.which(flags.etcd_binary):
+        raise ValueError(f"--etcd-binary must be a program, and {flags.etcd_binary} is none")
+    if flags.tls:
+        raise ValueError(
+            "--etcd-binary can't be used with --tls, because the proxy in front of etcd has no TLS"
+        )
+
+
+def _check_writable(flag: str, path: str) -> None:
+    folder = os.path.dirname(path) or "."
+    if os.path.isdir(path) or not os.path.isdir(folder) or not os.access(folder, os.W_OK):
+        raise ValueError(f"--{flag} must name a file in a folder that can be written, unlike {path}")
 
 
 def _baseline(path: str | None, written: str | None) -> Baseline | None:

@@ -6,7 +6,7 @@ import math
 import os
 import re
 import time
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from rusd.base.printable import printable
@@ -89,17 +89,13 @@ class Progress:
 
     def estimate(self, first: Outcome, runs: int, budget: float | None) -> None:
         """Say how long the search will take, and what would shorten it."""
-        seconds = runs * first.seconds / (self._jobs or os.cpu_count() or 1)
-        text = (
-            f"The first run took {first.seconds:.2g} s."
-            if first.seconds < 10
-            else f"The first run took {first.seconds:.0f} s."
-        )
         options = first.options
+        seconds = runs * first.seconds / (self._jobs or os.cpu_count() or 1)
         self._promised_end = self._began + (budget or math.inf)
-        self._recovery_seconds = (
-            options.patience * (CONFIRMATION if first.has_services else 1) + first.seconds
+        self._recovery_seconds = first.seconds + options.patience * (
+            CONFIRMATION if first.has_services else 1
         )
+        text = f"The first run took {first.seconds:{'.2g' if first.seconds < 10 else '.0f'}} s."
         if budget is not None and (seconds > budget or first.has_services):
             more = self._recovery_seconds + OBSERVATION * options.patience * first.has_services
             text += (
@@ -108,20 +104,27 @@ class Progress:
             )
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."
-        is_sleepy = first.cpu_seconds < _SLEEPY * first.seconds
-        ways = (
-            self._jobs == 1
-            and not options.port
-            and not first.is_survey
-            and (is_sleepy or (os.cpu_count() or 1) > 1)
-            and "--jobs auto",
-            options.depth > 1 and "--depth 1",
-            budget is None and "--duration 1m",
-            len(options.faults) > 1 and "fewer --faults",
-        )
-        if (seconds > _LONG_SECONDS or first.has_services) and (advice := [way for way in ways if way]):
-            text += f" To shorten it: {', '.join(advice)}."
+        is_long = seconds > _LONG_SECONDS or first.has_services
+        if is_long and (ways := list(self._ways_to_shorten(first, budget))):
+            text += f" To shorten it: {', '.join(ways)}."
         self._say(text)
+
+    def _ways_to_shorten(self, first: Outcome, budget: float | None) -> Iterator[str]:
+        if self._could_use_jobs(first):
+            yield "--jobs auto"
+        if first.options.depth > 1:
+            yield "--depth 1"
+        if budget is None:
+            yield "--duration 1m"
+        if len(first.options.faults) > 1:
+            yield "fewer --faults"
+
+    def _could_use_jobs(self, first: Outcome) -> bool:
+        """Return whether several runs at once would be possible and faster.  A survey chooses that itself."""
+        if self._jobs != 1 or first.options.port or first.is_survey:
+            return False
+        is_sleepy = first.cpu_seconds < _SLEEPY * first.seconds
+        return is_sleepy or (os.cpu_count() or 1) > 1
 
     def routines(self, result: Result) -> None:
         """Say what each service does without faults, unless that was said before."""

@@ -34,8 +34,13 @@ class _Attempt:
     actor: str
     key: bytes
     index: int
+    read_at: int  # the index of that read, or -1
     before: list[Change]
     after: list[Change] = attrs.Factory(list)
+
+    def has_lost_to(self, winner: _Attempt) -> bool:
+        """Return whether another actor has deleted the key after this one had read it."""
+        return winner.actor != self.actor and 0 <= self.read_at < winner.index
 
 
 @attrs.define
@@ -51,14 +56,22 @@ class _Worker:
         if self.attempt is not None and keys.contains(self.attempt.key):
             self.attempt = None
 
-    def try_to_delete(self, call: Call, key: bytes, index: int) -> int:
-        """Begin an attempt.  Return the index of the read that has led to it, or -1."""
+    def note_writes(self, call: Call, index: int) -> None:
+        """Note the puts of a call that may be the result of a job.  One with a lease is rather a lock."""
+        for change in call.changes:
+            if not change.is_deletion and not change.lease:
+                self.writes.append((index, change))
+                if self.attempt is not None:
+                    self.attempt.after.append(change)
+
+    def try_to_delete(self, call: Call, key: bytes, index: int) -> _Attempt:
+        """Begin an attempt, and return it."""
         read_at = max((at for keys, at in self.read.items() if keys.contains(key)), default=-1)
         # In a batch, the writes between two deletes may belong to either job.
         is_clear = self.attempt is None and not getattr(call.call.request, "compare", ())
         before = [change for at, change in self.writes if at > read_at and is_clear]
-        self.attempt, self.writes = _Attempt(call.actor, key, index, before), []
-        return read_at
+        self.attempt, self.writes = _Attempt(call.actor, key, index, read_at, before), []
+        return self.attempt
 
 
 def jobs_done_twice(history: History, routines: Mapping[str, Routine] = {}) -> Iterator[tuple[int, Failure]]:
@@ -94,22 +107,15 @@ def _contests(history: History) -> list[tuple[_Attempt, _Attempt]]:
         if not isinstance(record, Call) or not record.is_answered:
             continue
         if (key := _deleted_key(record)) is not None:
-            read_at = worker.try_to_delete(record, key, index)
-            assert worker.attempt is not None
+            attempt = worker.try_to_delete(record, key, index)
             if any(each.key == key and each.is_deletion for each in record.changes):
-                winners[key] = worker.attempt
-            elif (
-                (winner := winners.get(key)) and winner.actor != record.actor and 0 <= read_at < winner.index
-            ):
-                contests.append((winner, worker.attempt))
+                winners[key] = attempt
+            elif key in winners and attempt.has_lost_to(winners[key]):
+                contests.append((winners[key], attempt))
         elif record.call.access.kind != "write":
             for keys in record.call.access.reads:
                 worker.note_read(keys, index)
-        for change in record.changes:
-            if not change.is_deletion and not change.lease:
-                worker.writes.append((index, change))
-                if worker.attempt is not None:
-                    worker.attempt.after.append(change)
+        worker.note_writes(record, index)
     return contests
 
 
