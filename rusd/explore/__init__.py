@@ -12,6 +12,18 @@ A test calls :meth:`rusd.testing.Etcd.explore`.  pytest or :func:`run_test` repe
 * :mod:`.findings`: from the first run to the result, and how it is told
 * :mod:`.envtest`: a search of its own for the tests of a Kubernetes operator
 * :mod:`.frontends`: the command, the pytest plugin and :func:`run_test`
+
+To learn why a service is accused or not, read these functions in this order:
+
+1. ``runs/faults.py``, ``applies`` of its fault: at which calls the fault strikes, or at the idle service.
+2. ``runs/waiting.py``, ``decide``: when a service is idle.  That is as soon as it sleeps without a call, or
+   only repeats its calls.
+3. ``runs/holdups.py``, ``keeps_watching``: why the run goes on then.  It asks the rules.
+4. ``rules/recovery/``: what the service must do again, by when, and whether a lack is a bug or a warning.
+5. ``runs/outcome.py``, ``Mode.waits``: for how long after that time the lack must last.
+6. ``findings/examiner.py``, ``_examine_failure`` and ``_examine_warnings``: the second run with the long
+   wait, which confirms it or lets the schedule pass.
+7. ``findings/table.py``, ``Tally.verdict``: the sign of a row without a finding.  Only a bug gives status 1.
 """
 
 from importlib import import_module

@@ -10,7 +10,7 @@ from rusd.explore.runs.waiting import State, decide
 from rusd.explore.schedules.schedule import Kind
 from tests.explore.histories import move
 
-LIMITS = Limits(patience=12, idle=0, stall=60, is_patient=True)
+LIMITS = Limits(patience=12, idle=0, without_progress=60, is_patient=True)
 REPLAY = attrs.evolve(LIMITS, idle=12)
 CHATTY = attrs.evolve(LIMITS, chatter=12)
 CALL, POLL, SPIN = move("a.put.1"), move("a.range.1"), move("a.range.9", Kind.SPIN)

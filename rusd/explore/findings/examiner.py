@@ -404,16 +404,22 @@ def _verdict_without_failure(
 ) -> _Verdict:
     """Return the verdict on a failure of the ``first`` run that the ``careful`` run does not have.
 
-    Only a suspicion can be refuted, because no wait makes up for an exit or a wrong result.
+    Only a suspicion can be refuted, because no wait makes up for an exit or a wrong result.  Unless it
+    ``is_founded``, the control run has shown that the service does the same without a fault.
     """
-    # If the service does the same without a fault, it may even have got too far for the fault to strike.
-    has_tried = careful.has_departed or not is_founded
+    has_tried = careful.has_departed or not is_founded  # or it may have got too far for the fault to strike
     is_fleeting = first.is_suspicion and has_tried and not careful.doubt
-    # A slow service lacks its routine in the careful run too, for a while.  If it doesn't, the first run has
-    # shown something that comes by chance, such as a race in its recovery, and the wait has proved nothing.
-    came_by_chance = is_founded and suspected.rule.is_loop and careful.longest_wait <= 0
-    if is_fleeting and not came_by_chance:
+    if is_fleeting and not (is_founded and _came_by_chance(suspected, careful)):
         return _Verdict(careful)
     doubt = careful.doubt or _NOT_AGAIN + suspected.headline
     is_unsettled = careful.cutoff is Cutoff.UNSETTLED
     return _Verdict(first, doubt=doubt, is_fleeting=is_fleeting, is_unsettled=is_unsettled)
+
+
+def _came_by_chance(suspected: Failure, careful: Outcome) -> bool:
+    """Return whether the careful run has had nothing to wait for, so that its wait has proved nothing.
+
+    A slow service lacks its routine in that run too, for a while.  Example: a race in a recovery, which the
+    service loses only now and then.
+    """
+    return suspected.rule.is_loop and careful.longest_wait <= 0

@@ -276,7 +276,7 @@ class Director:
             case State.TOO_LONG:
                 self.seen.overrun = f"{who} did not end within {limits.steps} calls"
             case State.STALLED:
-                self.seen.overrun = f"{who} neither ended nor made progress for {limits.stall:g} s"
+                self.seen.overrun = f"{who} neither ended nor made progress for {limits.without_progress:g} s"
         return _END
 
     def _awaits_start(self) -> bool:

@@ -51,7 +51,7 @@ class Reference:
 
 @attrs.frozen
 class Waits:
-    """For how many seconds a suspicion must last.
+    """For how many seconds a suspicion must last, after the time from which its rule counts.
 
     ``usual`` holds for a service that lacks its routine and for a slow retry, ``fast`` for a retry without a
     pause, ``warning`` for a mere warning, and ``gap`` for a service that has missed an event.

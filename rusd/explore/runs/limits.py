@@ -18,7 +18,7 @@ class Limits:
     """All threads must sleep so long for a hang."""
     idle: float
     """Services must sleep so long before the check; a quarter of it if they wait for events.  Usually 0."""
-    stall: float
+    without_progress: float
     """A run gives no verdict after so long without progress."""
     is_patient: bool
     """Whether ``patience`` is the full one, and not the shorter one of the search."""

@@ -79,7 +79,7 @@ class Mode:
         limits = Limits(
             patience=patience if self.waits_for_actors else brief,
             idle=patience if self._lets_services_finish(retries_check=retries_check) else 0.0,
-            stall=max(GIVING_UP * patience, LEAST_STALL_SECONDS),
+            without_progress=max(GIVING_UP * patience, LEAST_STALL_SECONDS),
             is_patient=self.waits_for_actors,
             connect=max(GIVING_UP * patience, LEAST_CONNECT_SECONDS),
             head_start=patience,
@@ -106,8 +106,9 @@ class Mode:
         return self.waits_for_services and not (retries_check and self.confirms)
 
     def waits(self, patience: float, *, has_check: bool) -> Waits:
-        """Return how long the run waits for a suspicion: by default 3 s in the search, and 45 s to confirm
-        it.
+        """Return how long the run waits for a suspicion.
+
+        By default, that is 3 s in the search.  A run that confirms one waits 45 s, or 12 s for a warning.
         """
         if self.observes:
             return Waits(usual=CONFIRMATION * patience, fast=patience, warning=patience, gap=math.inf)

@@ -46,7 +46,10 @@ def settling_of(facts: Facts, all_called_after: float = 0.0) -> Settling:
 
 def _is_dying(facts: Facts) -> bool:
     """Return whether a program was killed, and its end is not noticed yet.  Only then can its leases end."""
-    return any(client.was_crashed for client in facts.live) and facts.threads.elapsed < facts.limits.stall
+    return (
+        any(client.was_crashed for client in facts.live)
+        and facts.threads.elapsed < facts.limits.without_progress
+    )
 
 
 def _is_crowded(facts: Facts) -> bool:

@@ -203,7 +203,7 @@ def _counts_down(facts: Facts) -> bool:
 def _has_stalled(facts: Facts) -> bool:
     # Each poll takes time in which not all threads sleep, so pollers need longer to reach their patience.
     times = _POLLERS_STALL_TIMES if _all_poll(facts) else 1
-    return facts.threads.since_progress > times * facts.limits.stall
+    return facts.threads.since_progress > times * facts.limits.without_progress
 
 
 def _all_poll(facts: Facts) -> bool:

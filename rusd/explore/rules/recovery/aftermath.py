@@ -71,7 +71,7 @@ class Aftermath:
     @cached_property
     def leases_in_use(self) -> dict[int, float]:
         """The latest lease of each kind that the service renews, with the seconds between its renewals."""
-        periods = {**renewal_periods(self.calls, self.since), **self.routine.renewal_periods}
+        periods = {**renewal_periods(self.calls, self.over_at), **self.routine.renewal_periods}
         latest = {ttl: lease for lease, ttl in self.ttls.items()}
         return {lease: periods[ttl] for ttl, lease in latest.items() if ttl in periods}
 
@@ -96,7 +96,7 @@ class Aftermath:
         # Only the first of each counts, or a service that keeps failing would never be due.
         lost = next((each.leases for each in self._incidents if each.leases), ())
         told = [self.told_of_loss(lease) or 0.0 for lease in lost]
-        return max(self.since, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
+        return max(self.over_at, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
 
     @cached_property
     def _incidents(self) -> list[Incident]:
@@ -108,7 +108,7 @@ class Aftermath:
         return {change.key: change for change in changes_since(self.history, 0)}
 
     @cached_property
-    def since(self) -> float:
+    def over_at(self) -> float:
         """When the last fault was over."""
         return disturbed_at(self.history)
 
@@ -140,7 +140,7 @@ class Aftermath:
         if not reads:
             return False
         is_steady = len(reads) >= _POLLS and reads[-1] - reads[0] >= 1
-        return is_steady or reads[-1] - self.since >= LATE_READ_SECONDS
+        return is_steady or reads[-1] - self.over_at >= LATE_READ_SECONDS
 
     def failure(
         self, brief: str, place: str, missing: Sequence[Activity], advice: Advice, *, is_warning: bool

@@ -57,7 +57,7 @@ def _lost_to_former_process(service: Aftermath, lost: Sequence[Activity]) -> Sus
     what = listed(each.keys for each in lost)
     brief = f"loses {what} to a late put of its former process, and never writes it again"
     failure = service.failure(brief, f"keeps {what}", lost, Advice.OWN_KEY, is_warning=True)
-    return Suspicion(failure, service.due(lost, service.since))
+    return Suspicion(failure, service.due(lost, service.over_at))
 
 
 def _has_lost_them(service: Aftermath) -> bool:
@@ -82,25 +82,25 @@ def _never_written(service: Aftermath, missing: Sequence[Activity]) -> Iterator[
     failure = service.failure(
         f"never comes to write {what}", f"keeps {what}", missing, advice, is_warning=True
     )
-    yield Suspicion(failure, service.due(missing, service.since))
+    yield Suspicion(failure, service.due(missing, service.over_at))
 
 
 def _never_written_again(service: Aftermath, lost: Sequence[Activity]) -> Concern:
     """Return the concern for keys whose lease has ended.  A key that is never renewed may be meant to go."""
     what, may_expire = listed(each.keys for each in lost), lost[0].may_expire
-    noticed_at = _noticed_at(service, lost)
-    if noticed_at is None:
+    can_know_at = _can_know_at(service, lost)
+    if can_know_at is None:
         reason = f"{service.name} would miss {what} only at its next renewal; give it a shorter lease"
-        return Unprovable(service.since, reason)
+        return Unprovable(service.over_at, reason)
     brief = f"never writes {what} again" + (", and never renews its lease" if may_expire else "")
     is_warning = may_expire or _is_standby(service, lost)
     failure = service.failure(
         brief, f"keeps {what}", lost, advice_for(service, lost[0]), is_warning=is_warning
     )
-    return Suspicion(failure, max(service.due(lost, service.since), noticed_at))
+    return Suspicion(failure, max(service.due(lost, service.over_at), can_know_at))
 
 
-def _noticed_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
+def _can_know_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
     """Return when the service learns of its loss, or None if no run can wait for that.
 
     That is at its next renewal.  Until one has come, it is expected after half of the lease's time.
@@ -111,7 +111,7 @@ def _noticed_at(service: Aftermath, lost: Sequence[Activity]) -> float | None:
     if told := [at for at in map(service.told_of_loss, leases) if at is not None]:
         return min(told)
     seconds = max(service.ttls[lease] for lease in leases) / 2
-    return service.since + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
+    return service.over_at + seconds if seconds <= LONGEST_NOTICE_SECONDS else None
 
 
 def _is_standby(service: Aftermath, lost: Sequence[Activity]) -> bool:

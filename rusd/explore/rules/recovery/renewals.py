@@ -29,7 +29,7 @@ def unnoticed_losses(service: Aftermath) -> Iterator[Pending]:
             continue
         told_at = service.told_of_loss(lease)
         if told_at is None:
-            yield Pending(service.since + 1.5 * period + 1)
+            yield Pending(service.over_at + 1.5 * period + 1)
         elif service.routine.keys:
             yield Pending(told_at + REACTION_SECONDS)
         else:  # no key shows that it goes on with the lost lease, so it takes two more renewals to see that
@@ -65,9 +65,9 @@ def _wait_for_renewal(service: Aftermath, lease: int) -> Concern | None:
     hits_renewal = last_fault.leases is Leases.UNRENEWED
     if is_long_lease(ttl):
         reason = f"the lease of {service.name} lives for {ttl} s; give it a shorter one"
-        return Unprovable(service.since, reason) if hits_renewal else None
+        return Unprovable(service.over_at, reason) if hits_renewal else None
     was_renewed = any(lease == call.call.request.ID for call in service.renewals)
     if was_renewed or service.routine.renewal_pause or (hits_renewal and lease in service.leases_in_use):
-        return Pending(service.since + 1.5 * ttl + 1)  # by then it has surely run out
+        return Pending(service.over_at + 1.5 * ttl + 1)  # by then it has surely run out
     # It may never be renewed.  But a fault that waits for a renewal hits nothing before the first one.
-    return Pending(service.since + ttl / 2) if hits_renewal else None
+    return Pending(service.over_at + ttl / 2) if hits_renewal else None
