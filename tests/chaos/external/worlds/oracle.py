@@ -164,12 +164,19 @@ def no_false_fail(truth: Truth) -> Iterator[str]:
 
 
 def a_loss_is_one_finding(truth: Truth) -> Iterator[str]:
-    """A run that has come to its normal end has read and written after the loss."""
+    """A run that has come to its normal end has read and written after the loss.
+
+    A revision that is used twice counts as a loss only once the watchers have passed it.  If they lag by more
+    than a small window, that window has only the violations of linearizability.
+    """
+    may_lag = truth.plan.compactions and any(one.bump < 10**9 for one in truth.plan.restores)
     ends = [truth.begun + end.at for end in truth.history.of(End)]
     if not any(loss.at < end for loss in truth.losses for end in ends):
         return
     for verdict in truth.verdicts:
         rules = [one.rule for one in verdict.violations if one.rule != RECOVERY]
+        if may_lag and verdict is truth.in_windows and set(rules) == {"linearizability"}:
+            continue
         if set(rules) != {"durability"} or len(rules) > len(truth.restores):
             yield f"writes were lost, but the result is {verdict.line()}"
 
