@@ -14,8 +14,8 @@ OBSERVATION = 5.5
 """The long control run lasts so long.  That is 66 s, to show what comes once a minute."""
 LATE_READ_SECONDS = 5.0
 """A read so long after a fault is taken for polling, and not for a reaction to the error."""
-PAUSE_SECONDS = 0.02
-"""A program that makes its next call sooner after an answer has not paused."""
+PAUSE_SECONDS = 0.01
+"""A loop that pauses for less in each round is busy."""
 BUSY_INTERVAL_SECONDS = 0.1
 """A service that repeats a call more often without a fault is always busy, so no fault is blamed for it."""
 
@@ -47,6 +47,8 @@ SILENCE = 0.5
 LATE_WRITE = 0.55
 """The late write of a service waits so long for its retry.  That is 6.6 s, because pauses of 5 s are usual.
 """
+LATE_WRITE_WITH_LEASE = 0.92
+"""With a lease, it waits for 11 s, because the pause before a new registration is often longer."""
 REACTION_SECONDS = 0.5
 """A service gets so long to react to a renewal that has failed, before its routine is looked at."""
 START_SECONDS = 1.0

@@ -28,11 +28,11 @@ def falls_back(then):
 def test_reading_without_a_pause_does_not_replace_a_watch(call_seconds):
     service = falls_back(lambda address: get(address, "k"))
     result = result_of(services=[service], faults="compact", **BRIEFLY | {"call_seconds": call_seconds})
-    assert [each.title for each in result.findings] == ["busy-loop: a repeats get k without a pause"]
+    assert [each.title for each in result.findings] == ["busy-loop: a repeats get k with hardly any pause"]
 
 
 def test_polling_quickly_does():
-    service = falls_back(lambda address: [get(address, "k"), get(address, "k"), pause(0.05)])
+    service = falls_back(lambda address: [get(address, "k"), get(address, "k"), pause(0.015)])
     result = result_of(services=[service], faults="compact", **BRIEFLY)
     assert not result.findings and "✗" not in signs(result)
 
@@ -68,3 +68,19 @@ def test_working_through_a_backlog_is_no_busy_loop():
         list(watch(address, "k"))
 
     assert not result_of(services=[serve], faults="break-watch", **BRIEFLY).findings
+
+
+@pytest.mark.parametrize("beside", ["reads at the start", "a quick poller"])
+def test_other_quick_calls_are_no_excuse(beside):
+    def serve(address):
+        for _ in range(4 if beside == "reads at the start" else 0):
+            get(address, "k")
+        falls_back(lambda address: get(address, "k"))(address)
+
+    def poll(address):
+        while True:
+            get(address, "k")
+            pause(0.07)
+
+    services = [serve, poll] if beside == "a quick poller" else [serve]
+    assert verdicts(result_of(services=services, faults="compact", **BRIEFLY)) == [("busy-loop", False)]

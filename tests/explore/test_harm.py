@@ -85,3 +85,27 @@ def test_a_check_that_passes_has_the_last_word():
         assert etcd.get("new")
 
     assert not explore(test).findings
+
+
+def test_a_second_depositor_does_not_hide_the_loss():
+    assert verdicts(result_of(move, deposit, deposit, values=["old"], faults=[])) == BUG
+
+
+def test_the_order_of_correct_claims_is_no_harm_of_a_race_beside_them():
+    def work(address):
+        for job in "12":
+            get(address, "last-worker")
+            if create(address, f"claims/{job}", address.name):
+                put(address, f"done/{job}", address.name)
+            put(address, "last-worker", address.name)
+
+    assert verdicts(result_of(work, work, faults=[], depth=2, runs=30)) == WARNING
+
+
+def test_two_actors_may_both_make_sure_that_a_key_exists():
+    def start(address):
+        if is_new := not get(address, "schema"):
+            put(address, "schema", "v1")
+        put(address, f"log/{address.name}", "created" if is_new else "found")
+
+    assert verdicts(result_of(start, start, faults=[])) == WARNING

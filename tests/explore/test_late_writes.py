@@ -36,9 +36,11 @@ def token():
     return finding.replay
 
 
-@pytest.mark.parametrize(("seconds", "call_seconds"), [(0.99, 0.002), (1.01, 0.002), (1, 0.05), (5, 0.002)])
-def test_the_pause_before_a_retry_does_not_change_the_finding(seconds, call_seconds, token):
-    result = result_of(services=[registrar(seconds)], faults="late", call_seconds=call_seconds)
+@pytest.mark.parametrize(
+    ("seconds", "ttl", "call_seconds"), [(0.99, 10, 0.002), (1.01, 10, 0.05), (3, 4, 0.002), (10, 30, 0.002)]
+)
+def test_the_pause_before_a_retry_does_not_change_the_finding(seconds, ttl, call_seconds, token):
+    result = result_of(services=[registrar(seconds, ttl=ttl)], faults="late", call_seconds=call_seconds)
     assert [finding.replay for finding in result.failures] == [token]
 
 
@@ -54,6 +56,29 @@ def test_other_calls_during_the_pause_do_not_let_the_write_in():
         registrar(3)(address)
 
     assert ("no-recovery", False) in verdicts(result_of(services=[serve], faults="late", first=True))
+
+
+def test_an_actor_beside_the_service_does_not_let_it_in():
+    result = result_of(lambda address: get(address, "x"), services=[registrar(5)], faults="late", first=True)
+    assert ("no-recovery", False) in verdicts(result)
+
+
+def test_the_write_waits_beyond_a_retry_with_the_same_value():
+    def serve(address):
+        try:
+            put(address, "state", "starting")
+        except ERRORS:
+            put(address, "state", "starting")
+        pause(2)
+        put(address, "state", "ready")
+        pause(3600)
+
+    def test(etcd):
+        run = etcd.explore(services=[serve], faults="late", depth=1)
+        assert not run.faults or etcd.get("state") == b"ready"
+
+    with pytest.raises(Finding):
+        run_test(test)
 
 
 def test_a_service_that_revokes_its_old_lease_passes():

@@ -106,16 +106,17 @@ def test_a_lease_that_is_never_used_again_gets_no_tick():
     assert (row.sign, row.text) == ("-", "not tested, because it has not used the lease again")
 
 
-def test_a_second_lease_with_rare_renewals_is_waited_for_too():
+@pytest.mark.parametrize(("ttl", "period"), [(5, 20), (30, 10)], ids=["rare renewals", "the same TTL"])
+def test_a_second_lease_is_waited_for_too(ttl, period):
     def serve(address):
         def register():
             while True:
                 with suppress(*ERRORS):
-                    put(address, "w", "up", lease := grant(address))
+                    put(address, "w", "up", lease := grant(address, ttl))
                     keep_alive(address, lease)
 
         spawn(register)
-        poller(10, "stop")(address)
+        poller(period, "stop")(address)
 
-    result = result_of(services=[serve], faults="expire", first=True)
+    result = result_of(services=[serve], faults="expire", first=True, time=400)
     assert [each.headline for each in result.failures] == ["a never reads k again"]

@@ -206,7 +206,7 @@ def _has_lasted(outcome: Outcome) -> bool:
 def _activities(reference: Reference) -> set[object]:
     routines = reference.routines
     # Without a key, nothing else says that a run must wait for a rare renewal.
-    renewals = {name for name, routine in routines.items() if routine.renews and not routine.keys}
+    renewals = {(name, ttl) for name, routine in routines.items() for ttl in routine.keyless_ttls}
     return {
         *renewals,
         *((name, each.name) for name, routine in routines.items() for each in routine.activities),

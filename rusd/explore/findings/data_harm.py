@@ -91,12 +91,14 @@ class DataHarm:
         return harmless, again
 
     def _harm_to_other_keys(self, case: Case, mistake: Mistake) -> Work[str]:
-        """Describe what a lost update has done to all keys of its two actors, or return "".
+        """Describe what a lost update has done to the keys that depend on it, or return "".
 
-        After a fault, these keys could differ for that reason alone.  And a check judges them itself.
+        After a fault, these keys could differ for that reason alone.  A check judges them itself.  And if
+        both actors have written the same value, the race may be meant, as when each makes sure that a key
+        exists.
         """
         plan, outcome = case
-        if not mistake.victim or plan.faults or outcome.has_check:
+        if not mistake.victim or mistake.writes_same_value or plan.faults or outcome.has_check:
             return ""
         serial = yield from self._serial_runs(outcome)
         if not _can_take_turns(mistake, outcome, serial) or not self._describe_harm(mistake, outcome, serial):
@@ -112,7 +114,7 @@ class DataHarm:
 
     def _describe_harm(self, mistake: Mistake, outcome: Outcome, serial: Sequence[Outcome | None]) -> str:
         assert outcome.data is not None
-        names = keys_of_race(mistake, [run.authors for run in (outcome, *serial) if run])
+        names = keys_of_race(mistake, [run.dependents for run in (outcome, *serial) if run])
         return harm_to_keys(names - self._unstable_keys, outcome.data, _data_of(serial))
 
     def _with_story(self, case: Case) -> Work[Outcome]:

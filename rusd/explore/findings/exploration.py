@@ -310,6 +310,6 @@ def _check_replay_has_verdict(plan: Plan, outcome: Outcome) -> None:
     misplaced = outcome.misplaced
     has_missed_place = misplaced is not None and (misplaced.is_at_rest or misplaced.at.is_late)
     if not outcome.has_departed or has_missed_place:
-        raise ExploreError(describe_misfit(plan, outcome.trace))
+        raise ExploreError(describe_misfit(plan, outcome.trace, misplaced))
     if outcome.doubt:
         raise ExploreError(outcome.doubt)

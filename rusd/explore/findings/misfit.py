@@ -6,15 +6,17 @@ from collections.abc import Iterator
 
 from rusd.explore.schedules.equivalence import Trace
 from rusd.explore.schedules.names import MoveName
-from rusd.explore.schedules.schedule import Plan
+from rusd.explore.schedules.schedule import Departure, Plan
 
 
-def describe_misfit(plan: Plan, trace: Trace) -> str:
+def describe_misfit(plan: Plan, trace: Trace, misplaced: Departure | None = None) -> str:
     """Return the error for a run that has not followed ``plan``.  It names the first missing call."""
     came = {move.name for move in trace.moves}
     reason = "they have come in another order, or can't get its faults"
     if missing := next((name for name in _named_moves(plan) if name not in came), None):
         reason = f"it waits for {missing} ({missing.label.method} of {missing.actor}), which has not come"
+    elif misplaced is not None and (place := dict(plan.places).get(misplaced.at)):
+        reason = f"{place} has not come right before {misplaced.at}; for a long pause, raise --patience"
     return (
         f"the schedule to replay does not fit the calls of the program: {reason}. A repair that removes or "
         "changes a call can be the reason. To check the repair, explore the program again without the token"

@@ -94,7 +94,7 @@ def undecided_lines(coverage: Coverage) -> Iterator[str]:
     if any(isinstance(run, Unrepeated) for run in coverage.undecided):
         example = f" For example, {coverage.deviation}." if coverage.deviation else ""
         yield f"In {count(coverage.unrepeated, 'run')}, the calls did not come as planned.{example}"
-        yield "Timers and random choices cause that. It is no bug, and there is nothing to repair."
+        yield "Timers or chance usually cause that. These runs have no verdict, and can't be replayed."
 
 
 def score(result: Result) -> str:

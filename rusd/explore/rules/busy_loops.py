@@ -13,14 +13,17 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 from rusd.control.calls import KeyRange
 from rusd.explore.history import Call, History
 from rusd.explore.rules.failure import Claim, Concern, Failure, Pending, Suspicion
-from rusd.explore.rules.retries import FAST_REPEATS, MOST_CALLS_PER_SECOND
+from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.routines import Routine
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
-from rusd.explore.waits import BUSY_INTERVAL_SECONDS, LINGER_SECONDS
+from rusd.explore.waits import BUSY_INTERVAL_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 _MANY_ROUNDS = 200
 """After so many rounds, the shorter wait for a fast loop is enough."""
+
+_LONGEST_ROUND = 50
+"""A loop with more calls in each round may go unnoticed."""
 
 
 def busy_loops(
@@ -33,7 +36,7 @@ def busy_loops(
     if not history.faults:
         return
     calls = [call for call in history.calls_of(name) if call.at >= history.faults[-1].at]
-    if not calls or is_always_busy(label(calls[-1].call), routines):
+    if not calls or is_always_busy(name, label(calls[-1].call), routines):
         return
     loop, last = _calls_without_pause(calls), calls[-1]
     rounds = sum(_signature(call) == _signature(last) for call in loop)
@@ -41,17 +44,19 @@ def busy_loops(
         goes_on = calls_again or now - last.at <= LINGER_SECONDS
         if goes_on and not _makes_progress(loop, rounds):
             yield Suspicion(_failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at)
-    elif calls_again and len(calls) < _MANY_ROUNDS:  # it may be the beginning of a loop
+    elif calls_again and len(calls) < FAST_REPEATS * _LONGEST_ROUND:  # it may be the beginning of a loop
         yield Pending(math.inf)
 
 
-def is_always_busy(call: Label, routines: Mapping[str, Routine]) -> bool:
+def is_always_busy(name: str, call: Label, routines: Mapping[str, Routine]) -> bool:
     """Return whether a service repeats such a call quickly without a fault too.
 
-    Any service counts, because a fault may give one the role of another, such as a standby that spins.
+    For a service with a leased key, the others count too.  Example: a former leader now spins as its standby
+    did.
     """
-    intervals = [each.intervals[call] for each in routines.values() if call in each.intervals]
-    return any(seconds < BUSY_INTERVAL_SECONDS for seconds in intervals)
+    own = routines.get(name, Routine())
+    alike = routines.values() if own.keys else [own]
+    return any(each.intervals.get(call, math.inf) < BUSY_INTERVAL_SECONDS for each in alike)
 
 
 def _calls_without_pause(calls: Sequence[Call]) -> Sequence[Call]:
@@ -61,11 +66,11 @@ def _calls_without_pause(calls: Sequence[Call]) -> Sequence[Call]:
     """
     first, rounds, paused = len(calls), 0, 0.0
     for index in reversed(range(len(calls))):
-        if paused * MOST_CALLS_PER_SECOND > len(calls):
+        if paused > len(calls) * PAUSE_SECONDS:
             break
         if _signature(calls[index]) == _signature(calls[-1]):
             rounds += 1
-            if rounds > 1 and paused * MOST_CALLS_PER_SECOND < rounds:
+            if rounds > 1 and paused < rounds * PAUSE_SECONDS:
                 first = index
         paused += calls[index].pause
     return calls[first:]
@@ -83,7 +88,7 @@ def _signature(record: Call) -> Hashable:
 
 def _failure(loop: Sequence[Call], rounds: int) -> Failure:
     name, calls = loop[-1].actor, sorted({describe(each.call) for each in loop[-FAST_REPEATS:]})
-    brief = f"repeats {' and '.join(calls[:2])} without a pause"
+    brief = f"repeats {' and '.join(calls[:2])} with hardly any pause"
     detail = f"It has done so {rounds} times in {loop[-1].at - loop[0].at:.1f} s, but not without the fault."
     claim = Claim("pause", KeyRange(b""), call=label(loop[-1].call))
     return Failure.of("busy-loop", name, brief, detail, claims=(claim,))

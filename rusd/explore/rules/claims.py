@@ -21,7 +21,7 @@ def is_borne_out(failure: Failure, routines: Mapping[str, Routine]) -> bool:
         if claim.verb == "lead":
             return pattern(claim.keys.key) in map(pattern, keys_of_leaders(routines))
         if claim.call is not None:
-            return not is_always_busy(claim.call, routines)
+            return not is_always_busy(failure.actor, claim.call, routines)
         if claim.verb == "trust":
             return failure.actor in routines and not reread_pause(routine, claim.keys)
         shown = activities.get(name_of(claim.verb, claim.keys))

@@ -7,7 +7,7 @@ the actors come one after the other that of Line-Up (Burckhardt et al., 2010).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 
 import attrs
@@ -30,43 +30,71 @@ _SHOWN_CHARACTERS = 40
 
 
 @attrs.frozen
-class Authors:
-    """Which actors have changed which keys in a run.  The keys have their names as in :data:`Data`."""
-
-    by_key: Mapping[str, frozenset[str]] = attrs.Factory(dict)
-    arbitrary: frozenset[str] = frozenset()
-    """The keys whose last value says nothing about a lost update.  Those with a lease may have run out.  And
-    if two actors write a key without having read it, the order decides, as for ``last-seen``.
+class Dependents:
+    """The keys that actors have written on the strength of a read.  The keys have their names as in
+    :data:`Data`.
     """
 
+    by_key: Mapping[str, frozenset[str]] = attrs.Factory(dict)
+    """For each key that an actor has read and then written, the keys that it has written along with it."""
+    arbitrary: frozenset[str] = frozenset()
+    """The keys whose last value says nothing about a lost update."""
+
     @classmethod
-    def of(cls, history: History) -> Authors:
-        """Return the authors of a run."""
-        read: defaultdict[str, set[KeyRange]] = defaultdict(set)
-        writers: defaultdict[str, set[str]] = defaultdict(set)
-        blind: defaultdict[bytes, set[str]] = defaultdict(set)
-        leased = set()
-        for call in history.of(Call):
-            read[call.actor].update(call.call.access.reads)
-            for change in call.changes:
-                writers[_name(change.key)].add(call.actor)
-                if change.lease:
-                    leased.add(change.key)
-                elif not any(keys.contains(change.key) for keys in read[call.actor]):
-                    blind[change.key].add(call.actor)
-        arbitrary = leased | {key for key, actors in blind.items() if len(actors) > 1}
-        return cls(
-            {name: frozenset(each) for name, each in writers.items()}, frozenset(map(_name, arbitrary))
-        )
+    def of(cls, history: History) -> Dependents:
+        """Return the dependent keys of a run."""
+        by_key: defaultdict[str, frozenset[str]] = defaultdict(frozenset)
+        for actor in {call.actor for call in history.of(Call)}:
+            calls = history.calls_of(actor)
+            for index, call in enumerate(calls):
+                for change in call.changes:
+                    by_key[_name(change.key)] |= _written_along(calls, index, change.key)
+        return cls(dict(by_key), frozenset(map(_name, _arbitrary_keys(history))))
 
 
-def keys_of_race(mistake: Mistake, runs: Sequence[Authors]) -> set[str]:
-    """Return the keys that a lost update may have affected: those that only its two actors write."""
-    names = {name for run in runs for name in run.by_key}
-    for run in runs:
-        names -= run.arbitrary
-        names -= {name for name, actors in run.by_key.items() if actors - {mistake.actor, mistake.victim}}
-    return names
+def _written_along(calls: Sequence[Call], index: int, key: bytes) -> set[str]:
+    """Return the keys that an actor writes from its read of ``key`` until its first read after the write.
+
+    A transaction that compares ends that too, because what follows depends on its answer.  Example: a worker
+    notes its name in ``last-worker``, and claims a job.  Which worker gets the job is no harm of that note.
+    """
+    first = next((at for at in reversed(range(index)) if _reads(calls[at], key)), None)
+    if first is None:
+        return set()
+    written = set()
+    for at, call in enumerate(calls[first + 1 :], first + 1):
+        is_guarded = bool(getattr(call.call.request, "compare", ()))
+        if is_guarded or (at > index and call.call.access.reads):
+            break
+        written |= {_name(change.key) for change in call.changes}
+    return written
+
+
+def _reads(call: Call, key: bytes) -> bool:
+    return any(keys.contains(key) for keys in call.call.access.reads)
+
+
+def _arbitrary_keys(history: History) -> Iterator[bytes]:
+    """Yield the keys of services and of leases, whose time decides, and those whose last writer decides.
+
+    Example: two actors write ``last-seen``, and neither has read it.
+    """
+    read: defaultdict[str, set[KeyRange]] = defaultdict(set)
+    blind_writers: defaultdict[bytes, set[str]] = defaultdict(set)
+    for call in history.of(Call):
+        read[call.actor].update(call.call.access.reads)
+        for change in call.changes:
+            if not any(keys.contains(change.key) for keys in read[call.actor]):
+                blind_writers[change.key].add(call.actor)
+            if change.lease or call.actor in history.services or len(blind_writers[change.key]) > 1:
+                yield change.key
+
+
+def keys_of_race(mistake: Mistake, runs: Sequence[Dependents]) -> set[str]:
+    """Return the key of a lost update, with those that depend on it in any of these runs."""
+    own = _name(mistake.keys[0])
+    names = {own}.union(*(run.by_key.get(own, ()) for run in runs))
+    return names.difference(*(run.arbitrary for run in runs))
 
 
 def differing_keys(one: Data, other: Data) -> set[str]:

@@ -50,6 +50,8 @@ class Mistake:
     unseen: tuple[Change, ...] = ()
     victim: str = ""
     is_idempotent: bool = False
+    writes_same_value: bool = False
+    """Whether the actor writes the very value that its victim has written."""
     advice: Advice | None = None
     check: str = ""
 
@@ -354,9 +356,9 @@ class MistakeReader:
             note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)
         elif lost := self._lost_update(record, life):
             text = f"{name} overwrites {lost.actor}'s update of {show(lost.key)}, which it has not read"
-            note(
-                "lost-update", text, (lost.key,), victim=lost.actor, check=_check_for(lost.key, record, life)
-            )
+            is_same = any(each.key == lost.key and each.is_same_value for each in record.changes)
+            check = _check_for(lost.key, record, life)
+            note("lost-update", text, (lost.key,), victim=lost.actor, writes_same_value=is_same, check=check)
 
     def _lost_update(self, record: Call, life: _Actor) -> Change | None:
         """Return another actor's change that a write replaces, and that has come after the writer's read."""

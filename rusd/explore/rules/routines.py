@@ -6,13 +6,12 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
-from statistics import median
 from typing import Literal, NamedTuple
 
 import attrs
 
 from rusd.control.calls import KeyRange
-from rusd.control.methods import QUEUEING, RENEWAL
+from rusd.control.methods import QUEUEING, RENEWAL, TIME_TO_LIVE
 from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Start
 from rusd.explore.schedules.keys import first_key, label, label_of, pattern, without_ids
 from rusd.explore.schedules.names import EVENT_LABEL, Label
@@ -32,6 +31,7 @@ class Name(NamedTuple):
 _NUMBER = re.compile(rb"\d+")
 _MOST_EXAMPLES = 200
 _FREQUENT_FROM = 3
+_LATEST_CALLS = 20
 
 
 @attrs.frozen
@@ -88,8 +88,10 @@ class Routine:
     """The keys whose leases it has let run out."""
     renewal_periods: Mapping[int, float] = attrs.Factory(dict)
     """See :func:`renewal_periods`."""
+    keyless_ttls: frozenset[int] = frozenset()
+    """The TTLs of the leases that it renews although they have no keys."""
     intervals: Mapping[Label, float] = attrs.Factory(dict)
-    """The usual seconds between the calls that it has made several times."""
+    """For the calls that it has made several times, the seconds between them at the end of the run."""
 
     def of(self, *verbs: Verb) -> list[Activity]:
         """Return the activities with these verbs."""
@@ -177,6 +179,7 @@ class _Life:
             event_pause=self._pause([each.at for each in self._records if isinstance(each, Event)]),
             lapsed=frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
             renewal_periods=renewal_periods(self._calls, self._now),
+            keyless_ttls=self._keyless_ttls(),
             intervals=self._intervals(),
         )
 
@@ -184,7 +187,13 @@ class _Life:
         times: defaultdict[Label, list[float]] = defaultdict(list)
         for call in self._calls:
             times[label(call.call)].append(call.at)
-        return {name: median(_gaps(each)) for name, each in times.items() if len(each) >= _FREQUENT_FROM}
+        latest = {name: each[-_LATEST_CALLS:] for name, each in times.items() if len(each) >= _FREQUENT_FROM}
+        return {name: (self._now - each[0]) / len(each) for name, each in latest.items()}
+
+    def _keyless_ttls(self) -> frozenset[int]:
+        with_keys = set(self._holdings[-1].keys.values()) if self._holdings else set()
+        *_, live = frozenset[int](), *live_leases(self._records)
+        return frozenset(self._ttls[lease] for lease in live - with_keys if lease in self._renewals)
 
     def _renewal_pause(self) -> float | None:
         pauses = [self._pause(times) for times in self._renewals.values()]
@@ -330,7 +339,7 @@ def lapses_of(records: Sequence[Record]) -> Iterator[tuple[float, Change]]:
 
 
 def renewal_periods(calls: Sequence[Call], now: float) -> dict[int, float]:
-    """Return after how many seconds a service renews its leases, by their TTL.
+    """Return after how many seconds a service renews its leases or asks for them, by their TTL.
 
     The TTL tells the leases that it renews from those that are meant to run out.  If a lease was renewed
     only right after its grant, as etcd's client for Go does at first, the period is taken to be half the TTL.
@@ -339,14 +348,15 @@ def renewal_periods(calls: Sequence[Call], now: float) -> dict[int, float]:
     for call in calls:
         if call.call == "Lease/LeaseGrant" and call.entry.applied:
             times[call.entry.response.ID] = [call.at]
-        elif call.call == RENEWAL and call.call.request.ID in times:
+        elif call.call in (RENEWAL, TIME_TO_LIVE) and call.call.request.ID in times:
             times[call.call.request.ID].append(call.at)
-    ttls, periods = ttls_of(calls), {}
+    ttls, periods = ttls_of(calls), dict[int, float]()
     for lease, each in times.items():
-        if len(each) > 1 and not is_long_lease(ttls[lease]):
+        if len(each) > 1:
             is_known = len(each) > 2 or now - each[-1] <= max(_gaps(each))
-            periods[ttls[lease]] = max(_gaps(each)) if is_known else ttls[lease] / 2
-    return periods
+            seconds = max(_gaps(each)) if is_known else ttls[lease] / 2
+            periods[ttls[lease]] = max(seconds, periods.get(ttls[lease], 0.0))
+    return {ttl: seconds for ttl, seconds in periods.items() if seconds <= LONGEST_NOTICE_SECONDS}
 
 
 def _gaps(times: Sequence[float]) -> list[float]:

@@ -10,7 +10,7 @@ import attrs
 from rusd.control.holds import HeldCall
 from rusd.control.leaderless import requires_leader
 from rusd.control.methods import LOGIN, WATCH
-from rusd.explore.waits import LINGER_SECONDS, PAUSE_SECONDS
+from rusd.explore.waits import LINGER_SECONDS
 
 
 @attrs.define
@@ -53,7 +53,7 @@ class Reaction:
         starts etcdctl again at once.
         """
         seconds = now - self.answered_at
-        has_paused = seconds >= LINGER_SECONDS or (self.has_slept and seconds >= PAUSE_SECONDS)
+        has_paused = self.has_slept or seconds >= LINGER_SECONDS
         return seconds if has_paused else 0.0
 
 

@@ -53,7 +53,7 @@ class Director:
     def __init__(self, steps: Steps, judge: Judge, script: Script, arrivals: Arrivals, host: Host) -> None:
         self.seen = Observations(dict(script.plan.timers))
         self.places = FaultPlaces(script.plan.places, script.periodic)
-        self.late_writes = LateWrites(script)
+        self.late_writes = LateWrites(script, steps.history.services)
         self._steps = steps
         self._judge = judge
         self._script = script
@@ -131,7 +131,9 @@ class Director:
 
     async def _look(self, *, is_lazy: bool = False) -> None:
         await self._quiet.wait_for_next_look(is_lazy=is_lazy)
-        self._steps.age_leases(follow_clock=not self._script.limits.hurries_leases)
+        self._steps.age_leases(
+            self.late_writes.held_leases, follow_clock=not self._script.limits.hurries_leases
+        )
         is_busy = False
         for client in self._clients.values():
             is_busy |= self._intake.take(client, self._step, is_settling=self._is_settling)
@@ -255,7 +257,6 @@ class Director:
             [move for client in clients for move in client.moves(self._faults_for)],
             trio.current_time(),
             running=[each.name for each in clients if each.life.is_live or self._lives.is_down(each)],
-            has_actors=any(each.life.is_live and not each.is_service for each in clients),
         )
 
     async def _act_on(self, state: State, facts: Facts) -> Moves | None:

@@ -19,7 +19,7 @@ from rusd.explore.runs.quiet import Quiet
 from rusd.explore.runs.script import Observations, Script
 from rusd.explore.runs.steps import Steps
 from rusd.explore.schedules.schedule import Departure
-from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
 
 
 @attrs.define
@@ -101,7 +101,11 @@ class Holdups:
         judge, now = self._judge, trio.current_time()
         if self._first_rest_at is None:
             self._first_rest_at = now
-        hasty = [each.name for each in self._lives.services if any(not offer.pause for offer in each.offers)]
+        hasty = [
+            each.name
+            for each in self._lives.services
+            if any(offer.pause < PAUSE_SECONDS for offer in each.offers)
+        ]
         must_wait = judge.review(now, is_at_rest=True, hasty=hasty)
         if seconds := self._script.limits.observe:  # a control run lasts so long, whatever the rules suspect
             must_wait = self.is_observing = now < self._first_rest_at + seconds

@@ -11,7 +11,7 @@ import attrs
 from rusd.explore.findings.story import Line
 from rusd.explore.options import Options
 from rusd.explore.rules.failure import RULES, Evidence, Failure
-from rusd.explore.rules.harm import Authors, Data
+from rusd.explore.rules.harm import Data, Dependents
 from rusd.explore.rules.mistakes import Mistake
 from rusd.explore.rules.suites import FailedTest
 from rusd.explore.runs.judge import Episode, Reference, Waits
@@ -167,8 +167,8 @@ class Outcome:
     """The data at the end, if all actors have succeeded."""
     reference: Reference | None
     """The observations of the run, if it had no fault."""
-    authors: Authors = attrs.Factory(Authors)
-    """Which actor has written which keys, if a mistake may have to be judged by them."""
+    dependents: Dependents = attrs.Factory(Dependents)
+    """Which keys depend on which, if a lost update may have to be judged by them."""
     is_waiting: bool = False
     """Whether the run has ended while a suspicion was open."""
     observed: float = 0.0

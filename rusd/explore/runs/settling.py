@@ -133,12 +133,12 @@ def _would_cause_timeout(facts: Facts) -> bool:
 
 
 def _may_overtake_own_write(client: ClientFacts, facts: Facts) -> bool:
-    """Return whether a retry may come before a late write, beside actors.
+    """Return whether an actor's retry may come before its late write.  That of a service waits by itself.
 
     Example: an actor in Go pauses for one second after an error.  The usual wait would end just then.
     """
     may_retry = client.has_late_write and client.expects_retry
-    return may_retry and bool(facts.actors) and not facts.plan.hurries_late_writes
+    return may_retry and not client.is_service and not facts.plan.hurries_late_writes
 
 
 def _will_surely_call(client: ClientFacts) -> bool:

@@ -194,8 +194,11 @@ class Steps:
 
     # -- what happens beside the moves
 
-    def age_leases(self, *, follow_clock: bool) -> None:
-        """Let time pass for the leases whose owners are free.  With ``follow_clock``, it passes for all."""
+    def age_leases(self, held: set[int], *, follow_clock: bool) -> None:
+        """Let time pass for the leases whose owners are free, except the ``held`` ones.
+
+        With ``follow_clock``, it passes for the leases of all owners.
+        """
         running = []
         for client in self.clients:
             if follow_clock:
@@ -204,7 +207,7 @@ class Steps:
             running += filter(self.lease_timers.was_asked_for, client.life.orphans)
             if client.life.is_live and not client.offers and not client.has_event:
                 running += self.leases(client)
-        self.lease_timers.tick(trio.current_time(), running)
+        self.lease_timers.tick(trio.current_time(), set(running) - held)
 
     async def end_due_leases(self, client: Client) -> bool:
         """End the leases that a client has not renewed in time, and return whether there were any."""

@@ -25,7 +25,7 @@ from rusd.explore.programs.functions import ASYNC_LIBRARIES, Ending, Function, g
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.leftovers import end_spinning_threads
 from rusd.explore.rules.failure import Failure
-from rusd.explore.rules.harm import RULES_OF_DATA, Authors, data_of
+from rusd.explore.rules.harm import RULES_OF_DATA, Dependents, data_of
 from rusd.explore.runs.arrivals import Arrivals, Surroundings
 from rusd.explore.runs.client import Client
 from rusd.explore.runs.director import Director
@@ -378,7 +378,9 @@ class Trial:
             episodes=judge.episodes,
             hints=frozenset(mistake.rule for mistake in judge.mistakes),
             mistakes=[mistake for mistake in judge.mistakes if mistake.rule in RULES_OF_DATA],
-            authors=Authors.of(history) if mode.turns or judge.mistakes else Authors(),
+            dependents=Dependents.of(history)
+            if mode.turns or any(each.victim for each in judge.mistakes)
+            else Dependents(),
             data=data_of(steps.ledger.changed) if have_succeeded else None,
             reference=None if history.faults else Reference.of(history, trio.current_time(), patience),
             observed=mode.observes,

@@ -69,11 +69,19 @@ class Aftermath:
         return [lease for incident in self._incidents for lease in incident.leases if lease in self.ttls]
 
     @cached_property
-    def leases_in_use(self) -> dict[int, float]:
-        """The latest lease of each kind that the service renews, with the seconds between its renewals."""
-        periods = {**renewal_periods(self.calls, self.over_at), **self.routine.renewal_periods}
-        latest = {ttl: lease for lease, ttl in self.ttls.items()}
-        return {lease: periods[ttl] for ttl, lease in latest.items() if ttl in periods}
+    def renewal_periods(self) -> dict[int, float]:
+        """The seconds between the renewals of a lease, by its TTL."""
+        return {**renewal_periods(self.calls, self.over_at), **self.routine.renewal_periods}
+
+    @cached_property
+    def lost_leases(self) -> list[int]:
+        """The leases that the service was renewing, and that have been the first to end in this episode.
+
+        Without a fault, it has only so many at a time.  So it has given up the older ones.
+        """
+        ended = next((each.leases for each in self._incidents if self.ttls.keys() & each.leases), ())
+        renewed = [lease for lease in ended if self.ttls.get(lease) in self.renewal_periods]
+        return renewed[-max(1, self.routine.most_leases) :]
 
     def told_of_loss(self, lease: int) -> float | None:
         """Return when a renewal or a question has first shown the service that a lease is gone."""
@@ -92,10 +100,9 @@ class Aftermath:
         first, last = self.faults[0].at, self.faults[-1].at
         hopeless = (call.at for call in self.calls if call.at >= first and is_hopeless(call))
         failed = (call.at for call in self.renewals if call.at >= last and not call.is_answered)
-        lapses = (each.at for each in self._incidents if self.leases_in_use.keys() & each.leases)
+        lapses = (each.at for each in self._incidents if set(self.lost_leases) & set(each.leases))
+        told = [self.told_of_loss(lease) or 0.0 for lease in self.lost_leases]
         # Only the first of each counts, or a service that keeps failing would never be due.
-        lost = next((each.leases for each in self._incidents if each.leases), ())
-        told = [self.told_of_loss(lease) or 0.0 for lease in lost]
         return max(self.over_at, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
 
     @cached_property

@@ -8,6 +8,7 @@ it.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import takewhile
 
 from rusd.explore.fault_kinds import Leases
 from rusd.explore.rules.failure import Concern, Pending, Unprovable
@@ -22,18 +23,25 @@ def unnoticed_losses(service: Aftermath) -> Iterator[Pending]:
 
     Example: a poller renews a lease without keys every 10 s, and stops for good when it finds the lease gone.
     """
-    if service.was_restarted:
+    if service.was_restarted or _has_replaced_lost_leases(service):
         return
-    for lease, period in service.leases_in_use.items():
-        if lease not in service.ended_leases:
-            continue
-        told_at = service.told_of_loss(lease)
+    for lease in service.lost_leases:
+        ttl, told_at = service.ttls[lease], service.told_of_loss(lease)
+        period = service.renewal_periods[ttl]
         if told_at is None:
             yield Pending(service.over_at + 1.5 * period + 1)
-        elif service.routine.keys:
-            yield Pending(told_at + REACTION_SECONDS)
-        else:  # no key shows that it goes on with the lost lease, so it takes two more renewals to see that
+        elif ttl in service.routine.keyless_ttls:
+            # No key shows that it goes on with the lost lease, so it takes two more renewals to see that.
             yield Pending(told_at + REACTION_SECONDS + min(2.2 * period, LONGEST_NOTICE_SECONDS))
+        else:
+            yield Pending(told_at + REACTION_SECONDS)
+
+
+def _has_replaced_lost_leases(service: Aftermath) -> bool:
+    """Return whether the service has since been granted as many leases of the kinds that it renews."""
+    granted = [lease for lease, ttl in service.ttls.items() if ttl in service.renewal_periods]
+    newer = takewhile(lambda lease: lease not in service.lost_leases, reversed(granted))
+    return len(list(newer)) >= len(service.lost_leases)
 
 
 def missing_renewals(service: Aftermath) -> Iterator[Concern]:
@@ -52,12 +60,16 @@ def missing_renewals(service: Aftermath) -> Iterator[Concern]:
 
 
 def _needed_leases(service: Aftermath) -> set[int]:
-    """Return the leases of the keys that the service keeps.  Without such keys, those that it renews."""
+    """Return the leases of the keys that the service keeps, and the latest of those that it only renews."""
     usual = set(map(pattern, service.routine.keys))
-    if usual:
-        return {lease for key, lease in service.holding.keys.items() if pattern(key) in usual}
+    with_keys = {lease for key, lease in service.holding.keys.items() if pattern(key) in usual}
+    if not service.routine.keyless_ttls:
+        return with_keys
     *_, live = frozenset[int](), *live_leases(service.history.records)
-    return service.leases_in_use.keys() & live
+    keyless = [
+        lease for lease, ttl in service.ttls.items() if lease in live and ttl in service.routine.keyless_ttls
+    ]
+    return with_keys.union(keyless[-service.routine.most_leases :])
 
 
 def _wait_for_renewal(service: Aftermath, lease: int) -> Concern | None:
@@ -67,7 +79,8 @@ def _wait_for_renewal(service: Aftermath, lease: int) -> Concern | None:
         reason = f"the lease of {service.name} lives for {ttl} s; give it a shorter one"
         return Unprovable(service.over_at, reason) if hits_renewal else None
     was_renewed = any(lease == call.call.request.ID for call in service.renewals)
-    if was_renewed or service.routine.renewal_pause or (hits_renewal and lease in service.leases_in_use):
+    will_be_renewed = service.routine.renews and ttl in service.renewal_periods
+    if was_renewed or service.routine.renewal_pause or (hits_renewal and will_be_renewed):
         return Pending(service.over_at + 1.5 * ttl + 1)  # by then it has surely run out
     # It may never be renewed.  But a fault that waits for a renewal hits nothing before the first one.
     return Pending(service.over_at + ttl / 2) if hits_renewal else None
