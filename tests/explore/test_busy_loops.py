@@ -31,7 +31,12 @@ def test_reading_without_a_pause_does_not_replace_a_watch(call_seconds):
     assert [each.title for each in result.findings] == ["busy-loop: a repeats get k with hardly any pause"]
 
 
-def test_polling_quickly_does():
+def test_a_round_may_have_many_calls():
+    service = falls_back(lambda address: [get(address, "k" + "x" * length) for length in range(12)])
+    assert verdicts(result_of(services=[service], faults="compact", **BRIEFLY)) == [("busy-loop", False)]
+
+
+def test_polling_quickly_may_replace_a_watch():
     service = falls_back(lambda address: [get(address, "k"), get(address, "k"), pause(0.015)])
     result = result_of(services=[service], faults="compact", **BRIEFLY)
     assert not result.findings and "✗" not in signs(result)

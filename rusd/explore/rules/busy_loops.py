@@ -42,7 +42,7 @@ def busy_loops(
     rounds = sum(_signature(call) == _signature(last) for call in loop)
     if rounds >= FAST_REPEATS:
         goes_on = calls_again or now - last.at <= LINGER_SECONDS
-        if goes_on and not _makes_progress(loop, rounds):
+        if goes_on and not _makes_progress(loop):
             yield Suspicion(_failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at)
     elif calls_again and len(calls) < FAST_REPEATS * _LONGEST_ROUND:  # it may be the beginning of a loop
         yield Pending(math.inf)
@@ -76,9 +76,10 @@ def _calls_without_pause(calls: Sequence[Call]) -> Sequence[Call]:
     return calls[first:]
 
 
-def _makes_progress(loop: Sequence[Call], rounds: int) -> bool:
-    """Return whether the rounds use new keys.  Example: a worker empties a long queue."""
-    return len(set(map(_signature, loop))) > rounds / 2
+def _makes_progress(loop: Sequence[Call]) -> bool:
+    """Return whether the later rounds use new keys.  Example: a worker empties a long queue."""
+    half = len(loop) // 2
+    return not set(map(_signature, loop[half:])) <= set(map(_signature, loop[:half]))
 
 
 def _signature(record: Call) -> Hashable:
