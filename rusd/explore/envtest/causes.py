@@ -54,12 +54,12 @@ def _unrepeatable_create(
 
 
 def _key_created_in_vain(steps: Sequence[KubeStep]) -> str:
-    """Return the key whose creation the API server keeps refusing after the last progress, or ""."""
+    """Return the key whose creation the API server keeps refusing, with current caches, or ""."""
     refusals: Counter[str] = Counter()
     for step in steps:
         if step.error == "AlreadyExists":
             refusals[step.key] += 1
-        elif step.is_write and not step.is_idle:
+        elif step.verb is Verb.DELIVER or (step.is_write and not step.is_idle):
             refusals.clear()
     return next((key for key, number in refusals.most_common(1) if number >= _STUCK_ATTEMPTS), "")
 
@@ -100,10 +100,20 @@ def _failed_write(harm: Difference, history: KubeHistory, steps: Sequence[KubeSt
     if history.has_failed_write:
         return Cause(frozenset({same_harm}))
     harmed = {each.key: each.name for each in history.writes() if each.kind == harm.kind}
-    for refusal in (each for each in given_up if each.error == "Conflict" and each.key in harmed):
-        text = f"the controller gives up its update of {harmed[refusal.key]} after a conflict"
+    for refusal in (each for each in given_up if each.key in harmed and _explains(each, harm)):
+        text = f"the controller gives up its write of {harmed[refusal.key]} after a conflict"
         return Cause(frozenset({same_harm}), text)
     return None
+
+
+def _explains(refusal: KubeStep, harm: Difference) -> bool:
+    """Return whether an error that a stale cache has caused can be the reason for the harm to its object.
+
+    Example: the controller creates the Deployment that its cache lacks, and so never updates the real one.
+    But a refused creation is no reason for an object that is left over.
+    """
+    is_about_field = harm.place != harm.kind
+    return refusal.error == "Conflict" or (refusal.error == "AlreadyExists" and is_about_field)
 
 
 def _never_repeated(steps: Sequence[KubeStep]) -> list[KubeStep]:

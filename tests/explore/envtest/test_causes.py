@@ -113,6 +113,30 @@ async def test_a_step_that_is_skipped_after_a_timeout_and_after_a_conflict_is_on
     assert len(result.failures) == 1
 
 
+async def test_a_step_that_is_skipped_after_a_timeout_and_after_a_second_create_is_one_bug(autojump_clock):
+    async def restarts_once(cluster, app):
+        """Changes the Pod only in the pass that has changed the app's status."""
+        if app:
+            if has_changed := app.get("status") != app["data"]:
+                await cluster.update(APP, app, status=app["data"])
+            if not (pod := cluster.cache.get(POD)):
+                await cluster.create(POD, OWNED, data=app["data"])
+            elif has_changed:
+                await cluster.update(POD, pod, data=app["data"])
+
+    async def changes_data(cluster):
+        async def has_new_data():
+            return (await cluster.get(POD) or {}).get("data") == "new"
+
+        await cluster.create(APP, data="old")
+        await cluster.update(APP, await cluster.get(APP), data="new")
+        await until(has_new_data)
+
+    result = await search(restarts_once, {"TestRestart": changes_data}, faults=["lag", "timeout"])
+    crosses = [row.title for row in result.rows() if row.sign == "✗"]
+    assert (crosses, len(result.failures)) == (["the cache of Pods lags", "a write times out"], 1)
+
+
 # -- what releases have written
 
 
