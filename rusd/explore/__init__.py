@@ -20,10 +20,14 @@ To learn why a service is accused or not, read these functions in this order:
    only repeats its calls.
 3. ``runs/holdups.py``, ``keeps_watching``: why the run goes on then.  It asks the rules.
 4. ``rules/recovery/``: what the service must do again, by when, and whether a lack is a bug or a warning.
-5. ``runs/outcome.py``, ``Mode.waits``: for how long after that time the lack must last.
+5. ``runs/outcome.py``, ``Mode.waits``: for how long after that time the lack must last.  ``runs/judge.py``
+   applies that wait.
 6. ``findings/examiner.py``, ``_examine_failure`` and ``_examine_warnings``: the second run with the long
-   wait, which confirms it or lets the schedule pass.
-7. ``findings/table.py``, ``Tally.verdict``: the sign of a row without a finding.  Only a bug gives status 1.
+   wait, which confirms it or lets the schedule pass.  ``findings/control.py`` compares it with a long run
+   without faults.
+7. ``findings/table.py``, ``Tally.verdict``: the sign of a row without a finding.
+
+The status is 1 for a bug, and 2 if nothing could be judged.  A warning leaves it at 0.
 """
 
 from importlib import import_module
