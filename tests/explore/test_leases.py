@@ -120,3 +120,22 @@ def test_a_second_lease_is_waited_for_too(ttl, period):
 
     result = result_of(services=[serve], faults="expire", first=True, time=400)
     assert [each.headline for each in result.failures] == ["a never reads k again"]
+
+
+def announces_once(address):
+    """Grants a new lease when the old one is gone, but writes only the keys whose put has never succeeded."""
+    lease, written = grant(address, 6), set()
+    while True:
+        for key in sorted({"address", "state", "zone"} - written):
+            with suppress(*ERRORS):
+                put(address, key, 1, lease)
+                written.add(key)
+        pause(1)
+        if not renew(address, lease):
+            lease = grant(address, 6)
+
+
+def test_the_keys_of_one_lease_are_one_bug_whichever_of_them_were_written():
+    result = result_of(services=[announces_once], faults="expire", depth=1, first=False)
+    rows = [row.text.endswith("; probably the same bug") for row in result.rows()]
+    assert (len(result.failures), rows.count(False), any(rows)) == (1, 1, True)

@@ -40,6 +40,7 @@ _IDLE_OR_CALLING = re.compile(r"(workqueue|priorityqueue)\.|^net/http\.", re.MUL
 _SENDS_REQUEST = "rest.(*Request)."
 _READS_OR_REPORTS = re.compile(r"\)\.(Get|List)\(|client-go/tools/(cache|record|events|leaderelection)\.")
 _OF_CONTROLLER = re.compile(r"\.processNext|controller-runtime/pkg/manager\.")
+_OF_TEST = re.compile(r"testing\.tRunner|onsi/ginkgo")
 _OF_GO = ("runtime.", "sync.", "time.", "internal/")
 
 
@@ -221,7 +222,13 @@ def _blocked_worker(dump: str) -> str:
 
 
 def _is_controller_writing(dump: str) -> bool | None:
-    """Return whether all writes in Go's ``dump`` come from workers or other parts of a manager, or None."""
+    """Return whether all writes in Go's ``dump`` come from workers or other parts of a manager.
+
+    Return None if the dump can't tell.  Example: a goroutine of an errgroup writes, and both may start one.
+    """
     stacks = [each for each in dump.split("\n\n") if _SENDS_REQUEST in each]
     writers = [each for each in stacks if not _READS_OR_REPORTS.search(each)]
-    return all(map(_OF_CONTROLLER.search, writers)) if writers else None
+    others = [each for each in writers if not _OF_CONTROLLER.search(each)]
+    if writers and not others:
+        return True
+    return False if any(map(_OF_TEST.search, others)) else None

@@ -18,7 +18,7 @@ MOST_DUMPS = 4
 
 
 def unknown_writes(tests: Iterable[KubeHistory]) -> list[WritePosition]:
-    """Return the writes that get something done, and have no known author."""
+    """Return the writes that change something, and have no known author."""
     positions = (
         WritePosition(test.name, number, step.signature)
         for test in tests

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import attrs
 
@@ -86,7 +86,6 @@ class SuiteResult(Result):
         self.aside: dict[TestKey, Row] = {}
         """The row of each test that fails without a fault."""
         self._say, self._command_for = say, command_for
-        self._causes: dict[Finding, frozenset[Hashable]] = {}
         self._earlier_entries: dict[str, str] = {}
         self._how_to_speed_up: Sequence[str] = ()
         self._tests_so_far = 0
@@ -97,34 +96,19 @@ class SuiteResult(Result):
     @property
     def has_judged_no_fault(self) -> bool:
         has_flaky_test = bool(self.flaky and self.row_states)  # which counts no hits
-        has_passed_in_part = any(each.hits and not self._doubts(each) for each in self._unfinished())
+        partial = [*self._unfinished(), *(each for each in self.row_states.values() if each.unknown_writes)]
+        has_passed_in_part = any(each.hits and not self._doubts(each) for each in partial)
         return not (self.coverage.judged or has_flaky_test or has_passed_in_part)
 
     # -- findings
 
-    @property
-    def failures(self) -> list[Finding]:
-        return self._one_for_each_cause(super().failures)
-
-    @property
-    def warnings(self) -> list[Finding]:
-        return self._one_for_each_cause(super().warnings)
-
-    def _one_for_each_cause(self, findings: Sequence[Finding]) -> list[Finding]:
-        """Leave out further harms of a bug.  Each has a line in a baseline, so that none hides another."""
-        return [each for each in findings if self._first_with_cause_of(each, findings) is each]
-
-    def _first_with_cause_of(self, finding: Finding, findings: Iterable[Finding]) -> Finding:
-        alike = (each for each in findings if self._causes[each] & self._causes[finding])
-        return next(alike, finding)
-
     def add_finding(self, finding: Finding, found: KubeSuspicion) -> None:
         """Add the ``finding`` that tells what a rule has ``found``."""
-        self._causes[finding] = found.cause
         if found.earlier_place:
             earlier = attrs.evolve(found.failure, place=found.earlier_place)
             self._earlier_entries[entry_of(found.failure, ())] = entry_of(earlier, ())
         self.add(finding, [found.failure], schedule.Plan(), frozenset())
+        self._clues[finding] = found.cause
 
     def faults_of(self, finding: Finding) -> set[str]:
         return {Replay.from_token(finding.replay).fault.flag}
@@ -293,15 +277,12 @@ class SuiteResult(Result):
 
     def _same_bug(self, finding: Finding, state: RowState) -> str:
         """Return the words that point to the story of a finding that has none of its own."""
-        told = self._first_with_cause_of(
-            finding, self.failures if self._fails_search(finding) else self.warnings
-        )
-        if told is finding or finding in self.accepted:
+        if not (told := self.told_instead_of(finding)):
             return ""
         if told in state.findings:
-            return "; the same bug"
+            return "; probably the same bug"
         title = next(each.title for each in self.row_states.values() if told in each.findings)
-        return f'; the same bug as for "{title}"'
+        return f'; probably the same bug as for "{title}"'
 
     def _doubts(self, state: RowState) -> list[Doubt]:
         """Return the doubts that matter.  In a row with a bug, that may well be their cause."""

@@ -151,7 +151,7 @@ class Reporter:
         suspicion = result.suspicions.get(result.copies.signature(suspected)) if suspected else None
         if suspicion is not None:
             suspicion.is_confirmed = True
-        if finding not in result.accepted:
+        if finding not in result.accepted and not result.told_instead_of(finding):
             self.listener.found(finding, suspicion)
         if self._options.first and finding in result.failures:
             raise StopSearchError

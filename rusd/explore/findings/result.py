@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 
 import attrs
 
@@ -18,6 +18,7 @@ from rusd.explore.findings.table import Mark, Tally
 from rusd.explore.findings.table import Row as Row  # noqa: PLC0414 - its earlier path
 from rusd.explore.findings.table import Sign as Sign  # noqa: PLC0414 - its earlier path
 from rusd.explore.rules.failure import RULES, Advice, Evidence, Failure
+from rusd.explore.rules.routines import listed
 from rusd.explore.runs.judge import Episode
 from rusd.explore.schedules.coverage import Coverage, Stop, count
 from rusd.explore.schedules.equivalence import Trace
@@ -62,6 +63,7 @@ class Result:
         """The kinds of faults that could have struck some move."""
         self.seconds = 0.0
         self._known: list[_Known] = []
+        self._clues: dict[Finding, frozenset[Hashable]] = {}  # two that share one show the same mistake
         self._tallies: defaultdict[str, Tally] = defaultdict(Tally)
         self._has_caused_faults = False
 
@@ -72,13 +74,14 @@ class Result:
 
     @property
     def failures(self) -> list[Finding]:
-        """The findings that fail the search."""
+        """The findings that fail the search, one for each mistake."""
+        return self._one_for_each_mistake(self._harms)
+
+    @property
+    def _harms(self) -> list[Finding]:
         accepted = self.accepted
-        return [
-            each.finding
-            for each in self._told
-            if not each.finding.is_warning and each.finding not in accepted
-        ]
+        bugs = (each.finding for each in self._told if not each.finding.is_warning)
+        return [each for each in bugs if each not in accepted]
 
     @property
     def accepted(self) -> dict[Finding, str]:
@@ -94,7 +97,24 @@ class Result:
         checks = [each for each in (*self.failures, *self.accepted) if RULES[each.kind].has_own_words]
         shown = {line.rule for finding in checks for line in finding.lines}
         warnings = [each.finding for each in self._told if each.finding.is_warning]
-        return [each for each in warnings if each.kind not in shown or self._is_in_table(each)]
+        return self._one_for_each_mistake(
+            [each for each in warnings if each.kind not in shown or self._is_in_table(each)]
+        )
+
+    def _one_for_each_mistake(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Leave out further harms of a mistake.  Each has its own line in a baseline, so none is hidden."""
+        kept: list[Finding] = []
+        for finding in findings:
+            if not any(self._clues[finding] & self._clues[each] for each in kept):
+                kept.append(finding)
+        return kept
+
+    def told_instead_of(self, finding: Finding) -> Finding | None:
+        """Return the finding whose story stands for this one too, if there is such."""
+        told = self.warnings if finding.is_warning else self.failures
+        if finding in told or finding in self.accepted:
+            return None
+        return next((each for each in told if self._clues[finding] & self._clues[each]), None)
 
     @property
     def _told(self) -> list[_Known]:
@@ -181,6 +201,17 @@ class Result:
         self._known.append(
             _Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry, failures[0].advice)
         )
+        self._clues[finding] = self._missing_activities(failures[0], plan)
+
+    def _missing_activities(self, failure: Failure, plan: Plan) -> frozenset[Hashable]:
+        """Return the clues of a service that does not recover.
+
+        Example: it never writes again the keys of a lost lease.  Which keys these are depends on the moment.
+        """
+        if failure.is_warning or failure.rule.evidence is not Evidence.ROUTINE:
+            return frozenset()
+        lacks = (f"{failure.actor} {claim.verb} {listed([claim.keys])}" for claim in failure.claims)
+        return frozenset((self.copies.shared(each), _errors(plan), failure.advice) for each in lacks)
 
     # -- the kinds of faults
 
@@ -244,9 +275,9 @@ class Result:
         first, *later = _kinds(plan)
         title, signature = KINDS[first].title, self.copies.signature(failure)
         brief = failure.brief if failure.brief and len(self.routines) == 1 else failure.headline
-        mark = self._mark(
-            failure, finding, f"{failure.kind}: {_condition(trace)}{brief}{_story_note(finding, title)}"
-        )
+        told = self.told_instead_of(finding)
+        note = _story_note(told or finding, title) or ("; probably the same bug" if told else "")
+        mark = self._mark(failure, finding, f"{failure.kind}: {_condition(trace)}{brief}{note}")
         marks = self._tallies[first].marks
         if (
             signature not in marks or marks[signature].is_warning

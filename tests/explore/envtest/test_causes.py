@@ -84,7 +84,7 @@ async def test_a_finalizer_that_goes_before_the_clean_up_is_named(autojump_clock
 async def test_two_children_that_one_finalizer_leaves_behind_are_one_bug(autojump_clock):
     result = await search(TRUSTS_CACHE, TESTS, faults=["lag"])
     crosses = [row.text for row in result.rows() if row.sign == "✗"]
-    assert sorted('; the same bug as for "the cache of ' in text for text in crosses) == [False, True]
+    assert sorted('same bug as for "the cache of ' in text for text in crosses) == [False, True]
     assert last_line(result).startswith("1 bug: ")
     assert Advice.STALE_READ in result.failures[0].advice
 

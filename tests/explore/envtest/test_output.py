@@ -202,7 +202,9 @@ WORKER_WRITES = goroutine(REQUEST, f"{CLIENT}.Create", WORKER)
         ([WORKER_WRITES, goroutine(REQUEST, "k8s.io/client-go/tools/record.recordEvent")], True),
         ([TEST_WRITES, goroutine(REQUEST, f"{CLIENT}.List", WORKER)], False),
         ([TEST_WRITES, WORKER_WRITES], False),
-        ([goroutine(REQUEST, f"{CLIENT}.Update", "example.com/app.fakeKubelet")], False),
+        ([goroutine(REQUEST, f"{CLIENT}.Update", "example.com/app.fakeKubelet")], None),
+        ([goroutine(REQUEST, f"{CLIENT}.Create", "golang.org/x/sync/errgroup.(*Group).Go.func1")], None),
+        ([goroutine(REQUEST, f"{CLIENT}.Create", "github.com/onsi/ginkgo/v2/internal.runNode")], False),
         ([TEST_READS, goroutine(REQUEST, "k8s.io/client-go/tools/leaderelection.renew", RUNNABLE)], None),
     ],
 )

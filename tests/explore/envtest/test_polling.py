@@ -97,8 +97,9 @@ async def test_a_test_that_cannot_be_held_after_the_fault_is_a_question(autojump
 
 
 async def test_without_a_dump_the_writes_of_an_unknown_author_are_counted(autojump_clock):
-    [row] = (await search_suite(Suite(polls, TESTS, has_dumps=False), faults=["timeout"])).rows()
-    assert row.sign == "?"
+    result = await search_suite(Suite(polls, TESTS, has_dumps=False), faults=["timeout"])
+    [row] = result.rows()
+    assert (row.sign, result.has_judged_no_fault) == ("?", False)
     assert row.text.startswith("2 writes passed; 1 write not tried, because the author may be the test")
 
 
