@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -46,6 +47,8 @@ MARKS = {HELD: "✓", VIOLATED: "✗", ACCEPTED: "!", NOT_REACHED: "?", LEFT_OUT
 """The outcomes of a scenario, and their signs.  ``ACCEPTED`` is for known bugs that the user allows."""
 ALLOWED, FORBIDDEN = "allowed", "forbidden"
 """Notes of operations for the check of access control: whether the user has the right to them."""
+_AUTO_COMPACTION = re.compile(r"auto-compaction-retention[= ](?!0+[a-z]*( |$))")
+"""The flag that makes members compact.  A retention of 0 turns that off."""
 
 
 @attrs.frozen
@@ -77,6 +80,10 @@ class Run:
     prefix: str = ""
     allowed: tuple[str, ...] = ()
     """The known bugs of etcd that don't fail the run."""
+
+    @property
+    def has_auto_compaction(self) -> bool:
+        return bool(_AUTO_COMPACTION.search(" ".join(self.flags)))
 
 
 @attrs.frozen(cache_hash=True)
@@ -439,7 +446,7 @@ class Edges:
     """Where a window of a long history begins and ends.  The defaults are those of a whole history.
 
     ``begun`` and ``ended`` are times.  The changes up to ``revision`` are before the window, and have left
-    ``keys``.  ``increments`` counts the earlier ones of each counter.  ``doubtful_until`` is explained at
+    ``keys``.  ``increments`` counts the earlier ones of each counter.  ``doubt`` is explained at
     :class:`chaos.checkers.log.Cursor`.
     """
 
@@ -448,7 +455,7 @@ class Edges:
     revision: int = 1
     keys: tuple[KeyValue, ...] = ()
     increments: Mapping[str, int] = attrs.Factory(dict)
-    doubtful_until: int = 0
+    doubt: range = range(0)
 
 
 @attrs.define
@@ -511,10 +518,7 @@ class History:
     @property
     def has_unknown_compactions(self) -> bool:
         """Whether another client, or the cluster itself, may compact any revision at any time."""
-        return any(
-            run.endpoints or run.application or any("auto-compaction-retention" in flag for flag in run.flags)
-            for run in self.of(Run)
-        )
+        return any(run.endpoints or run.application or run.has_auto_compaction for run in self.of(Run))
 
     @property
     def has_application(self) -> bool:

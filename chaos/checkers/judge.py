@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from functools import partial
 
 import attrs
 
@@ -198,12 +199,12 @@ def has_failed(history: History) -> bool:
     return bool(is_known or whole.violations or durability.check(history, whole) or election.check(history))
 
 
-def _check(history: History, whole: log.Log) -> list[Violation]:
+def _check(history: History, whole: log.Log, *, only_tool_compacts: bool) -> list[Violation]:
     """Return the violations.  If the log is not complete, return those that more events could not undo."""
     violations = list(whole.violations)
     if not history.has_application:
         violations += _check_requests(history, whole)
-    violations += watch.check(history, whole)
+    violations += watch.check(history, whole, only_tool_compacts=only_tool_compacts)
     violations += hashes.check(history)
     if not whole.is_complete:
         violations = [one for one in violations if one.at is not None and one.at < math.inf]
@@ -213,9 +214,9 @@ def _check(history: History, whole: log.Log) -> list[Violation]:
     return violations
 
 
-def _find(history: History) -> windows.Findings:
+def _find(history: History, *, only_tool_compacts: bool) -> windows.Findings:
     whole = log.build(history)
-    violations = _check(history, whole)
+    violations = _check(history, whole, only_tool_compacts=only_tool_compacts)
     return windows.Findings(violations, known.recognise(history, whole, violations), whole, whole.gaps)
 
 
@@ -234,7 +235,8 @@ def _without_starved_end(history: History) -> History | None:
 def judge(history: History) -> Verdict:
     """Run all checks."""
     runs = history.of(Run)
-    found = windows.examine(history, _find)
+    only_tool_compacts = watch.has_application_never_compacted(history)  # a window has no calls
+    found = windows.examine(history, partial(_find, only_tool_compacts=only_tool_compacts))
     violations, bugs = found.violations, found.bugs
     if violations and (starved := _without_starved_end(history)):
         return judge(starved)

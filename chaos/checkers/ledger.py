@@ -7,7 +7,8 @@ This needs no complete log, so it also works across a gap.  A key has lost a wri
 * missing or created anew, although no request and no lease can have deleted it.
 
 A loss in a gap leaves no trace if the key is written again before it is read, and as many puts without an
-answer have taken effect as were lost.
+answer have taken effect as were lost.  A missing key is excused by its lease, even by one that is still
+alive, and by any earlier request without an answer that may delete it or give it a lease.
 """
 
 from __future__ import annotations
@@ -26,11 +27,8 @@ from ..model import (
     Put,
     Range,
     Request,
-    Txn,
     as_txn,
-    deletes,
     in_range,
-    puts,
 )
 from ..words import describe_results
 from .log import ALL_KEYS, Cursor, Log
@@ -66,6 +64,7 @@ class _Entry:
     Answers to writes tell neither the version nor the revision of the creation.  So the key was created in
     the range from ``earliest`` to ``latest``, and has at least the given ``version``.  The last two hold only
     if the key was not deleted unseen.  ``basis`` is the read or event from which the puts were counted.
+    ``has_had_lease`` tells whether the key had a lease then, or after one of these puts.
     """
 
     source: _Source
@@ -75,27 +74,39 @@ class _Entry:
     earliest: int = 0
     latest: int = 0
     version: int = 0
+    has_had_lease: bool = False
 
     @classmethod
     def of(cls, found: KeyValue | None, source: _Source) -> _Entry:
         if found is None:
             return cls(source, source, source.revision, earliest=source.revision)
-        return cls(source, source, found.mod, found.value, found.create, found.create, found.version)
+        create, is_leased = found.create, bool(found.lease)
+        return cls(source, source, found.mod, found.value, create, create, found.version, is_leased)
 
-    def after_put(self, value: str, source: _Source) -> _Entry:
-        latest = source.revision if self.value is None else self.latest
-        return _Entry(source, self.basis, source.revision, value, self.earliest, latest, self.version + 1)
+    def after_put(self, put: Put, source: _Source) -> _Entry:
+        return attrs.evolve(
+            self,
+            source=source,
+            mod=source.revision,
+            value=put.value,
+            latest=source.revision if self.value is None else self.latest,
+            version=self.version + 1,
+            has_had_lease=self.has_had_lease or bool(put.lease),
+        )
 
 
 def find_losses(history: History, log: Log) -> list[Loss]:
-    """Return one loss for each time that the keys have gone back.
+    """Return one loss for each time that the keys have gone back."""
+    return _Ledger(history, log).run() if applies_to(history) else []
+
+
+def applies_to(history: History) -> bool:
+    """Return whether losses are searched in this way.
 
     If all compactions are the tool's own, the log has no gap, and the replay shows more exactly what is
     wrong.  An application may delete any key.
     """
-    if not history.has_unknown_compactions or history.has_application:
-        return []
-    return _Ledger(history, log).run()
+    return history.has_unknown_compactions and not history.has_application
 
 
 def latest_writes(operations: Iterable[Operation]) -> list[Operation]:
@@ -104,49 +115,43 @@ def latest_writes(operations: Iterable[Operation]) -> list[Operation]:
     answered = sorted((one for one in operations if one.answer), key=_revision_of)
     for one in answered:
         for action in _changes(one):
-            kind = "deletion" if may_delete(action) else "put"
+            kind = "deletion" if _possible_deletions(action) else "put"
             latest[kind, action if isinstance(action, Delete) else Put(action.key, "")] = one
     return list({one.id: one for one in latest.values()}.values())
 
 
-def may_delete(request: Request) -> bool:
-    """Return whether ``request`` can delete a key, or attach one to a lease."""
-    return isinstance(request, KeyRequest) and (deletes(request) or any(put.lease for put in puts(request)))
+def unanswered_deletions(operations: Iterable[Operation]) -> list[Operation]:
+    """Return one request without an answer for each deletion that such requests can cause."""
+    unknown = (one for one in operations if one.outcome == UNKNOWN)
+    return list({deletion: one for one in unknown for deletion in _possible_deletions(one.request)}.values())
+
+
+def _possible_deletions(request: Request) -> list[Delete]:
+    """Return the deletions that ``request`` can cause, also by attaching a key to a lease."""
+    if not isinstance(request, KeyRequest):
+        return []
+    txn = as_txn(request)
+    actions = txn.success + txn.failure
+    leased = [Delete(one.key) for one in actions if isinstance(one, Put) and one.lease]
+    return leased + [one for one in actions if isinstance(one, Delete)]
 
 
 class _Deletions:
-    """Everything that can have deleted a key without an event."""
+    """The requests that can have deleted a key without an event."""
 
-    def __init__(self, history: History, log: Log) -> None:
-        self._leased = {kv.key for kv in log.keys if kv.lease}
+    def __init__(self, history: History) -> None:
         self._revisions: defaultdict[Delete, list[int]] = defaultdict(list)
-        self._unanswered: set[Delete] = set()
         for one in history.operations:
             for action in _changes(one):
                 if isinstance(action, Delete):
                     self._revisions[action].append(_revision_of(one))
-                else:
-                    self.note(action)
         unknown = (one.request for one in history.operations if one.outcome == UNKNOWN)
-        for request in (*unknown, *history.under_way.values()):
-            if isinstance(request, KeyRequest):
-                self._note_unanswered(as_txn(request))
-
-    def _note_unanswered(self, txn: Txn) -> None:
-        for action in txn.success + txn.failure:
-            if isinstance(action, Delete):
-                self._unanswered.add(action)
-            elif isinstance(action, Put):
-                self.note(action)
-
-    def note(self, put: Put | KeyValue) -> None:
-        """Take a value of a key, which may have a lease."""
-        if put.lease:
-            self._leased.add(put.key)
+        requests = (*unknown, *history.under_way.values())
+        self._unanswered = {deletion for one in requests for deletion in _possible_deletions(one)}
 
     def are_possible(self, key: str, after: int, until: int) -> bool:
         """Return whether ``key`` can have been deleted between two revisions."""
-        if key in self._leased or any(in_range(key, one.key, one.end) for one in self._unanswered):
+        if any(in_range(key, one.key, one.end) for one in self._unanswered):
             return True
         return any(
             after <= revision <= until
@@ -160,7 +165,7 @@ class _Ledger:
     def __init__(self, history: History, log: Log) -> None:
         self._history = history
         self._log = log
-        self._deletions = _Deletions(history, log)
+        self._deletions = _Deletions(history)
         self._entries: dict[str, _Entry] = {}
         self._losses: list[Loss] = []
 
@@ -203,7 +208,7 @@ class _Ledger:
         for action in _changes(write):
             if isinstance(action, Put):
                 before = self._entries.get(action.key, _Entry(source, source, 0))
-                self._entries[action.key] = before.after_put(action.value, source)
+                self._entries[action.key] = before.after_put(action, source)
             else:
                 for key in self._keys_in(action):
                     self._entries[key] = _Entry.of(None, source)
@@ -223,8 +228,6 @@ class _Ledger:
     def _see(self, key: str, found: KeyValue | None, source: _Source, *, is_read: bool) -> None:
         """Compare the state of a key with its entry, and go on from that state."""
         entry = self._entries.get(key)
-        if found is not None:
-            self._deletions.note(found)
         is_deletion = found is None and not is_read
         is_judged = not is_deletion and source.revision > self._log.base  # most older requests are forgotten
         if entry is not None and is_judged and self._has_lost(key, entry, found, source.revision):
@@ -239,7 +242,7 @@ class _Ledger:
         if entry.value is None:
             return False
         if found is None or found.create > entry.latest:
-            return not self._deletions.are_possible(key, entry.latest, revision)
+            return not (entry.has_had_lease or self._deletions.are_possible(key, entry.latest, revision))
         return found.version < entry.version + (found.mod > entry.mod)
 
     def _add(self, key: str, entry: _Entry, found: KeyValue | None, source: _Source, witness: str) -> None:

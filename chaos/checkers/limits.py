@@ -19,7 +19,7 @@ def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
     if gaps:
         more = f" and of {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
         texts.append(
-            f"left out: the events of the revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because they were"
-            " compacted before any watcher got them"
+            f"left out: any events of the revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because all"
+            " watchers skipped them after a compaction"
         )
     return tuple(dict.fromkeys([*texts, *(note.text for note in history.of(Note))]))

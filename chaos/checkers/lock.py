@@ -8,6 +8,7 @@ condition itself.  This module checks whether the key was really the holder's.
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Mapping
 
 import attrs
@@ -40,11 +41,8 @@ class _Holders:
     """The holder from each revision on.  It is "" if the lock is free, and None if a gap hides it."""
     since: dict[str, int] = attrs.Factory(dict)
     """For each holder, a revision before which it did not hold the lock."""
-    followed: set[str] = attrs.Factory(set)
-    """The keys that were not lost sight of in a gap."""
-
-    def may_have_held_unseen(self, key: str) -> bool:
-        return key not in self.followed and None in self.by_revision.values()
+    doubts: list[range] = attrs.Factory(list)
+    """The revisions from each gap to the next read of all keys, or to beyond the log if there is none."""
 
 
 def _holders(name: str, log: Log) -> _Holders:
@@ -55,16 +53,16 @@ def _holders(name: str, log: Log) -> _Holders:
         if any(event.kv.key.startswith(prefix) for event in events)
     )
     before: str | None = ""
-    waiting: set[str] = set()
     for revision in sorted({0, *changed, *log.listings, *(gap.start for gap in log.gaps)}):
         cursor.move_to(revision)
         if not cursor.knows_all:
-            holders.followed -= waiting
+            if before is not None:
+                holders.doubts.append(range(revision, sys.maxsize))
             holders.by_revision[revision] = before = None
             continue
+        if before is None:
+            holders.doubts[-1] = range(holders.doubts[-1].start, revision)
         keys = cursor.select(prefix, prefix_end(prefix))
-        waiting = {kv.key for kv in keys}
-        holders.followed |= waiting
         oldest = min(keys, key=lambda kv: kv.create, default=None)
         if oldest is not None and oldest.key != before:
             holders.since[oldest.key] = oldest.create if before is None else revision
@@ -99,14 +97,15 @@ def _check_answers(
 ) -> list[Violation]:
     """Check that clients really held the lock when they were told so."""
     begins = _begins(explained)
+    doubtful_times = [(_not_before(one.start, begins), log.known(one.stop)) for one in holders.doubts]
     violations = []
     for one in history.operations:
         if not isinstance(one.request, Lock) or one.request.name != name or one.outcome != OK:
             continue
         assert one.answer is not None
         assert one.returned is not None
-        if holders.may_have_held_unseen(one.answer.key):
-            continue
+        if any(first <= one.returned and one.invoked <= last for first, last in doubtful_times):
+            continue  # the key may have held the lock unseen
         begun = holders.since.get(one.answer.key)
         if begun is None:
             text = f"operation {one.id} got the lock with the key {one.answer.key}, which never held it"

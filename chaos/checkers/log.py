@@ -46,8 +46,8 @@ class Log:
     base: int = 1
     keys: tuple[KeyValue, ...] = ()
     """The keys at the revision ``base``, after which the changes begin.  Only a window has any."""
-    doubtful_until: int = 0
-    """That of a :class:`Cursor` at ``base``."""
+    doubt: range = range(0)
+    """If a gap before the window has left ``keys`` uncertain: see :class:`Cursor`."""
 
     @property
     def is_complete(self) -> bool:
@@ -80,13 +80,13 @@ class Log:
 class Cursor(Store):
     """The keys at one revision of a log, as far as they are known.  It only moves forward.
 
-    A gap may have changed any key.  So ``doubtful_until`` is then the gap's last revision, and only keys with
-    a later change are known.  The next read of all keys ends the doubt, and sets it to 0.
+    A gap may have changed any key.  So only keys with a later change are known, until the next read of all
+    keys.  Meanwhile, ``doubt`` reaches from the start of the first gap to the end of the latest one.
     """
 
     def __init__(self, log: Log) -> None:
         super().__init__(log.keys)
-        self.doubtful_until = log.doubtful_until
+        self.doubt = log.doubt
         self._log = log
         self._gaps = {gap.start: gap for gap in log.gaps}
         stops = {*log.changes, *log.listings, *self._gaps}
@@ -95,32 +95,42 @@ class Cursor(Store):
 
     @property
     def knows_all(self) -> bool:
-        return not self.doubtful_until
+        return not self.doubt
 
     def knows(self, key: str, end: str = "") -> bool:
         """Return whether the state of ``key`` is known, or that of all keys from ``key`` to ``end``."""
-        return self.knows_all or (not end and key in self.keys and self.keys[key].mod > self.doubtful_until)
+        return self.knows_all or (not end and key in self.keys and self.keys[key].mod >= self.doubt.stop)
 
     def move_to(self, revision: int) -> None:
         """Apply all changes up to and including ``revision``."""
         while self._stops and self._stops[0] <= revision:
             stop = self._stops.popleft()
             if stop in self._gaps:
-                self.doubtful_until = self._gaps[stop][-1]
+                self.doubt = range(self.doubt.start if self.doubt else stop, self._gaps[stop].stop)
             self.apply(self._log.changes.get(stop, ()))
             self._take_listing(stop)
 
     def _take_listing(self, revision: int) -> None:
-        if 0 < self.doubtful_until <= revision and revision in self._log.listings:
-            self.keys = Store(self._log.listings[revision]).keys
-            self.doubtful_until = 0
+        """End the doubt, if all keys were read at ``revision``.
+
+        The read is trusted only for changes that no watcher has received.  Other keys stay as they are, so
+        that the replay reports a read that has them wrong.
+        """
+        if not self.doubt or revision < self.doubt[-1] or revision not in self._log.listings:
+            return
+        keys = (
+            self.keys.get(kv.key) if kv.mod < self.doubt.start or kv.mod in self._log.changes else kv
+            for kv in self._log.listings[revision]
+        )
+        self.keys = Store(filter(None, keys)).keys
+        self.doubt = range(0)
 
 
 def edges_at(log: Log, revision: int) -> Edges:
     """Return the beginning of a history that has only the changes after ``revision``."""
     cursor = Cursor(log)
     cursor.move_to(revision)
-    return Edges(revision=revision, keys=tuple(cursor.keys.values()), doubtful_until=cursor.doubtful_until)
+    return Edges(revision=revision, keys=tuple(cursor.keys.values()), doubt=cursor.doubt)
 
 
 def last_revision(history: History) -> int:
@@ -154,7 +164,7 @@ def build(history: History) -> Log:
         listings=_listings(history),
         base=edges.revision,
         keys=edges.keys,
-        doubtful_until=edges.doubtful_until,
+        doubt=edges.doubt,
     )
     tellers: dict[int, Watch] = {}
     for delivery in history.of(Delivery):

@@ -22,7 +22,7 @@ from collections.abc import Callable
 
 import attrs
 
-from ..history import Delivery, End, History, Watch, WatchEnd
+from ..history import Call, Delivery, End, History, Run, Traffic, Watch, WatchEnd
 from ..model import DELETE, WHOLE, Compact, Event, KeyValue, in_range
 from ..words import describe_results
 from .log import Cursor, Log
@@ -32,13 +32,22 @@ _UNKNOWN = KeyValue("")
 """The previous state of a key that a gap may have changed."""
 
 
-def check(history: History, log: Log) -> list[Violation]:
+def has_application_never_compacted(history: History) -> bool:
+    """Return whether a whole run of an application proves that only the tool has asked for compactions."""
+    if not history.has_application or any(run.has_auto_compaction for run in history.of(Run)):
+        return False
+    if not history.of(End) or any(one.hidden for one in history.each(Traffic)):
+        return False  # some calls may have no record
+    return not any("compact" in one.method.lower() for one in history.each(Call))
+
+
+def check(history: History, log: Log, *, only_tool_compacts: bool = False) -> list[Violation]:
     """Check all watchers in ``history``."""
     complete = _with_previous(log)
     compacted = sorted(
         (one.invoked, one.request.revision) for one in history.operations if isinstance(one.request, Compact)
     )
-    if history.has_unknown_compactions:
+    if history.has_unknown_compactions and not only_tool_compacts:
         compacted = [(0.0, sys.maxsize)]
     chains: defaultdict[str, list[Watch | Delivery | WatchEnd]] = defaultdict(list)
     for record in history.records:

@@ -35,6 +35,8 @@ class Sight:
     """The error with which an address keeps refusing reads."""
     write_error: str = ""
     """Why the latest write has failed."""
+    read_error: str = ""
+    """Why the read of all keys before a fault has failed."""
     shortage: str = ""
     """Why there is no room for more writes."""
     cuts: Collection[frozenset[int]] = ()
@@ -106,7 +108,7 @@ def _why_no_spare_voter(sight: Sight) -> str:
     if is_safe or len(voters) < SMALLEST_TOLERANT_CLUSTER:
         return ""
     pair = next(pair for pair in sight.cuts if pair <= voters)
-    return f"{listed(sorted(named(one, sight.voters) for one in pair))} did not connect to each other"
+    return f"{listed(sorted(member_name(one, sight.voters) for one in pair))} did not connect to each other"
 
 
 def risk(sight: Sight) -> str:
@@ -114,7 +116,7 @@ def risk(sight: Sight) -> str:
     if len(sight.voters) < SMALLEST_TOLERANT_CLUSTER:
         voters = counted(len(sight.voters), "voting member")
         return f"the cluster has only {voters}, so each fault takes its quorum away"
-    if hidden := listed(named(one, sight.voters) for one in sight.hidden):
+    if hidden := listed(member_name(one, sight.voters) for one in sight.hidden):
         return (
             f"the address does not prove the health of {hidden}, so the fault may take the quorum away; an"
             " address for each member would prove it"
@@ -132,7 +134,7 @@ def why_quorum_is_in_doubt(before: Sight, down: Collection[int], *, has_elected:
         return ""
     if before.leader in before.answered or before.leader in down:
         return ""
-    if not (followers := [named(one, before.voters) for one in before.answered if one in down]):
+    if not (followers := [member_name(one, before.voters) for one in before.answered if one in down]):
         return ""
     return (
         f"the cluster may have lost its quorum: {listed(followers)} was a follower and fell silent, and then"
@@ -151,14 +153,16 @@ def why_not_healthy(sight: Sight) -> str:
     if not sight.voters:
         return "no member sent the list of members"
     if sight.unproven:
-        return f"{listed(named(one, sight.voters) for one in sight.unproven)} did not answer"
+        return f"{listed(member_name(one, sight.voters) for one in sight.unproven)} did not answer"
     if sight.addresses and sorted(member for _, member in sight.addresses) != sorted(sight.voters):
         return "the addresses did not lead to one voting member each"
     if sight.write_error:
         return f"no write succeeded ({sight.write_error})"
+    if sight.read_error:
+        return f"no read of all keys succeeded ({sight.read_error})"
     return ""
 
 
-def named(member: int, names: Mapping[int, str]) -> str:
+def member_name(member: int, names: Mapping[int, str]) -> str:
     """Return what people call ``member``.  It has no name before its first start."""
     return f"member {names.get(member) or format(member, 'x')}"

@@ -22,7 +22,7 @@ from ..clients.client import CallError, Client, Failed, NoLogin, NotSent
 from ..clients.translate import to_message
 from ..history import RUNNING, Life, Status
 from ..model import Range
-from .gate import Sight, named
+from .gate import Sight, member_name
 from .metrics import Links, Metrics
 from .outages import ASK_SECONDS, Outage, Outages
 from .remote import REACH_SECONDS, Remote, Survey, list_voters
@@ -163,7 +163,7 @@ class Health:
         return sorted({self._name(member) for member in missing | self.outages.current.keys()})
 
     def _name(self, member: int) -> str:
-        return f"n{self._places[member] + 1}" if member in self._places else named(member, self._names)
+        return f"n{self._places[member] + 1}" if member in self._places else member_name(member, self._names)
 
     # -- new connections ------------------------------------------------------------------------
 

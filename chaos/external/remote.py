@@ -188,6 +188,7 @@ class Marks:
 
     async def write(self, seconds: float, place: int = 0) -> int:
         """Write through any address, ``place`` first.  Return the revision, or 0 if the time runs out."""
+        self.error = "no answer"
         with trio.move_on_after(seconds):
             async with self._remote.client(place) as client:
                 session = Session(self._process, "mark", client, self._remote.recorder, lambda: 0.0)
@@ -198,6 +199,7 @@ class Marks:
 
     async def read_all(self, seconds: float, place: int) -> bool:
         """Read all keys, so that the history shows lost writes even before a watcher is back."""
+        self.error = "no answer"
         with trio.move_on_after(seconds):
             async with self._remote.client(place) as client:
                 session = Session(0, READER, client, self._remote.recorder, lambda: 0.0)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 import attrs
@@ -25,6 +25,8 @@ from .settings import Settings, without_password
 CALM_SECONDS = 2.0
 """The time without a fault before each one, and after the last."""
 _POLL_SECONDS = 0.05
+_WhyNot = Callable[[Sight], str]
+_Wait = Callable[[_WhyNot, float], Awaitable[tuple[Sight, str]]]
 
 
 async def until(condition: Callable[[], object], seconds: float) -> bool:
@@ -89,7 +91,7 @@ class Turns:
         await trio.sleep(CALM_SECONDS)
         for number, (wanted, fault) in enumerate(self._order(), 1):
             gate = partial(why_not_break, needs=fault.needs)
-            if not (sight := await self._demand(gate, before_fault=True)):
+            if not (sight := await self._demand(self._wait_before_fault, gate)):
                 return False
             if reason := gate(sight):
                 self._note(f"left out: further faults, because {reason}")
@@ -108,7 +110,7 @@ class Turns:
                 hint = "" if self._health.is_direct else "; an address for each member would show more"
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
                 break
-        return bool(await self._demand(why_not_healthy))
+        return bool(await self._demand(self._wait, why_not_healthy))
 
     def _order(self) -> Iterator[tuple[int | None, ExternalFault]]:
         """Yield each fault with the index of its member, or with None for the leader."""
@@ -148,7 +150,7 @@ class Turns:
                 self._remote.fault_ended.unpark_all()
                 if not self._has_script_failed:
                     await until(lambda: health.outages.prove_effect(begun), CALM_SECONDS)
-                    has_returned = bool(await self._demand(why_not_healthy))
+                    has_returned = bool(await self._demand(self._wait, why_not_healthy))
                     self.is_broken = False
         finally:
             effect = Effect.HAPPENED if health.outages.prove_effect(begun) else Effect.MISSED
@@ -181,51 +183,60 @@ class Turns:
 
     # -- waiting for proof ----------------------------------------------------------------------
 
-    async def _wait(
-        self, why_not: Callable[[Sight], str], seconds: float, *, before_fault: bool = False
-    ) -> tuple[Sight, str]:
+    async def _wait(self, why_not: _WhyNot, seconds: float) -> tuple[Sight, str]:
         """Look at the cluster until ``why_not`` has no objection.  Return the last sight and objection."""
-        begun, tried = self._now(), None
-        deadline = begun + seconds
-        if self._health.hides_members:
-            deadline += proof_seconds(self._health.voters_at_start - 1)
+        begun, deadline, has_written = self._now(), self._deadline(seconds), False
+        while True:
+            sight = await self._health.look(begun, self._healed)
+            if not has_written and not why_not(sight):
+                if has_written := bool(await self._marks.write(seconds, self._health.best_place)):
+                    continue  # the write may have taken long
+                sight = attrs.evolve(sight, write_error=self._marks.error)
+            if not (reason := why_not(sight)) or self._now() >= deadline:
+                return sight, reason
+            await trio.sleep(PAUSE_SECONDS)
+
+    async def _wait_before_fault(self, why_not: _WhyNot, seconds: float) -> tuple[Sight, str]:
+        """Do the same, but try the cluster again after each outage, and look for violations."""
+        begun, deadline, tried = self._now(), self._deadline(seconds), None
         while True:
             sight = await self._health.look(begun, self._healed)
             # A member that has come back meanwhile may have been restored from a backup.
-            is_due = tried is None or (before_fault and self._health.outages.has_one_ended(tried))
-            if is_due and not why_not(sight):
+            if not why_not(sight) and (tried is None or self._health.outages.has_one_ended(tried)):
                 now = self._now()
-                sight = await self._try(sight, seconds, before_fault=before_fault)
-                if not why_not(sight) and (tried is None or now < deadline):
+                if tried is not None and now >= deadline:
+                    return sight, "the members did not stop going down and coming back"
+                sight = await self._try(sight, seconds)
+                if not why_not(sight):
                     tried = now
-                    continue  # the write may have taken long
-            if before_fault and not why_not(sight):
+                    continue  # the try may have taken long
+            if not why_not(sight):
                 sight = attrs.evolve(sight, has_failed=has_failed(self._recorder.history))
             if not (reason := why_not(sight)) or sight.has_failed or self._now() >= deadline:
                 return sight, reason
             await trio.sleep(PAUSE_SECONDS)
 
-    async def _try(self, sight: Sight, seconds: float, *, before_fault: bool) -> Sight:
-        """Write a key, and return ``sight`` with what that has shown.
+    def _deadline(self, seconds: float) -> float:
+        """Return when a wait of ``seconds`` ends.  The proof for hidden members takes extra time."""
+        extra = proof_seconds(self._health.voters_at_start - 1) if self._health.hides_members else 0.0
+        return self._now() + seconds + extra
 
-        Before a fault, also read all keys, and ask the members about their connections.
-        """
+    async def _try(self, sight: Sight, seconds: float) -> Sight:
+        """Write a key, read all keys, and ask for the members' connections.  Add the results to ``sight``."""
         place = self._health.best_place
         if not await self._marks.write(seconds, place):
             return attrs.evolve(sight, write_error=self._marks.error)
-        if not before_fault:
-            return sight
         if not await self._marks.read_all(seconds, place):
-            return attrs.evolve(sight, refusal=self._marks.error)
+            return attrs.evolve(sight, read_error=self._marks.error)
         return attrs.evolve(sight, cuts=await self._health.find_cuts())
 
-    async def _demand(self, why_not: Callable[[Sight], str], *, before_fault: bool = False) -> Sight | None:
+    async def _demand(self, wait: _Wait, why_not: _WhyNot) -> Sight | None:
         """Return a sight to which ``why_not`` has no objection, or one with a violation.
 
         If none comes, record why the run ends.
         """
         seconds, begun = self._settings.recovery, self._now()
-        sight, reason = await self._wait(why_not, seconds, before_fault=before_fault)
+        sight, reason = await wait(why_not, seconds)
         if not reason or sight.has_failed:
             self.recoveries += 1
             return sight

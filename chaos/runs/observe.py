@@ -18,7 +18,7 @@ from ..faults import Stage
 from ..history import (
     FREQUENT,
     STALL,
-    UNKNOWN,
+    Edges,
     Fault,
     Hash,
     History,
@@ -134,15 +134,19 @@ async def forget_old(recorder: Recorder, most: int = RECENT_RECORDS) -> None:
 def _forget(history: History, most: int) -> None:
     history.forgotten.has_failed = has_failed(history)
     old = History(history.records[:-most], history.edges)
-    history.edges = log.edges_at(log.build(old), log.last_revision(old))
-    writes = {one.id for one in ledger.latest_writes(old.operations)}
+    revision, operations = log.last_revision(old), ledger.latest_writes(old.operations)
+    if ledger.applies_to(history):
+        history.edges = log.edges_at(log.build(old), revision)
+        operations += ledger.unanswered_deletions(old.operations)
+    else:  # no other check of a running test needs the keys
+        history.edges = Edges(revision=revision)
+    needed = {one.id for one in operations}
     closed = {(end.watcher, end.session) for end in old.of(WatchEnd)}
 
     def is_needed(record: Record) -> bool:
         match record:
             case Operation():
-                may_still_delete = record.outcome == UNKNOWN and ledger.may_delete(record.request)
-                return may_still_delete or record.id in writes
+                return record.id in needed
             case Watch():
                 return (record.watcher, record.session) not in closed
         return not isinstance(record, FREQUENT)

@@ -11,7 +11,19 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from chaos.checkers.judge import Verdict, has_failed, judge
-from chaos.history import FAILED, OK, UNKNOWN, Delivery, End, History, Operation, Run, Watch, WatchEnd
+from chaos.history import (
+    FAILED,
+    OK,
+    UNKNOWN,
+    Delivery,
+    End,
+    History,
+    Operation,
+    Run,
+    Traffic,
+    Watch,
+    WatchEnd,
+)
 from chaos.long_history import load
 from chaos.model import (
     PUT,
@@ -30,7 +42,7 @@ from chaos.model import (
 )
 from tests.chaos.checkers import test_windows
 from tests.chaos.checkers.test_windows import busy, recorded_at, saved
-from tests.chaos.histories import Play, application_run, plays, rules, with_answer
+from tests.chaos.histories import Play, application_run, plays, put_call, rules, with_answer
 
 EXTERNAL = Run(1, 1, 1, (), (), "cluster", endpoints=("http://a:1",))
 ALL_KEYS = Range(WHOLE, WHOLE)
@@ -159,11 +171,37 @@ def test_gaps_may_lie_on_any_edge_of_a_window(tmp_path: Path) -> None:
             assert f"the revisions {first} to {first + 3} and of 1 later gap," in verdict.notes[1]
 
 
-def test_an_application_may_compact_but_the_tools_own_cluster_may_not() -> None:
-    history = application_run(changes=8)
-    assert judge(with_gaps(history, range(4, 7), run=history.records[0])).violations == ()
+@pytest.mark.parametrize(
+    ("record", "is_excused"),
+    [
+        (attrs.evolve(put_call(1, 2.0), method="Compact"), True),
+        (Traffic(0, 1.0, 2.0, 100, 100, hidden="TLS"), True),
+        (put_call(1, 2.0), False),
+    ],
+)
+def test_a_gap_needs_an_application_that_may_have_compacted(record, is_excused, tmp_path: Path) -> None:
+    history = application_run(record, changes=120)
+    for verdict in whole_and_in_windows(with_gaps(history, range(94, 97), run=history.records[0]), tmp_path):
+        assert rules(verdict.violations) == (set() if is_excused else {"watch"})
+
+
+@pytest.mark.parametrize(
+    ("retention", "is_excused"), [("", False), ("=0", False), (" 0s", False), (" 10", True), ("=0h5m", True)]
+)
+def test_the_tools_own_cluster_compacts_only_with_a_retention(retention: str, is_excused: bool) -> None:
     own = busy(Play(), 8).history()
-    assert "watch" in rules(judge(with_gaps(own, range(4, 7), run=own.records[0])).violations)
+    flags = f"--auto-compaction-retention{retention}".split() if retention else []
+    history = with_gaps(own, range(4, 7), run=attrs.evolve(own.records[0], flags=tuple(flags)))
+    assert ("watch" not in rules(judge(history).violations)) == is_excused
+
+
+def test_a_lease_may_end_in_a_gap_before_the_next_put() -> None:
+    play = busy(Play(), 3)
+    play.do(Put("a", "leased", 7))
+    play.expire(7)
+    play.do(Put("a", "plain"))
+    play.do(ALL_KEYS)
+    assert judge(with_gaps(busy(play, 3).history(), range(5, 8))).violations == ()
 
 
 def test_a_deletion_that_is_under_way_is_no_loss() -> None:
@@ -222,6 +260,41 @@ def test_a_bump_that_only_makes_up_for_the_lost_revisions_hides_no_loss() -> Non
 def test_a_restore_that_loses_nothing_passes(tmp_path: Path) -> None:
     for verdict in whole_and_in_windows(restored([], [Put("a", "new"), ALL_KEYS]), tmp_path):
         assert verdict.passed
+
+
+def test_a_lease_that_has_ended_excuses_no_later_loss() -> None:
+    play = busy(Play(), 3)
+    play.do(Put("a", "leased", 7))
+    play.do(Revoke(7))
+    backup = copy.deepcopy(play.store)
+    play.do(Put("a", "lost"))
+    gap = range(play.revision + 1, 100)
+    play.store, play.revision = backup, gap[-1]
+    play.do(ALL_KEYS)
+    assert rules(judge(with_gaps(busy(play, 3).history(), gap)).violations) == {"durability"}
+
+
+@pytest.mark.parametrize("change", [{"value": "wrong"}, {"version": 9}, {"lease": 5}, {"key": "unwritten"}])
+@pytest.mark.parametrize("writes_after_gap", [0, 60])
+def test_a_gap_excuses_no_change_of_an_older_key(change, writes_after_gap, tmp_path: Path) -> None:
+    play = busy(Play(), 80)
+    play.do(Put("a", "1"))
+    busy(play, 6 + writes_after_gap)
+    wrong = attrs.evolve(play.store.keys["a"], **change)
+    play.store.keys[wrong.key] = wrong
+    play.do(ALL_KEYS)
+    for verdict in whole_and_in_windows(with_gaps(busy(play, 10).history(1), range(85, 87)), tmp_path):
+        assert rules(verdict.violations) == {"linearizability"}
+
+
+@pytest.mark.parametrize("gap", [range(3, 5), range(40, 42)])
+def test_a_gap_at_another_time_excuses_no_lock_without_a_key(gap: range) -> None:
+    play = busy(Play(), 6)
+    play.do(ALL_KEYS)
+    busy(play).do(Lock("lock", 7))
+    refused = play.do(Lock("lock", 8), happens=False)
+    play.operations[-1] = attrs.evolve(refused, answer=Answer(play.revision, key="lock/8"))
+    assert rules(judge(with_gaps(busy(play).history(1), gap)).violations) == {"lock"}
 
 
 def test_two_restores_are_two_losses() -> None:

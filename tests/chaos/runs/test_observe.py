@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 
+import pytest
 import trio
 from trio.testing import MockClock, wait_all_tasks_blocked
 
@@ -13,8 +14,8 @@ from chaos.checkers.log import build
 from chaos.clients.client import opened
 from chaos.clients.session import Session
 from chaos.clients.watching import Watcher
-from chaos.history import FAILED, Delivery, Fault, Recorder, Run, Watch
-from chaos.model import WHOLE, Compact, Put, Range, Request
+from chaos.history import FAILED, UNKNOWN, Delivery, Fault, Recorder, Run, Watch
+from chaos.model import WHOLE, Compact, Delete, Put, Range, Request
 from chaos.runs.observe import forget_old, watch_all_keys, watch_self
 from tests.chaos.histories import Play
 from tests.chaos.served import served
@@ -79,6 +80,26 @@ async def test_a_loss_behind_a_gap_is_found_when_its_records_are_forgotten(autoj
     recorder.add(play.do(Put("a", "after the restore")))
     recorder.add(play.do(Range(WHOLE, WHOLE)))
     assert has_failed(recorder.history)
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_needed"),
+    [({}, False), ({"application": True}, False), ({"endpoints": ("http://a:1",)}, True)],
+)
+async def test_old_keys_and_deletions_are_kept_only_if_needed(settings, is_needed, autojump_clock) -> None:
+    recorder, play = Recorder(trio.current_time), Play()
+    recorder.add(Run(1, 1, 1, (), (), "rusd", **settings))
+    recorder.add(Watch("all", 1, 0, WHOLE, WHOLE, 2, 0.0))
+    for number in range(20):
+        recorder.add(play.do(Put("a", f"{number}")))
+        recorder.add(Delivery("all", 1, play.now, play.revision, play.log[-1][1]))
+        for request in (Delete("a"), Put("b", f"{number}", 7)):
+            recorder.add(play.do(request, happens=False, outcome=UNKNOWN))
+    recorder.add(Fault("kill", 0.0, 1.0))
+    with trio.move_on_after(1):
+        await forget_old(recorder, 1)
+    assert sum(one.outcome == UNKNOWN for one in recorder.history.operations) == 2 * is_needed
+    assert bool(recorder.history.edges.keys) == is_needed
 
 
 async def test_all_keys_are_read_after_a_gap(autojump_clock) -> None:
