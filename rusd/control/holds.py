@@ -34,8 +34,8 @@ class Effect:
 
     With ``applied``, the call fails only after it was carried out.  With ``revision``, a read is answered as
     it would have been at that revision.  With ``answer_after``, a held call is carried out at once, and its
-    answer waits for that event.  With ``ttl``, a client that asks for a lease is told that so many seconds are
-    left, because the explorer keeps the time of leases itself.
+    answer waits for that event.  With ``ttl``, a client that asks for a lease is told that so many seconds
+    are left, because the explorer keeps the time of leases itself.
     """
 
     held: HeldCall | None = None
