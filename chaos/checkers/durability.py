@@ -18,7 +18,7 @@ from itertools import accumulate, pairwise
 
 import attrs
 
-from ..history import OK, History, Operation
+from ..history import OK, History, Operation, Run
 from ..model import PUT, Answer, KeyRequest, Put, Range, as_txn
 from ..words import counted
 from . import ledger
@@ -135,8 +135,12 @@ def _findings(history: History, log: Log, losses: list[_Loss]) -> list[_Finding]
 
 
 def _spoiled_keys(loss: _Loss, history: History, log: Log) -> set[str]:
-    """Return the keys that were changed in a revision that was lost, or used again."""
-    revisions = range(loss.later.revision, loss.highest + 1)
+    """Return the keys that were changed in a revision that was lost, or used again.
+
+    A restore with a small bump skips the first lost revisions, so the loss may begin anywhere before.
+    """
+    is_bump_possible = any(run.endpoints for run in history.of(Run))
+    revisions = range(_FIRST_CHANGE if is_bump_possible else loss.later.revision, loss.highest + 1)
     keys = {event.kv.key for number, events in log.changes.items() if number in revisions for event in events}
     return keys | {key for one in _writes(history) if one.revision in revisions for key, _ in one.puts}
 

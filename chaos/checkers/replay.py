@@ -195,10 +195,12 @@ class _Replay:
         step = self._store.run(as_txn(_key_request(writer)), revision)
         self._store.undo(step.events)
         if _bare(step.events) != events:
+            wanted, real = _show(step.events), _show(events)
+            differ = "have another version, revision or lease" if real == wanted else f"are {real}"
             self._add(
                 "linearizability",
-                f"{_name(writer)} should have made the changes {_show(step.events)} at revision {revision},"
-                f" but the real changes are {_show(events)}",
+                f"{_name(writer)} should have made the changes {wanted} at revision {revision},"
+                f" but the real changes {differ}",
                 [writer],
                 self._log.known(revision),
             )

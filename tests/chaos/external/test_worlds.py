@@ -19,6 +19,7 @@ SEEDS = {
     "another client compacts what no watcher has got": (121, "PASS"),
     "a restore with a bump loses writes before a fault": (49, "FAIL"),
     "a restore with a bump loses writes after the last look": (107, "FAIL"),
+    "a small bump skips the first lost revisions": (948, "FAIL"),
 }
 """Worlds with the tool's result.  After a change of ``plan.choose``, look for such seeds again."""
 HARD_TO_PROVE = (34, 304, 374, 653)
