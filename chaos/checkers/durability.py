@@ -81,6 +81,7 @@ class _Finding:
             return False
         if violation.at is not None and violation.at < self.since:
             return False  # it was proven before the loss
+        # Once the cluster has its old revision again, the model is right about the keys that were spared.
         match subject:
             case Operation(request=Range(key=key, end="") | Put(key=key), answer=Answer(revision=revision)):
                 return key in self.spoiled or revision < self.highest

@@ -98,7 +98,7 @@ class SuitePlan:
     polled: frozenset[WritePosition] = frozenset()
     """These writes fail although the test runs, because they are known to be the controller's."""
     dumps_at: WritePosition | None = None
-    """The write at which the test program is ended, so that its goroutines show who has sent it."""
+    """The write whose author is wanted.  The test program is ended there, and dumps its goroutines."""
     tests: Mapping[str, int] = attrs.Factory(dict)
     """The tests that meet the fault.  From its write of this number on, a test also waits for late events."""
     pause_after: int = 0

@@ -195,7 +195,7 @@ class Windows:
                 await trio.sleep(_TICK_SECONDS)
 
     async def stop_if_planned(self, write: KubeStep) -> None:
-        """Hold a write outside a window, if the plan asks who has sent it, or has its pause here."""
+        """Hold a write outside a window, if the plan has a dump of the goroutines or a pause here."""
         if self._test.position_of(write) == self._plan.dumps_at:
             await self._dump()
         ends_phase_of_pause = write.writer is Writer.TEST and self._is_in_phase_of_pause()

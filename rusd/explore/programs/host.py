@@ -1,4 +1,4 @@
-"""The machine on which the programs run.  The tests of the explorer put a simulation in its place."""
+"""The machine on which the programs run.  The explorer's tests use a simulated one."""
 
 from __future__ import annotations
 

@@ -133,7 +133,7 @@ def _would_cause_timeout(facts: Facts) -> bool:
 
 
 def _may_overtake_own_write(client: ClientFacts, facts: Facts) -> bool:
-    """Return whether an actor's retry may come before its late write.  That of a service waits by itself.
+    """Return whether an actor's retry may come before its late write.  This is not about services.
 
     Example: an actor in Go pauses for one second after an error.  The usual wait would end just then.
     """
