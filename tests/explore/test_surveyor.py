@@ -19,7 +19,9 @@ from rusd.explore.findings.summary import describe_result
 from rusd.explore.frontends import command, jobs
 from rusd.explore.frontends.progress import Progress
 from rusd.explore.frontends.script import player
+from rusd.explore.programs.remarks import told_to
 from rusd.explore.schedules.coverage import Stop
+from rusd.explore.waits import LAZY_LOOK_SECONDS
 from tests.explore.programs import EtcdError, follower, get, put, rest
 from tests.explore.simulated import (
     SimulatedHost,
@@ -33,7 +35,7 @@ class Search:
     """A search whose control runs and confirmations end only when it has nothing else to do."""
 
     def __init__(self, *services, baseline=None, before=lambda mode: None, in_background=False, **options):
-        self.runs, self.screen = [], io.StringIO()
+        self.runs, self.started, self.screen = [], [], io.StringIO()
         progress = Progress(self.screen, writes_lines=True, tells_stories=True)
         exploration = Exploration(
             Memory(None, ""), "replay {}".format, progress, baseline=baseline, host=SimulatedHost()
@@ -49,9 +51,10 @@ class Search:
             return player(exploration, test, {}, None)(plan, mode)
 
         def start(plan, mode):
+            self.started.append(mode)
             waits = [not (mode.observes or mode.confirms)]
             return SimpleNamespace(
-                wait=lambda seconds: waits.append(seconds) or any(waits),
+                wait=lambda seconds: waits.append(seconds == LAZY_LOOK_SECONDS) or any(waits),
                 outcome=cache(lambda: play(plan, mode)),
                 cancel=lambda: None,
             )
@@ -93,6 +96,21 @@ def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
 
     search = Search(follower("read"), faults="break-watch", before=refuse, in_background=True)
     assert (errors, [row.sign for row in search.result.rows()]) == ([], ["✓"])
+
+
+@pytest.mark.parametrize(("failures", "stays_alone"), [(1, False), (2, True)])
+def test_a_search_gives_up_its_workers_only_after_a_second_clash(failures, stays_alone):
+    errors, remarks = [ExploreError("the client has timed out")] * failures, []
+
+    def refuse(mode):
+        if errors and mode.observes:
+            raise errors.pop()
+
+    with told_to(remarks.append):
+        search = Search(follower("sleep"), faults="break-watch", before=refuse, in_background=True)
+    assert verdicts(search.result) == [("no-recovery", False)]
+    assert any(mode.confirms for mode in search.started) != stays_alone
+    assert any("one run at a time" in each for each in remarks) == stays_alone
 
 
 def test_after_a_signal_an_open_suspicion_has_the_command_that_settles_it():

@@ -102,6 +102,23 @@ class Control:
             self._driver.start(self._observe_in_background(self.long_seconds, Lane.LONG_CONTROL_RUN))
             self._long_began = self._driver.clock()
 
+    def succeeds_beside_copy(self, head_start: float) -> bool:
+        """Make the first control run beside only one copy, and return whether both have worked.
+
+        The copy begins ``head_start`` seconds earlier, so it has any port or lock that both need.
+        """
+        driver = self._driver
+        assert driver.workers is not None
+        self._note("checking whether copies of the program can run at once")
+        copy = driver.workers.start(Plan(), Mode(observes=self.long_seconds, masks=self.masks))
+        try:
+            if not copy.wait(head_start):
+                driver.start(self._observe_in_background(self.first_seconds, Lane.FIRST_CONTROL_RUN))
+                driver.resume(Lane.FIRST_CONTROL_RUN, blocks=True)
+            return self.seconds > 0 and not copy.wait(0)
+        finally:
+            copy.cancel()
+
     def observe(self, seconds: float) -> Work[bool]:
         """Make sure of a control run that is at least so long.  Return whether there is one."""
         if self.seconds < seconds:

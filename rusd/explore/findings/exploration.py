@@ -24,7 +24,7 @@ from rusd.explore.findings.memory import Memory
 from rusd.explore.findings.misfit import describe_misfit
 from rusd.explore.findings.reporter import Origin, Reporter, StopSearchError
 from rusd.explore.findings.result import Result
-from rusd.explore.findings.surveyor import NewStartError, Surveyor
+from rusd.explore.findings.surveyor import ONE_AT_A_TIME, NewStartError, Surveyor
 from rusd.explore.options import ExploreError, Options
 from rusd.explore.programs.host import Host
 from rusd.explore.programs.remarks import remark
@@ -211,6 +211,11 @@ class Exploration:
             control.start(with_first=True)
             with contextlib.suppress(NewStartError):
                 return survey(first)
+            # A clash may have been chance.  Example: a client has timed out, because many runs began at once.
+            if driver.have_copies_clashed and control.succeeds_beside_copy(head_start=first.seconds):
+                driver.have_copies_clashed = False
+            if driver.have_copies_clashed:
+                remark(ONE_AT_A_TIME)
         first = driver.finish(self._observe(first, examiner))
         if driver.has_lanes and first.failure is None:
             control.start()

@@ -13,6 +13,7 @@ from rusd.explore.findings.confirmation import may_overlap
 from rusd.explore.findings.driver import Case, Lane, RunRequest, WaitFor, Work
 from rusd.explore.findings.examiner import Examiner
 from rusd.explore.options import ExploreError
+from rusd.explore.programs.remarks import remark
 from rusd.explore.rules.failure import Evidence, Failure
 from rusd.explore.runs.outcome import Cutoff, Outcome
 from rusd.explore.schedules.coverage import Stop
@@ -23,6 +24,8 @@ __tracebackhide__ = True  # pytest shows the line of the test instead
 
 _EARLY_SHARE = 2 / 3
 """Repetitions get only this share of the runs while the long control run may still show new activities."""
+
+ONE_AT_A_TIME = "The program has failed beside a copy of itself, so the search makes one run at a time."
 
 _Key = tuple[tuple[str, str], tuple[str, ...]]
 """The signature of a failure, and the kinds of the faults before it."""
@@ -259,6 +262,7 @@ class Surveyor:
         self._driver.have_copies_clashed = True
         if self._control.is_first_under_way:
             raise NewStartError from None
+        remark(ONE_AT_A_TIME)
         self._driver.cancel(Lane.LONG_CONTROL_RUN)
 
     def _begin_run(self) -> bool:
