@@ -95,6 +95,21 @@ def test_waiting_for_a_peer_fails_only_if_it_has_left_an_obstacle(wanted, tempor
     assert (failure.kind, failure.is_warning) == (kind, kind != "hang")
 
 
+@pytest.mark.parametrize(
+    ("awaited", "headline"),
+    [
+        (["lock"], "a waits for ever for a change of its own key lock, and b has given up"),
+        (["lock", "result"], "a waits for ever for b, which has given up"),
+    ],
+)
+def test_the_peer_is_not_blamed_if_an_actor_waits_only_for_its_own_key(awaited, headline):
+    play = Play()
+    play.put("a", "lock")
+    play.end("b", "killed")
+    play.add(Wait, "a", awaited=[*map(keys, awaited)], found=[b"lock"])
+    assert judge_hang(play.history, 12).headline == headline
+
+
 def test_waiting_for_a_peer_that_has_succeeded_is_a_hang():
     play = Play()
     play.end("b")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 
-from rusd.control.calls import show
+from rusd.control.calls import KeyRange, show
 from rusd.explore.history import Call, End, History, Wait
 from rusd.explore.rules.failure import Failure
 from rusd.explore.schedules.keys import pattern
@@ -24,15 +24,34 @@ def judge_hang(history: History, patience: float, temporary: Collection[bytes] =
     obstacles = dict.fromkeys(_left_behind(history, peers, temporary))
     nothing = f"Nothing has happened for {patience:g} s, which is the option patience."
     if peers and not obstacles:
-        headline = f"{who} for ever for {names(peers)}, which {'have' if peers[1:] else 'has'} given up"
+        gave_up = "have given up" if peers[1:] else "has given up"
+        headline = f"{who} for ever for {names(peers)}, which {gave_up}"
+        if (key := _own_key(history, waits[0])) is not None and not waits[1:]:
+            headline = f"{who} for ever for a change of its own key {show(key)}, and {names(peers)} {gave_up}"
         return Failure("waits-for-peer", headline, (nothing,), actor=waits[0].actor, is_warning=True)
     details = [f"{name} has given up before." for name in peers]
     return Failure("hang", f"{who} for ever", (*details, *obstacles, nothing))
 
 
+def _own_key(history: History, wait: Wait) -> bytes | None:
+    """Return the only key that an actor waits for, if it has written that key itself.
+
+    Its peer may not be the cause then.  Example: the actor has taken a lock with a call that timed out, and
+    now waits for that lock.  But a request that the peer should delete looks the same.
+    """
+    ranges = {*wait.awaited, *wait.polled}
+    if len(wait.found) != 1 or ranges != {KeyRange(wait.found[0])}:
+        return None
+    return wait.found[0] if _last_writers(history).get(wait.found[0]) == wait.actor else None
+
+
+def _last_writers(history: History) -> dict[bytes, str]:
+    return {change.key: change.actor for call in history.of(Call) for change in call.changes}
+
+
 def _left_behind(history: History, peers: Collection[str], temporary: Collection[bytes]) -> Iterator[str]:
     """Yield a sentence for each key of the ``peers`` that blocks an actor, as a lock without a lease does."""
-    writers = {change.key: change.actor for call in history.of(Call) for change in call.changes}
+    writers = _last_writers(history)
     for wait in history.of(Wait):
         for key in wait.found:
             is_in_the_way = pattern(key) in temporary or any(keys.contains(key) for keys in wait.wanted)
