@@ -68,7 +68,10 @@ def arguments() -> argparse.Namespace:
         metavar="FOLDER",
         help=f"for builds and outputs (default: {cache})",
     )
-    return parser.parse_args()
+    options = parser.parse_args()
+    if min(options.times, options.replays, options.jobs) < 1:
+        parser.error("--times, --replays and --jobs must be at least 1")
+    return options
 
 
 def make_explorer(folder: Path, cache: Path) -> Explorer:
@@ -104,6 +107,8 @@ def main() -> int:
     tables = tomllib.loads((folder / "programs.toml").read_text())
     names = tuple(options.only.split(","))
     programs = [Program(name, **table) for name, table in tables.items() if name.startswith(names)]
+    if not programs:
+        sys.exit(f"no program is called {options.only}. Choose from: {', '.join(tables)}")
     explorer = make_explorer(folder, options.cache.absolute() / options.set)
     is_right = True
     with busy_cores((os.cpu_count() or 1) if options.busy else 0), ThreadPoolExecutor(options.jobs) as pool:

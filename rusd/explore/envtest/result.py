@@ -107,8 +107,7 @@ class SuiteResult(Result):
         if found.earlier_place:
             earlier = attrs.evolve(found.failure, place=found.earlier_place)
             self._earlier_entries[entry_of(found.failure, ())] = entry_of(earlier, ())
-        self.add(finding, [found.failure], schedule.Plan(), frozenset())
-        self._clues[finding] = found.cause
+        self.add(finding, [found.failure], schedule.Plan(), frozenset(), found.cause)
 
     def faults_of(self, finding: Finding) -> set[str]:
         return {Replay.from_token(finding.replay).fault.flag}

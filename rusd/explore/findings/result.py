@@ -187,8 +187,18 @@ class Result:
             return known.errors <= _errors(plan)
         return True
 
-    def add(self, finding: Finding, failures: Sequence[Failure], plan: Plan, hints: frozenset[str]) -> None:
-        """Add a finding that stands for all these ``failures``.  It replaces a warning about the same."""
+    def add(
+        self,
+        finding: Finding,
+        failures: Sequence[Failure],
+        plan: Plan,
+        hints: frozenset[str],
+        clues: frozenset[Hashable] = frozenset(),
+    ) -> None:
+        """Add a finding that stands for all these ``failures``.  It replaces a warning about the same.
+
+        Findings that share one of their ``clues`` count as one bug.
+        """
         signatures = frozenset(self.copies.signature(failure) for failure in failures)
         is_proven = not failures[0].is_warning
         for index, known in enumerate(self._known):
@@ -201,7 +211,7 @@ class Result:
         self._known.append(
             _Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry, failures[0].advice)
         )
-        self._clues[finding] = self._missing_activities(failures[0], plan)
+        self._clues[finding] = clues | self._missing_activities(failures[0], plan)
 
     def _missing_activities(self, failure: Failure, plan: Plan) -> frozenset[Hashable]:
         """Return the clues of a service that does not recover.
