@@ -128,6 +128,10 @@ class World:
     def play_many(self, plans, mode):
         return [running.outcome() for running in [self.start(plan, mode) for plan in plans]]
 
+    @property
+    def is_overloaded(self):
+        return False
+
     def has_room(self, begun, *, is_urgent):
         return begun < self.count
 

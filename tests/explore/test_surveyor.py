@@ -59,7 +59,9 @@ class Search:
                 cancel=lambda: None,
             )
 
-        workers = SimpleNamespace(start=start, has_room=lambda *_, **__: True, measure=lambda _: None)
+        workers = SimpleNamespace(
+            start=start, has_room=lambda *_, **__: True, measure=lambda _: None, is_overloaded=True
+        )
         with suppress(KeyboardInterrupt):
             exploration.finish(play(*exploration.beginning), play, workers if in_background else None)
 
@@ -99,7 +101,7 @@ def test_a_run_that_cannot_start_beside_another_is_made_alone(is_control):
 
 
 @pytest.mark.parametrize(("failures", "stays_alone"), [(1, False), (2, True)])
-def test_a_search_gives_up_its_workers_only_after_a_second_clash(failures, stays_alone):
+def test_on_an_overloaded_machine_one_clash_does_not_stop_the_workers(failures, stays_alone):
     errors, remarks = [ExploreError("the client has timed out")] * failures, []
 
     def refuse(mode):

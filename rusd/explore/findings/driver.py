@@ -49,6 +49,10 @@ class Workers(Protocol):
     def count(self) -> int:
         """How many runs it makes at once."""
 
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether the machine has lately had more work than its cores can do."""
+
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
         """Return whether a run may begin now beside so many others.  Urgent runs get more room."""
 

@@ -211,15 +211,24 @@ class Exploration:
             control.start(with_first=True)
             with contextlib.suppress(NewStartError):
                 return survey(first)
-            # A clash may have been chance.  Example: a client has timed out, because many runs began at once.
-            if driver.have_copies_clashed and control.succeeds_beside_copy(head_start=first.seconds):
-                driver.have_copies_clashed = False
             if driver.have_copies_clashed:
-                remark(ONE_AT_A_TIME)
+                self._review_clash(first, examiner)
         first = driver.finish(self._observe(first, examiner))
         if driver.has_lanes and first.failure is None:
             control.start()
         return survey(first)
+
+    def _review_clash(self, first: Outcome, examiner: Examiner) -> None:
+        """Take the workers back if only the load of the machine has made a run fail beside others.
+
+        Example: a client has timed out at its first call, because several runs began at once.
+        """
+        driver, control = examiner.driver, examiner.control
+        assert driver.workers is not None
+        if driver.workers.is_overloaded and control.succeeds_beside_copy(head_start=first.seconds):
+            driver.have_copies_clashed = False
+        else:
+            remark(ONE_AT_A_TIME)
 
     def _try_all(self, first: Outcome, examiner: Examiner) -> Work[None]:
         """Search programs that end, or that have a check."""

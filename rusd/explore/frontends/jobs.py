@@ -104,6 +104,11 @@ class Jobs:
             return min(1 + int(idle / max(share, 0.01)), _MOST_UNASKED)
         return min(max(cores, round(cores * _LOAD / max(share, 0.01))), _MOST_PER_CORE * cores, _MOST_JOBS)
 
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether the machine has lately had more work than its cores can do."""
+        return max(os.getloadavg()[0], ready_threads() / _READY_PER_CORE) > usable_cores()
+
     def has_room(self, begun: int, *, is_urgent: bool) -> bool:
         """Return whether a run may begin now beside so many others.  Urgent runs get more room."""
         if self._count is not None:
