@@ -6,7 +6,7 @@ import pytest
 
 from rusd.explore import ExploreError, Finding
 from rusd.explore.rules.failure import Advice
-from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew
+from tests.explore.programs import ERRORS, create, delete, get, grant, keep_alive, post, put, renew
 from tests.explore.simulated import pause, result_of, run_test, signs, spawn, verdicts
 
 pytestmark = pytest.mark.full
@@ -79,6 +79,65 @@ def test_the_write_waits_beyond_a_retry_with_the_same_value():
 
     with pytest.raises(Finding):
         run_test(test)
+
+
+def producer(address):
+    while True:
+        with suppress(*ERRORS):
+            put(address, "job", "x")
+            break
+        pause(2)
+    pause(3600)
+
+
+def consumer(address):
+    while not get(address, "job"):
+        pause(0.2)
+    delete(address, "job")
+
+
+def careless_producer(address):
+    with suppress(*ERRORS):
+        put(address, "job", "x")
+    pause(3600)
+
+
+def cleaner(address):
+    pause(2)
+    delete(address, "job")
+
+
+@pytest.mark.parametrize(("actor", "service"), [(consumer, producer), (cleaner, careless_producer)])
+def test_a_write_that_undoes_another_clients_work_is_found_and_replayed(actor, service):
+    def test(etcd):
+        run = etcd.explore(actor, services=[service], faults="late", depth=1)
+        assert not run.faults or run.gave_up or not etcd.get("job")
+
+    with pytest.raises(Finding) as caught:
+        run_test(test)
+    assert ".late=after:a.deleterange" in caught.value.replay
+    with pytest.raises(Finding):
+        run_test(test, replay=caught.value.replay)
+
+
+def test_a_waiting_write_is_also_tried_between_a_read_and_the_retry():
+    def serve(address):
+        try:
+            has_won = create(address, "owner", "me")
+        except ERRORS:
+            has_won = get(address, "owner") == "me" or create(address, "owner", "me")
+        with suppress(*ERRORS):
+            put(address, "role", "leader" if has_won else "standby")
+        pause(3600)
+
+    def test(etcd):
+        run = etcd.explore(services=[serve], faults="late", depth=2)
+        assert len(run.faults) > 1 or run.gave_up or etcd.get("role") == b"leader"
+
+    with pytest.raises(Finding) as caught:
+        run_test(test)
+    with pytest.raises(Finding):
+        run_test(test, replay=caught.value.replay)
 
 
 def test_a_service_that_revokes_its_old_lease_passes():

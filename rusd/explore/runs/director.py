@@ -218,8 +218,17 @@ class Director:
             self._pass_renewals()
             if not all(client.reaction.is_blocked for client in self._clients.values()):
                 await self._settle()
+        moves = self._with_early_arrivals(moves)
         self._close_step(moves)
         return moves
+
+    def _with_early_arrivals(self, moves: Moves) -> Moves:
+        if not self.late_writes.is_waiting:
+            return moves
+        present = {move.name for move in moves if move.kind.can_go_first}
+        offers = (offer for client in self._clients.values() for offer in client.offers)
+        calls = {offer.name: offer.held.call for offer in offers if offer.name and offer.name in present}
+        return moves + self.late_writes.early_arrivals(calls)
 
     def _close_step(self, moves: Moves) -> None:
         """Add the last step to the trace, with the ``moves`` that are possible after it."""
@@ -344,7 +353,7 @@ class Director:
 
     def _lacks_move(self, moves: Moves) -> bool:
         """Return whether a move is missing that the plan counts on."""
-        present = {move.name for move in moves}
+        present = {move.name for move in self._with_early_arrivals(moves)}
         if (expected := self._expected_now) is not None:  # the director itself adds these two kinds later
             return any(name.label not in (LEASES_LABEL, IDLE_LABEL) for name in expected - present)
         wanted = self._scheduler.wanted(moves) if moves else None

@@ -4,12 +4,13 @@ Such a write does harm if it replaces a later one.  Example: a service pauses fo
 and then registers again.  Whether the old write comes before or after that must not depend on the clock.
 
 So in a search, the write of a service waits until the service has written to the same key again.  The token
-then names the move after which it has arrived, its *place*, and a replay keeps that order.
+then names the move after which it has arrived, its *place*, and a replay keeps that order.  If other clients
+have used the key meanwhile, the write has a place among the moves of each of them too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import attrs
 
@@ -24,11 +25,14 @@ from rusd.explore.waits import BUSY_SECONDS, LATE_WRITE, LATE_WRITE_WITH_LEASE
 
 @attrs.define
 class _Write:
-    """A write that is still on its way.  ``place`` is the last move of its client that a token can name."""
+    """A write that is still on its way."""
 
     call: SeenCall
     failed_at: float
-    place: MoveName
+    places: dict[str, MoveName]
+    """For its client and the others that have used its keys, the last move that a token can name."""
+    pollers: set[str] = attrs.Factory(set)
+    """The other clients that have polled its keys.  A token names their next move in place of the poll."""
     is_overtaken: bool = False
     """Whether its client has written something else to one of its keys."""
 
@@ -38,14 +42,18 @@ class LateWrites:
 
     def __init__(self, script: Script, services: Collection[str]) -> None:
         self.found: Places = ()
-        """The writes that have arrived, each with its place."""
+        """The writes that have arrived, with their places."""
         self.misplaced: Departure | None = None
         """The first write that has arrived although its planned place had not come."""
         self.is_waiting = False
         """Whether :meth:`arrange` has kept a write back."""
         self._script = script
         self._services = services
-        self._planned = {name: place for name, place in script.plan.places if name.is_late}
+        self._planned: dict[MoveName, set[MoveName]] = {}
+        for name, place in script.plan.places:
+            if name.is_late:
+                self._planned.setdefault(name, set()).add(place)
+        self._held: list[Move] = []  # the writes that wait for a retry
         self._writes: dict[MoveName, _Write] = {}
         self._made: set[MoveName] = set()
 
@@ -63,21 +71,35 @@ class LateWrites:
         """Return the moves without those that must wait.  The clients in ``running`` can still make calls."""
         waiting, due = set[MoveName](), set[str]()
         for name, write in self._writes.items():
-            if name.actor in running and self._must_wait(name, write, now - write.failed_at):
+            if self._must_wait(name, write, now - write.failed_at, running):
                 waiting.add(name)
             elif name in self._planned:
-                due.add(name.actor)
+                due.update(place.actor for place in self._planned[name])
         self.is_waiting = bool(waiting)
-        # A write that has got to its planned place arrives before the next call of its client.
+        self._held = [each for each in moves if each.name in waiting and each.name not in self._planned]
+        # A write that has got to its planned places arrives before the next calls of those clients.
         waiting.update(
             each.name for each in moves if each.actor in due and each.kind in (Kind.CALL, Kind.EVENT)
         )
         return tuple(each for each in moves if each.name not in waiting)
 
-    def _must_wait(self, name: MoveName, write: _Write, waited: float) -> bool:
+    def early_arrivals(self, next_calls: Mapping[MoveName, SeenCall]) -> tuple[Move, ...]:
+        """Return the waiting writes that a departure may let in before one of the ``next_calls``.
+
+        Example: a service reads whether its write was applied, and then retries.  It may arrive in between.
+        """
+        calls = [call for name, call in next_calls.items() if name.series not in self._script.periodic]
+        return tuple(
+            attrs.evolve(move, needs_departure=True)
+            for move in self._held
+            if any(_uses_keys_of(self._writes[move.name].call, call) for call in calls)
+        )
+
+    def _must_wait(self, name: MoveName, write: _Write, waited: float, running: Collection[str]) -> bool:
         if name in self._planned:
-            return self._planned[name] not in self._made and waited < self._script.limits.fault + BUSY_SECONDS
-        if not self._waits_for_retry(name) or name in self._script.timings.never_overtaken:
+            may_come = any(place.actor in running for place in self._planned[name] - self._made)
+            return may_come and waited < self._script.limits.fault + BUSY_SECONDS
+        if name.actor not in running or not self._waits_for_retry(name):
             return False
         return not write.is_overtaken and waited < self._longest_wait(write)
 
@@ -92,31 +114,50 @@ class LateWrites:
         """Note that a move is made, which carries out ``call`` unless a ``fault`` strikes it."""
         self._made.add(move.name)
         if move.name in self._writes:
-            self._note_arrival(move.name, self._writes.pop(move.name), now)
+            self._note_arrival(move.name, self._writes.pop(move.name))
             return
         for name, write in self._writes.items():
             if name.actor == move.actor:
                 self._note_move_of_client(write, move, None if fault else call)
+            elif self._waits_for_retry(name):
+                self._note_move_of_other(write, move, call)
         if call is not None and traits_of(fault).answer is Answer.LATE:
-            self._writes[move.name.late()] = _Write(call, now, move.name)
+            self._writes[move.name.late()] = _Write(call, now, {move.actor: move.name})
 
     def _note_move_of_client(self, write: _Write, move: Move, call: SeenCall | None) -> None:
         """An equal retry can't be harmed, so the write waits on.  Example: "starting" twice, then "ready"."""
         is_periodic = move.name.series in self._script.periodic
         if call is not None and not _keys_of(call).isdisjoint(_keys_of(write.call)):
-            write.place = move.name
+            write.places[move.actor] = move.name
             write.is_overtaken |= is_periodic or call.request != write.call.request
-        elif move.kind.is_new_work and not is_periodic:  # how many come by the clock differs from run to run
-            write.place = move.name
+        elif self._comes_in_each_run(move):
+            write.places[move.actor] = move.name
 
-    def _note_arrival(self, name: MoveName, write: _Write, now: float) -> None:
-        if not write.is_overtaken and now - write.failed_at >= self._longest_wait(write):
-            self._script.timings.never_overtaken.add(name)  # so later runs need not wait
-        if name in self._planned and self._planned[name] not in self._made:
+    def _note_move_of_other(self, write: _Write, move: Move, call: SeenCall | None) -> None:
+        """Example: a consumer deletes the job that the late write will bring back."""
+        uses_keys = call is not None and _uses_keys_of(write.call, call)
+        if not self._comes_in_each_run(move):
+            if uses_keys:
+                write.pollers.add(move.actor)
+        elif uses_keys or move.actor in write.pollers:
+            write.places[move.actor] = move.name
+            write.pollers.discard(move.actor)
+
+    def _comes_in_each_run(self, move: Move) -> bool:
+        """How many polls and periodic calls come differs from run to run."""
+        return move.kind.is_new_work and move.name.series not in self._script.periodic
+
+    def _note_arrival(self, name: MoveName, write: _Write) -> None:
+        if not self._planned.get(name, set()) <= self._made:
             self.misplaced = self.misplaced or Departure(name)
         is_in_token = any(name in (each.at, each.instead) for each in self._script.plan.departures)
         if not is_in_token:
-            self.found += ((name, write.place),)
+            self.found += tuple((name, place) for place in write.places.values())
+
+
+def _uses_keys_of(write: SeenCall, call: SeenCall) -> bool:
+    used = (*call.access.reads, *call.access.writes)
+    return any(keys.contains(written.key) for keys in used for written in write.access.writes)
 
 
 def _keys_of(call: SeenCall) -> set[bytes]:

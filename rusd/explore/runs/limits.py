@@ -7,7 +7,6 @@ from collections.abc import Hashable
 
 import attrs
 
-from rusd.explore.schedules.names import MoveName
 from rusd.explore.waits import LEAST_CONNECT_SECONDS, MOST_CALLS, PATIENCE_SECONDS
 
 
@@ -52,8 +51,6 @@ class LearnedTimings:
 
     waits_elsewhere: set[tuple[str, Hashable]] = attrs.Factory(set)
     """Actors, with the cause after which it was in vain to wait for their next call."""
-    never_overtaken: set[MoveName] = attrs.Factory(set)
-    """The late writes for which it was in vain to wait for a further write of their key."""
     busy_streak: int = 0
     """How many times in a row some thread has stayed awake."""
     connects_late: bool = False

@@ -60,6 +60,8 @@ class Move:
     kind: Kind = Kind.CALL
     faults: tuple[str, ...] = ()
     text: str = attrs.field(default="", eq=False)
+    needs_departure: bool = False
+    """Whether the move is never the default, because it waits for the others."""
 
     @property
     def actor(self) -> str:
@@ -130,7 +132,7 @@ class Departure:
 
 
 Places = tuple[tuple[MoveName, MoveName], ...]
-"""Faults and late writes, each with the move that must come before it.  See :mod:`rusd.explore.runs.places`
+"""Faults and late writes, each with a move that must come before it.  See :mod:`rusd.explore.runs.places`
 and :mod:`rusd.explore.runs.late_writes`.
 """
 
@@ -225,7 +227,7 @@ class Scheduler:
 
     def default(self, moves: Sequence[Move]) -> Move:
         """Return the move that is made without a departure."""
-        return min(moves, key=self._priority)
+        return min(moves, key=lambda move: (move.needs_departure, self._priority(move)))
 
     def wanted(self, moves: Sequence[Move]) -> MoveName | None:
         """Return the move that the schedule wants instead of the default, if any."""
