@@ -63,6 +63,16 @@ def test_a_poller_must_not_lose_its_pause_by_a_fault(usual_pause, expected):
     assert verdicts(result_of(services=[serve], faults="lost", **BRIEFLY)) == expected
 
 
+@pytest.mark.parametrize("call_seconds", [0.15, 0.4])
+def test_a_service_that_never_sleeps_may_be_slow_too(call_seconds):
+    def serve(address):
+        while True:
+            with suppress(*ERRORS):
+                get(address, "k")
+
+    assert signs(result_of(services=[serve], faults="lost", call_seconds=call_seconds)) == "✓"
+
+
 def test_working_through_a_backlog_is_no_busy_loop():
     def serve(address):
         with suppress(*ERRORS):

@@ -17,7 +17,7 @@ from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.routines import Routine
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
-from rusd.explore.waits import BUSY_INTERVAL_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
+from rusd.explore.waits import LINGER_SECONDS, PAUSE_SECONDS
 
 _MANY_ROUNDS = 200
 """After so many rounds, the shorter wait for a fast loop is enough."""
@@ -56,7 +56,7 @@ def is_always_busy(name: str, call: Label, routines: Mapping[str, Routine]) -> b
     """
     own = routines.get(name, Routine())
     alike = routines.values() if own.keys else [own]
-    return any(each.intervals.get(call, math.inf) < BUSY_INTERVAL_SECONDS for each in alike)
+    return any(call in each.busy_calls for each in alike)
 
 
 def _calls_without_pause(calls: Sequence[Call]) -> Sequence[Call]:

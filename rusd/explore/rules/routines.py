@@ -15,7 +15,7 @@ from rusd.control.methods import QUEUEING, RENEWAL, TIME_TO_LIVE
 from rusd.explore.history import Call, Change, End, Event, History, Holding, Incident, Record, Start
 from rusd.explore.schedules.keys import first_key, label, label_of, pattern, without_ids
 from rusd.explore.schedules.names import EVENT_LABEL, Label
-from rusd.explore.waits import LONGEST_NOTICE_SECONDS
+from rusd.explore.waits import BUSY_INTERVAL_SECONDS, LINGER_SECONDS, LONGEST_NOTICE_SECONDS
 
 Verb = Literal["watch", "keep", "read", "write"]
 
@@ -90,8 +90,8 @@ class Routine:
     """See :func:`renewal_periods`."""
     keyless_ttls: frozenset[int] = frozenset()
     """The TTLs of the leases that it renews although they have no keys."""
-    intervals: Mapping[Label, float] = attrs.Factory(dict)
-    """For the calls that it has made several times, the seconds between them at the end of the run."""
+    busy_calls: frozenset[Label] = frozenset()
+    """The calls that it was repeating quickly, or without a pause, at the end of the run."""
 
     def of(self, *verbs: Verb) -> list[Activity]:
         """Return the activities with these verbs."""
@@ -180,15 +180,27 @@ class _Life:
             lapsed=frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
             renewal_periods=renewal_periods(self._calls, self._now),
             keyless_ttls=self._keyless_ttls(),
-            intervals=self._intervals(),
+            busy_calls=self._busy_calls(),
         )
 
-    def _intervals(self) -> dict[Label, float]:
-        times: defaultdict[Label, list[float]] = defaultdict(list)
-        for call in self._calls:
-            times[label(call.call)].append(call.at)
-        latest = {name: each[-_LATEST_CALLS:] for name, each in times.items() if len(each) >= _FREQUENT_FROM}
-        return {name: (self._now - each[0]) / len(each) for name, each in latest.items()}
+    def _busy_calls(self) -> frozenset[Label]:
+        indexes: defaultdict[Label, list[int]] = defaultdict(list)
+        for index, call in enumerate(self._calls):
+            indexes[label(call.call)].append(index)
+        repeated = {name: each for name, each in indexes.items() if len(each) >= _FREQUENT_FROM}
+        return frozenset(name for name, each in repeated.items() if self._is_busy(each[-_LATEST_CALLS:]))
+
+    def _is_busy(self, rounds: Sequence[int]) -> bool:
+        """Return whether the calls with these indexes are the last rounds of a busy loop.
+
+        Slow rounds are busy too if the service never sleeps.  Example: it computes for 0.2 s after each read.
+        """
+        first, last = self._calls[rounds[0]], self._calls[rounds[-1]]
+        if self._now - first.at < len(rounds) * BUSY_INTERVAL_SECONDS:
+            return True
+        goes_on = self._now - last.at <= 2 * (last.at - first.at) / (len(rounds) - 1) + LINGER_SECONDS
+        paused = sum(call.pause for call in self._calls[rounds[0] + 1 : rounds[-1] + 1])
+        return goes_on and paused < len(rounds) * BUSY_INTERVAL_SECONDS / 2
 
     def _keyless_ttls(self) -> frozenset[int]:
         with_keys = set(self._holdings[-1].keys.values()) if self._holdings else set()
