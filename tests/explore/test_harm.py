@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from tests.explore.programs import create, delete, get, put, swap
+from tests.explore.programs import create, delete, encode, get, post, put, swap
 from tests.explore.simulated import explore, result_of, verdicts
 
 pytestmark = pytest.mark.full
@@ -100,6 +100,23 @@ def test_the_order_of_correct_claims_is_no_harm_of_a_race_beside_them():
             put(address, "last-worker", address.name)
 
     assert verdicts(result_of(work, work, faults=[], depth=2, runs=30)) == WARNING
+
+
+@pytest.mark.parametrize("claims_by_deleting", [False, True])
+def test_nor_is_the_order_of_claims_that_come_before_the_race(claims_by_deleting):
+    def claim(address, job):
+        if claims_by_deleting:
+            return post(address, "kv/deleterange", key=encode(job)).get("deleted")
+        return create(address, f"claims/{job}", address.name)
+
+    def work(address):
+        for job in "12":
+            if claim(address, job):
+                get(address, "last-worker")
+                put(address, "last-worker", address.name)
+                put(address, f"done/{job}", address.name)
+
+    assert verdicts(result_of(work, work, values="12", faults=[], depth=2, runs=60)) == WARNING
 
 
 def test_two_actors_may_both_make_sure_that_a_key_exists():

@@ -57,17 +57,26 @@ def _written_along(calls: Sequence[Call], index: int, key: bytes) -> set[str]:
 
     A transaction that compares ends that too, because what follows depends on its answer.  Example: a worker
     notes its name in ``last-worker``, and claims a job.  Which worker gets the job is no harm of that note.
+    For the same reason, there are no such keys if the actor may have claimed its work before the read.
     """
     first = next((at for at in reversed(range(index)) if _reads(calls[at], key)), None)
-    if first is None:
+    if first is None or any(map(_may_claim, calls[:first])):
         return set()
     written = set()
     for at, call in enumerate(calls[first + 1 :], first + 1):
-        is_guarded = bool(getattr(call.call.request, "compare", ()))
-        if is_guarded or (at > index and call.call.access.reads):
+        if _is_guarded(call) or (at > index and call.call.access.reads):
             break
         written |= {_name(change.key) for change in call.changes}
     return written
+
+
+def _is_guarded(call: Call) -> bool:
+    return bool(getattr(call.call.request, "compare", ()))
+
+
+def _may_claim(call: Call) -> bool:
+    """Return whether a call has made a change that only one of several actors could make."""
+    return any(_is_guarded(call) or change.is_deletion for change in call.changes)
 
 
 def _reads(call: Call, key: bytes) -> bool:
