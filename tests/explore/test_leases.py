@@ -4,8 +4,9 @@ from contextlib import suppress
 
 import pytest
 
+from rusd.explore.findings.baseline import Baseline
 from tests.explore.programs import ERRORS, get, grant, keep_alive, post, put, renew, rest
-from tests.explore.simulated import now, pause, result_of, signs, sleep, spawn
+from tests.explore.simulated import explore, now, pause, result_of, signs, sleep, spawn
 
 pytestmark = pytest.mark.full
 
@@ -120,6 +121,38 @@ def test_a_second_lease_is_waited_for_too(ttl, period):
 
     result = result_of(services=[serve], faults="expire", first=True, time=400)
     assert [each.headline for each in result.failures] == ["a never reads k again"]
+
+
+def test_short_lived_leases_with_the_same_ttl_do_not_replace_a_session():
+    def serve(address):
+        session, renewed_at = grant(address, 30), now()
+        while True:
+            with suppress(*ERRORS):
+                put(address, "status", "up", grant(address, 30))
+            pause(1)
+            if now() - renewed_at >= 20:
+                renewed_at = now()
+                if not renew(address, session):
+                    pause(3600)
+
+    assert signs(result_of(services=[serve], faults="expire", first=True, time=400)) == "✗"
+
+
+@pytest.mark.parametrize(("line", "is_accepted"), [("reads k", True), ("keeps w", True), ("reads x", False)])
+def test_a_baseline_may_name_any_activity_that_a_stopped_service_lacks(line, is_accepted):
+    def serve(address):
+        put(address, "w", "up", lease := grant(address, 9))
+        while renew(address, lease):
+            for _ in range(6):
+                get(address, "k")
+                pause(0.5)
+        pause(3600)
+
+    def test(etcd):
+        etcd.explore(services=[serve], faults="expire", depth=1, runs=2, first=False)
+
+    result = explore(test, baseline=Baseline("known", entries={f"no-recovery: a {line}": 1}))
+    assert (len(result.accepted), len(result.failures)) == ((1, 0) if is_accepted else (0, 1))
 
 
 def announces_once(address):

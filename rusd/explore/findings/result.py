@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterator, Mapping, Sequence
 
 import attrs
 
@@ -205,13 +205,17 @@ class Result:
             if not known.is_proven and known.signatures & signatures:
                 self._known[index] = attrs.evolve(known, is_replaced=True)
         cause = hints or _families(plan)
-        subject, entry = subject_of(failures[0]), entry_of(failures[0], cause, _errors(plan))
-        entries = self.baseline.entries if self.baseline else ()
-        entry = next((each for each in entries if self.is_same_entry(each, entry)), entry)
+        subject, entry = subject_of(failures[0]), self._entry_for(failures[0], cause, plan)
         self._known.append(
             _Known(finding, signatures, cause, is_proven, _errors(plan), subject, entry, failures[0].advice)
         )
         self._clues[finding] = clues | self._missing_activities(failures[0], plan)
+
+    def _entry_for(self, failure: Failure, cause: Collection[str], plan: Plan) -> str:
+        """Return the line of the baseline that accepts a failure or one of its siblings, or a new line."""
+        own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.siblings)]
+        lines = self.baseline.entries if self.baseline else ()
+        return next((line for entry in own for line in lines if self.is_same_entry(line, entry)), own[0])
 
     def _missing_activities(self, failure: Failure, plan: Plan) -> frozenset[Hashable]:
         """Return the clues of a service that does not recover.

@@ -220,6 +220,8 @@ class Failure:
     """The repair, if the history shows a more exact one than that of the rule."""
     check: str = ""
     """A command that would show the harm, if only the user can judge it."""
+    siblings: tuple[Failure, ...] = ()
+    """The other parts of its routine that the service lacks.  Timing decides which lack is due first."""
 
     @classmethod
     def of(cls, kind: str, actor: str, brief: str, *details: str, place: str = "", **more: Any) -> Failure:

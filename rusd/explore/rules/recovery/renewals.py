@@ -39,9 +39,22 @@ def unnoticed_losses(service: Aftermath) -> Iterator[Pending]:
 
 def _has_replaced_lost_leases(service: Aftermath) -> bool:
     """Return whether the service has since been granted as many leases of the kinds that it renews."""
-    granted = [lease for lease, ttl in service.ttls.items() if ttl in service.renewal_periods]
+    others = _leases_for_other_work(service) - set(service.lost_leases)
+    granted = [
+        lease for lease, ttl in service.ttls.items() if ttl in service.renewal_periods and lease not in others
+    ]
     newer = takewhile(lambda lease: lease not in service.lost_leases, reversed(granted))
     return len(list(newer)) >= len(service.lost_leases)
+
+
+def _leases_for_other_work(service: Aftermath) -> set[int]:
+    """Return the leases that only share their TTL with one that the service renews without keys.
+
+    Example: beside its session, a service writes its status every second, each time with a new lease.
+    """
+    with_keys = {change.lease for call in service.calls for change in call.changes}
+    unrenewed = with_keys - {call.call.request.ID for call in service.renewals}
+    return {lease for lease in unrenewed if service.ttls.get(lease) in service.routine.keyless_ttls}
 
 
 def missing_renewals(service: Aftermath) -> Iterator[Concern]:
