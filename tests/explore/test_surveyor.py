@@ -151,6 +151,17 @@ def test_a_fault_has_passed_only_after_each_kind_of_call(runs, sign, text):
     assert row.sign == sign and text in row.text
 
 
+def test_a_search_that_ends_before_it_gets_to_a_late_activity_says_so():
+    def serve(address):
+        get(address, "k")
+        pause(30)
+        follower("read")(address)
+
+    result = result_of(services=[serve], faults="lost,break-watch", time=90)
+    assert "the search has ended before" in list(result.rows())[-1].text
+    assert "but not all" in str(result.coverage)
+
+
 @pytest.mark.parametrize("known", ["", "b", "ab"])
 def test_a_bug_of_two_copies_is_one_finding_and_the_line_of_either_accepts_it(known):
     baseline = Baseline("known", entries={f"no-recovery: {name} watches k": 1 for name in known})

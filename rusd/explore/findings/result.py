@@ -371,6 +371,8 @@ class Result:
             return "the depth is 0"
         if coverage.full_depth < coverage.depth and not self.offered_faults.isdisjoint(kinds):
             return ": ".join(filter(None, ("the search has ended before", self._describe_left(kinds))))
+        if self.targets.is_incomplete:
+            return "the search has ended before it came to the calls that begin late"
         return KINDS[kinds[0]].untried
 
 

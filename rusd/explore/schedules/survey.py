@@ -174,7 +174,8 @@ class Survey:
 
     def renew(self) -> None:
         """Try all faults again after a new first run, because the services have further activities."""
-        self._needs_first_run = self.coverage.depth > 0
+        self._needs_first_run = self.targets.is_incomplete = self.coverage.depth > 0
+        self.coverage.full_depth = min(self.coverage.full_depth, 0)
         for plan in self._done:
             self.targets.reopen(plan.departures[-1])
         if self._done:
@@ -247,6 +248,7 @@ class Survey:
         if scheduler.left:
             return
         self.targets.learn(trace)
+        self.targets.is_incomplete &= bool(before)
         # A change of a watched key comes first, because a watch is resumed in another way after an event.
         openings = sorted(scheduler.openings, key=lambda each: not traits_of(each[1].fault).needs_watched_key)
         for step, departure in openings:
@@ -255,7 +257,8 @@ class Survey:
         self._note_depth()
 
     def _note_depth(self) -> None:
-        self.coverage.full_depth = min(+self._sizes, default=self.coverage.depth + 1) - 1
+        untried = 1 if self.targets.is_incomplete else min(+self._sizes, default=self.coverage.depth + 1)
+        self.coverage.full_depth = untried - 1
 
     def _add(self, departures: tuple[Departure, ...], expected: Sequence[frozenset[MoveName]]) -> None:
         first, last = departures[0], departures[-1]

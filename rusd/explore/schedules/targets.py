@@ -42,6 +42,8 @@ class Targets:
     """The targets of one search."""
 
     def __init__(self) -> None:
+        self.is_incomplete = False
+        """Whether a control run has shown new activities, whose calls no run of the search has seen yet."""
         self._kinds: dict[Series, CallKind] = {}
         self._texts: dict[CallKind, str] = {}
         self._offered: dict[Target, None] = {}  # in the order of the calls
