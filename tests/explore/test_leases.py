@@ -1,6 +1,7 @@
 """A lease has one clock, and a run passes only after the service has met its fault."""
 
 from contextlib import suppress
+from itertools import count
 
 import pytest
 
@@ -98,6 +99,11 @@ def test_a_run_lasts_until_the_renewal_that_meets_the_fault(fault, period, after
     assert bug or signs(result) == "✓"
 
 
+@pytest.mark.parametrize(("after_trouble", "sign"), [("grant", "✓"), ("stop", "✗")])
+def test_a_search_without_the_long_control_run_waits_for_a_first_renewal(after_trouble, sign):
+    assert signs(result_of(services=[poller(20, after_trouble)], faults="break-renewals", time=70)) == sign
+
+
 def test_a_lease_that_is_never_used_again_gets_no_tick():
     def serve(address):
         grant(address, 600)
@@ -121,6 +127,36 @@ def test_a_second_lease_is_waited_for_too(ttl, period):
 
     result = result_of(services=[serve], faults="expire", first=True, time=400)
     assert [each.headline for each in result.failures] == ["a never reads k again"]
+
+
+def with_slow_session(is_alive):
+    """Return a service that repairs its registration, but stops its work when its session is gone."""
+
+    def serve(address):
+        put(address, "w", "up", lease := grant(address, 4))
+        session, works = grant(address, 60), True
+        for tick in count(1):
+            if not renew(address, lease):
+                put(address, "w", "up", lease := grant(address, 4))
+            if works:
+                get(address, "jobs")
+            if works and tick % 20 == 0:
+                works = is_alive(address, session)
+            pause(1)
+
+    return serve
+
+
+def renew_if_listed(address, lease):
+    listed = post(address, "lease/leases").get("leases", ())
+    return any(int(each["ID"]) == int(lease) for each in listed) and renew(address, lease)
+
+
+@pytest.mark.parametrize(("is_alive", "seconds"), [(renew, 45), (renew_if_listed, 400)])
+def test_a_slow_session_gets_no_tick_before_its_loss_is_noticed(is_alive, seconds):
+    result = result_of(services=[with_slow_session(is_alive)], faults="expire", first=True, time=seconds)
+    assert signs(result) in ("✗", "?")
+    assert seconds < 100 or [each.headline for each in result.failures] == ["a never reads jobs again"]
 
 
 def test_short_lived_leases_with_the_same_ttl_do_not_replace_a_session():

@@ -32,6 +32,7 @@ _NUMBER = re.compile(rb"\d+")
 _MOST_EXAMPLES = 200
 _FREQUENT_FROM = 3
 _LATEST_CALLS = 20
+_GRANT = "Lease/LeaseGrant"
 
 
 @attrs.frozen
@@ -90,6 +91,8 @@ class Routine:
     """See :func:`renewal_periods`."""
     keyless_ttls: frozenset[int] = frozenset()
     """The TTLs of the leases that it renews although they have no keys."""
+    unexplained_ttls: frozenset[int] = frozenset()
+    """The TTLs of its leases without keys for which the run was too short to show whether it renews them."""
     busy_calls: frozenset[Label] = frozenset()
     """The calls that it was repeating quickly, or without a pause, at the end of the run."""
 
@@ -180,6 +183,7 @@ class _Life:
             lapsed=frozenset(KeyRange(change.key) for _, change in lapses_of(self._records)),
             renewal_periods=renewal_periods(self._calls, self._now),
             keyless_ttls=self._keyless_ttls(),
+            unexplained_ttls=self._unexplained_ttls(),
             busy_calls=self._busy_calls(),
         )
 
@@ -203,9 +207,17 @@ class _Life:
         return goes_on and paused < len(rounds) * BUSY_INTERVAL_SECONDS / 2
 
     def _keyless_ttls(self) -> frozenset[int]:
+        return frozenset(self._ttls[lease] for lease in self._keyless_leases() if lease in self._renewals)
+
+    def _unexplained_ttls(self) -> frozenset[int]:
+        used = {lease for call in self._calls if call.call != _GRANT for lease in call.call.access.leases}
+        ttls = {self._ttls[lease] for lease in self._keyless_leases() - used}
+        return frozenset(ttl for ttl in ttls if self._now - self._start < min(ttl, LONGEST_NOTICE_SECONDS))
+
+    def _keyless_leases(self) -> frozenset[int]:
         with_keys = set(self._holdings[-1].keys.values()) if self._holdings else set()
         *_, live = frozenset[int](), *live_leases(self._records)
-        return frozenset(self._ttls[lease] for lease in live - with_keys if lease in self._renewals)
+        return live - with_keys
 
     def _renewal_pause(self) -> float | None:
         pauses = [self._pause(times) for times in self._renewals.values()]
@@ -334,7 +346,7 @@ def live_leases(records: Iterable[Record]) -> Iterator[frozenset[int]]:
     """Yield the leases that were granted in ``records`` and have not ended, each time that they change."""
     live = frozenset[int]()
     for record in records:
-        if isinstance(record, Call) and record.is_answered and record.call == "Lease/LeaseGrant":
+        if isinstance(record, Call) and record.is_answered and record.call == _GRANT:
             yield (live := live | {record.entry.response.ID})
         elif isinstance(record, Call) and record.entry.applied and record.call == "Lease/LeaseRevoke":
             yield (live := live - {record.call.request.ID})
@@ -358,7 +370,7 @@ def renewal_periods(calls: Sequence[Call], now: float) -> dict[int, float]:
     """
     times: dict[int, list[float]] = {}
     for call in calls:
-        if call.call == "Lease/LeaseGrant" and call.entry.applied:
+        if call.call == _GRANT and call.entry.applied:
             times[call.entry.response.ID] = [call.at]
         elif call.call in (RENEWAL, TIME_TO_LIVE) and call.call.request.ID in times:
             times[call.call.request.ID].append(call.at)
@@ -383,7 +395,7 @@ def is_long_lease(ttl: int) -> bool:
 
 def ttls_of(calls: Iterable[Call]) -> dict[int, int]:
     """Return the seconds for which each lease was granted."""
-    grants = [call.entry.response for call in calls if call.call == "Lease/LeaseGrant"]
+    grants = [call.entry.response for call in calls if call.call == _GRANT]
     return {grant.ID: grant.TTL for grant in grants if grant is not None}
 
 

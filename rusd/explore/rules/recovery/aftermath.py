@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -85,9 +86,9 @@ class Aftermath:
 
     def told_of_loss(self, lease: int) -> float | None:
         """Return when a renewal or a question has first shown the service that a lease is gone."""
+        ended_at = next((each.at for each in self._incidents if lease in each.leases), math.inf)
         for call in self.calls:
-            is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
-            if is_about_it and (is_hopeless(call) or (call.entry.applied and call.entry.response.TTL < 0)):
+            if _says_is_gone(call, lease) or (call.at >= ended_at and _lists_leases(call)):
                 return call.at
         return None
 
@@ -158,6 +159,15 @@ class Aftermath:
         return Failure.of(
             RULE, self.name, brief, place=place, is_warning=is_warning, claims=claims, advice=advice
         )
+
+
+def _says_is_gone(call: Call, lease: int) -> bool:
+    is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
+    return is_about_it and (is_hopeless(call) or (call.entry.applied and call.entry.response.TTL < 0))
+
+
+def _lists_leases(call: Call) -> bool:
+    return call.call == "Lease/LeaseLeases" and call.is_answered
 
 
 def changes_since(history: History, index: int) -> Iterator[Change]:

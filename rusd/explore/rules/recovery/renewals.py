@@ -37,6 +37,20 @@ def unnoticed_losses(service: Aftermath) -> Iterator[Pending]:
             yield Pending(told_at + REACTION_SECONDS)
 
 
+def possible_renewals(service: Aftermath) -> Iterator[Pending]:
+    """Wait for the first renewal of a lease that a fault has hit, if it is unknown whether one comes.
+
+    Example: a service renews its session every 20 s, and the control run has lasted only 12 s so far.
+    """
+    if service.was_restarted:
+        return
+    hits_renewals = service.faults[-1].kind.leases is Leases.UNRENEWED
+    for lease in service.ttls if hits_renewals else service.ended_leases:
+        ttl = service.ttls[lease]
+        if ttl in service.routine.unexplained_ttls and ttl not in service.renewal_periods:
+            yield Pending(service.started_at + min(ttl, LONGEST_NOTICE_SECONDS))
+
+
 def _has_replaced_lost_leases(service: Aftermath) -> bool:
     """Return whether the service has since been granted as many leases of the kinds that it renews."""
     others = _leases_for_other_work(service) - set(service.lost_leases)
