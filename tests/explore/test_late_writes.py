@@ -144,6 +144,13 @@ def test_a_service_that_revokes_its_old_lease_passes():
     assert signs(result_of(services=[registrar(1, revokes=True)], faults="late")) == "✓"
 
 
+def test_a_replay_lets_a_second_late_write_wait_as_long_as_the_search_did():
+    services = [registrar(1, revokes=True)]  # it goes on although its revoke has failed
+    (finding,) = result_of(services=services, faults="late", depth=2, first=True, time=3000).failures
+    assert finding.replay.count("=late") == 2
+    assert verdicts(result_of(services=services, replay=finding.replay)) == [("no-recovery", False)]
+
+
 def test_a_replay_waits_for_the_call_that_its_token_names(token):
     assert token.endswith(".1.late=after:" + token.partition(".1=")[0] + ".2")
     assert verdicts(result_of(services=[registrar(8)], replay=token)) == [("no-recovery", False)]

@@ -71,7 +71,7 @@ class LateWrites:
         """Return the moves without those that must wait.  The clients in ``running`` can still make calls."""
         waiting, due = set[MoveName](), set[str]()
         for name, write in self._writes.items():
-            if self._must_wait(name, write, now - write.failed_at, running):
+            if self._must_wait(name, now - write.failed_at, moves, running):
                 waiting.add(name)
             elif name in self._planned:
                 due.update(place.actor for place in self._planned[name])
@@ -95,13 +95,20 @@ class LateWrites:
             if any(_uses_keys_of(self._writes[move.name].call, call) for call in calls)
         )
 
-    def _must_wait(self, name: MoveName, write: _Write, waited: float, running: Collection[str]) -> bool:
-        if name in self._planned:
-            may_come = any(place.actor in running for place in self._planned[name] - self._made)
+    def _must_wait(
+        self, name: MoveName, waited: float, moves: Sequence[Move], running: Collection[str]
+    ) -> bool:
+        write = self._writes[name]
+        may_be_overtaken = name.actor in running and not write.is_overtaken
+        waits = self._waits_for_retry(name) and may_be_overtaken and waited < self._longest_wait(write)
+        if name not in self._planned:
+            return waits
+        if missing := self._planned[name] - self._made:
+            may_come = any(place.actor in running for place in missing)
             return may_come and waited < self._script.limits.fault + BUSY_SECONDS
-        if name.actor not in running or not self._waits_for_retry(name):
-            return False
-        return not write.is_overtaken and waited < self._longest_wait(write)
+        # It waits as long as in the search, because leases run out meanwhile.  But it keeps its place.
+        own = [each for each in moves if each.actor == name.actor and each.kind is not Kind.LATE]
+        return waits and not any(map(self._comes_in_each_run, own))
 
     def _waits_for_retry(self, name: MoveName) -> bool:
         """The write of an actor doesn't wait.  It is a move like any other, whose orders the search tries."""
@@ -134,7 +141,10 @@ class LateWrites:
             write.places[move.actor] = move.name
 
     def _note_move_of_other(self, write: _Write, move: Move, call: SeenCall | None) -> None:
-        """Example: a consumer deletes the job that the late write will bring back."""
+        """Make a place of another client's move, if that may depend on the write.
+
+        Example: a consumer deletes the job that the late write will bring back.
+        """
         uses_keys = call is not None and _uses_keys_of(write.call, call)
         if not self._comes_in_each_run(move):
             if uses_keys:
@@ -144,7 +154,7 @@ class LateWrites:
             write.pollers.discard(move.actor)
 
     def _comes_in_each_run(self, move: Move) -> bool:
-        """How many polls and periodic calls come differs from run to run."""
+        """Return whether a token can name ``move``.  How many polls come differs from run to run."""
         return move.kind.is_new_work and move.name.series not in self._script.periodic
 
     def _note_arrival(self, name: MoveName, write: _Write) -> None:
