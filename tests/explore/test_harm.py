@@ -119,6 +119,13 @@ def test_nor_is_the_order_of_claims_that_come_before_the_race(claims_by_deleting
     assert verdicts(result_of(work, work, values="12", faults=[], depth=2, runs=60)) == WARNING
 
 
+def test_a_claim_without_a_rival_does_not_hide_the_loss():
+    def after_joining(work):
+        return lambda address: create(address, f"members/{address.name}", "up") and work(address)
+
+    assert verdicts(result_of(*map(after_joining, (move, deposit)), values=["old"], faults=[])) == BUG
+
+
 def test_two_actors_may_both_make_sure_that_a_key_exists():
     def start(address):
         if is_new := not get(address, "schema"):

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b
+from typing import NamedTuple
 
 import attrs
 
@@ -29,6 +30,14 @@ Data = Mapping[str, tuple[str, ...]]
 _SHOWN_CHARACTERS = 40
 
 
+class Claimed(NamedTuple):
+    """A change of ``key`` that only one actor can make, and after which the winner writes ``later_key``."""
+
+    key: str
+    winner: str
+    later_key: str
+
+
 @attrs.frozen
 class Dependents:
     """The keys that actors have written on the strength of a read.  The keys have their names as in
@@ -39,6 +48,7 @@ class Dependents:
     """For each key that an actor has read and then written, the keys that it has written along with it."""
     arbitrary: frozenset[str] = frozenset()
     """The keys whose last value says nothing about a lost update."""
+    claims: frozenset[Claimed] = frozenset()
 
     @classmethod
     def of(cls, history: History) -> Dependents:
@@ -49,7 +59,8 @@ class Dependents:
             for index, call in enumerate(calls):
                 for change in call.changes:
                     by_key[_name(change.key)] |= _written_along(calls, index, change.key)
-        return cls(dict(by_key), frozenset(map(_name, _arbitrary_keys(history))))
+        arbitrary = frozenset(map(_name, _arbitrary_keys(history)))
+        return cls(dict(by_key), arbitrary, frozenset(_claims(history)))
 
 
 def _written_along(calls: Sequence[Call], index: int, key: bytes) -> set[str]:
@@ -57,10 +68,9 @@ def _written_along(calls: Sequence[Call], index: int, key: bytes) -> set[str]:
 
     A transaction that compares ends that too, because what follows depends on its answer.  Example: a worker
     notes its name in ``last-worker``, and claims a job.  Which worker gets the job is no harm of that note.
-    For the same reason, there are no such keys if the actor may have claimed its work before the read.
     """
     first = next((at for at in reversed(range(index)) if _reads(calls[at], key)), None)
-    if first is None or any(map(_may_claim, calls[:first])):
+    if first is None:
         return set()
     written = set()
     for at, call in enumerate(calls[first + 1 :], first + 1):
@@ -74,9 +84,13 @@ def _is_guarded(call: Call) -> bool:
     return bool(getattr(call.call.request, "compare", ()))
 
 
-def _may_claim(call: Call) -> bool:
-    """Return whether a call has made a change that only one of several actors could make."""
-    return any(_is_guarded(call) or change.is_deletion for change in call.changes)
+def _claims(history: History) -> Iterator[Claimed]:
+    """Yield the guarded writes and deletions, each with the keys that its actor changes afterwards."""
+    won: defaultdict[str, set[str]] = defaultdict(set)
+    for call in history.of(Call):
+        for change in call.changes:
+            yield from (Claimed(key, call.actor, _name(change.key)) for key in won[call.actor])
+        won[call.actor] |= {_name(each.key) for each in call.changes if each.is_deletion or _is_guarded(call)}
 
 
 def _reads(call: Call, key: bytes) -> bool:
@@ -102,8 +116,18 @@ def _arbitrary_keys(history: History) -> Iterator[bytes]:
 def keys_of_race(mistake: Mistake, runs: Sequence[Dependents]) -> set[str]:
     """Return the key of a lost update, with those that depend on it in any of these runs."""
     own = _name(mistake.keys[0])
-    names = {own}.union(*(run.by_key.get(own, ()) for run in runs))
+    names = {own} if _follows_contest(own, runs) else {own}.union(*(run.by_key.get(own, ()) for run in runs))
     return names.difference(*(run.arbitrary for run in runs))
+
+
+def _follows_contest(name: str, runs: Sequence[Dependents]) -> bool:
+    """Return whether a key is written after a claim that different actors win in these runs.
+
+    Example: a worker claims a job, updates ``last-worker``, and marks the job as done.  Which worker marks
+    it depends on the claim, and is no harm of the update.
+    """
+    wins = {(each.key, each.winner) for run in runs for each in run.claims if each.later_key == name}
+    return len({key for key, _ in wins}) < len(wins)
 
 
 def differing_keys(one: Data, other: Data) -> set[str]:
