@@ -159,6 +159,27 @@ def test_a_slow_session_gets_no_tick_before_its_loss_is_noticed(is_alive, second
     assert seconds < 100 or [each.headline for each in result.failures] == ["a never reads jobs again"]
 
 
+def test_a_service_that_lists_leases_need_not_notice_its_loss_by_that():
+    def serve(address):
+        def report():
+            while True:
+                with suppress(*ERRORS):
+                    post(address, "lease/leases")
+                pause(2)
+
+        spawn(report)
+        while True:
+            with suppress(*ERRORS):
+                put(address, "w", "up", lease := grant(address, 110))
+                keep_alive(address, lease, 54)
+
+    assert signs(result_of(services=[serve], faults="expire", time=1000)) == "✓"
+
+
+def test_the_waits_for_first_renewals_leave_time_for_the_verdicts():
+    assert signs(result_of(services=[poller(20, "grant")], faults="expire,break-renewals", time=300)) == "✓✓"
+
+
 def test_short_lived_leases_with_the_same_ttl_do_not_replace_a_session():
     def serve(address):
         session, renewed_at = grant(address, 30), now()

@@ -94,6 +94,13 @@ class Control:
             return max(0.0, self._long_began + self.long_seconds - self._driver.clock())
         return self.long_seconds if self.seconds < self.long_seconds else 0.0
 
+    @property
+    def should_begin_with_long_run(self) -> bool:
+        """Whether the long run saves time, because each other run would wait for a possible renewal."""
+        routines = self.reference.routines.values() if self.reference else ()
+        has_time = self._driver.seconds_left > 2 * self.long_seconds
+        return has_time and not self._driver.has_lanes and any(each.unexplained_ttls for each in routines)
+
     def start(self, *, with_first: bool = False) -> None:
         """Begin the long control run in the background, and if asked the first one too."""
         if with_first:

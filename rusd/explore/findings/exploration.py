@@ -273,6 +273,8 @@ class Exploration:
             return first
         examiner.begin(first)
         yield from examiner.control.observe(examiner.control.first_seconds)
+        if examiner.control.should_begin_with_long_run:
+            yield from examiner.control.observe(examiner.control.long_seconds)
         if examiner.control.take_news():
             again = yield RunRequest(Plan(), attrs.evolve(examiner.confirmation.mode, deadline=math.inf))
             return first if again.overrun else again

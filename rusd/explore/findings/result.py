@@ -212,8 +212,8 @@ class Result:
         self._clues[finding] = clues | self._missing_activities(failures[0], plan)
 
     def _entry_for(self, failure: Failure, cause: Collection[str], plan: Plan) -> str:
-        """Return the line of the baseline that accepts a failure or one of its siblings, or a new line."""
-        own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.siblings)]
+        """Return the line of the baseline that accepts a failure or one of its other lacks, or a new line."""
+        own = [entry_of(each, cause, _errors(plan)) for each in (failure, *failure.other_lacks)]
         lines = self.baseline.entries if self.baseline else ()
         return next((line for entry in own for line in lines if self.is_same_entry(line, entry)), own[0])
 

@@ -157,7 +157,7 @@ class Advice(StrEnum):
     RENEWALS = "Keep renewing after an error. If the lease is gone, grant a new one and write its keys again."
     FAILED_LOGIN = "When a login fails, log in again until that succeeds, or exit and be restarted."
     LATE_WRITE = (
-        "A put that has timed out may still arrive, so keep its lease, or revoke that before a retry."
+        "A put that has timed out may still arrive, so keep its lease, or retry only once that is revoked."
     )
     OWN_KEY = "Watch your own key or read it now and then, and write it again when it is gone."
     WATCH = "When a watch ends or can't be opened, read the keys and watch again, or exit and be restarted."
@@ -220,7 +220,7 @@ class Failure:
     """The repair, if the history shows a more exact one than that of the rule."""
     check: str = ""
     """A command that would show the harm, if only the user can judge it."""
-    siblings: tuple[Failure, ...] = ()
+    other_lacks: tuple[Failure, ...] = ()
     """The other parts of its routine that the service lacks.  Timing decides which lack is due first."""
 
     @classmethod

@@ -212,7 +212,8 @@ class _Life:
     def _unexplained_ttls(self) -> frozenset[int]:
         used = {lease for call in self._calls if call.call != _GRANT for lease in call.call.access.leases}
         ttls = {self._ttls[lease] for lease in self._keyless_leases() - used}
-        return frozenset(ttl for ttl in ttls if self._now - self._start < min(ttl, LONGEST_NOTICE_SECONDS))
+        may_come = (ttl for ttl in ttls if self._now - self._start < min(ttl, LONGEST_NOTICE_SECONDS))
+        return frozenset(ttl for ttl in may_come if not is_long_lease(ttl))
 
     def _keyless_leases(self) -> frozenset[int]:
         with_keys = set(self._holdings[-1].keys.values()) if self._holdings else set()

@@ -207,7 +207,7 @@ class Judge:
         suspicions = self._worth_waiting_for([each for each in concerns if isinstance(each, Suspicion)])
         for suspicion in suspicions:
             if min(now, suspicion.last) >= suspicion.since + self._seconds_for(suspicion):
-                failure = _with_siblings(_cause_of(suspicion.failure, suspicions), suspicions, now)
+                failure = _with_other_lacks(_cause_of(suspicion.failure, suspicions), suspicions, now)
                 self._note(self._with_wait(failure, now))
                 self.is_suspicion = True
             elif self._open is None:
@@ -328,13 +328,16 @@ class Judge:
             self.failure = failure
 
 
-def _with_siblings(failure: Failure, suspicions: Sequence[Suspicion], now: float) -> Failure:
-    """Example: a service has stopped for good, so it neither keeps its key nor polls."""
+def _with_other_lacks(failure: Failure, suspicions: Sequence[Suspicion], now: float) -> Failure:
+    """Return ``failure`` with the other activities that its service lacks.
+
+    Example: a service has stopped for good, so it neither keeps its key nor polls.
+    """
     if failure.rule.evidence is not Evidence.ROUTINE:
         return failure
     overdue = [each.failure for each in suspicions if each.since <= now and not each.failure.is_warning]
     alike = [each for each in overdue if (each.kind, each.actor) == (failure.kind, failure.actor)]
-    return attrs.evolve(failure, siblings=tuple(each for each in alike if each is not failure))
+    return attrs.evolve(failure, other_lacks=tuple(each for each in alike if each is not failure))
 
 
 def _cause_of(failure: Failure, suspicions: Sequence[Suspicion]) -> Failure:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -86,11 +85,18 @@ class Aftermath:
 
     def told_of_loss(self, lease: int) -> float | None:
         """Return when a renewal or a question has first shown the service that a lease is gone."""
-        ended_at = next((each.at for each in self._incidents if lease in each.leases), math.inf)
         for call in self.calls:
-            if _says_is_gone(call, lease) or (call.at >= ended_at and _lists_leases(call)):
+            is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
+            if is_about_it and (is_hopeless(call) or (call.entry.applied and call.entry.response.TTL < 0)):
                 return call.at
         return None
+
+    def _listed_without(self, lease: int) -> float:
+        """Return the time of the last list of leases that may have come in place of a renewal, or 0."""
+        ended_at = next(each.at for each in self._incidents if lease in each.leases)
+        until = ended_at + 1.5 * self.renewal_periods[self.ttls[lease]]
+        lists = [call.at for call in self.calls if call.call == "Lease/LeaseLeases" and call.is_answered]
+        return max((at for at in lists if ended_at <= at <= until), default=0.0)
 
     @cached_property
     def noticed_at(self) -> float:
@@ -102,7 +108,7 @@ class Aftermath:
         hopeless = (call.at for call in self.calls if call.at >= first and is_hopeless(call))
         failed = (call.at for call in self.renewals if call.at >= last and not call.is_answered)
         lapses = (each.at for each in self._incidents if set(self.lost_leases) & set(each.leases))
-        told = [self.told_of_loss(lease) or 0.0 for lease in self.lost_leases]
+        told = [self.told_of_loss(lease) or self._listed_without(lease) for lease in self.lost_leases]
         # Only the first of each counts, or a service that keeps failing would never be due.
         return max(self.over_at, *told, *(next(times, 0.0) for times in (hopeless, failed, lapses)))
 
@@ -159,15 +165,6 @@ class Aftermath:
         return Failure.of(
             RULE, self.name, brief, place=place, is_warning=is_warning, claims=claims, advice=advice
         )
-
-
-def _says_is_gone(call: Call, lease: int) -> bool:
-    is_about_it = call.call in (RENEWAL, TIME_TO_LIVE) and lease == call.call.request.ID
-    return is_about_it and (is_hopeless(call) or (call.entry.applied and call.entry.response.TTL < 0))
-
-
-def _lists_leases(call: Call) -> bool:
-    return call.call == "Lease/LeaseLeases" and call.is_answered
 
 
 def changes_since(history: History, index: int) -> Iterator[Change]:
