@@ -13,6 +13,8 @@ from rusd.explore.rules.failure import Advice
 from rusd.rpc.grpc import StatusError
 from tests.explore.envtest.simulated import APP, OWNED, POD, ConflictError, creates, search, signs, until
 
+pytestmark = pytest.mark.full
+
 CHILDREN = (POD, "secrets/shop")
 
 

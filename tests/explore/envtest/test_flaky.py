@@ -6,6 +6,8 @@ import trio
 from rusd.explore.envtest.plan import Replay
 from tests.explore.envtest.simulated import APP, ConflictError, checks, creates, ready, search, signs
 
+pytestmark = pytest.mark.full
+
 
 async def reads_cache(cluster):
     await creates(cluster)

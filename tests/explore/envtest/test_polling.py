@@ -20,6 +20,8 @@ from tests.explore.envtest.simulated import (
     until,
 )
 
+pytestmark = pytest.mark.full
+
 
 async def polls(cluster, app, *, metadata=OWNED, drops=""):
     """Says that it waits for a database, stores its address in a Secret, and says that it is ready."""

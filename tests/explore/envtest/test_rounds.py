@@ -23,6 +23,8 @@ from tests.explore.envtest.simulated import (
     signs,
 )
 
+pytestmark = pytest.mark.full
+
 
 async def fails(cluster, error=AssertionError):
     await cluster.create("pods/a")
