@@ -212,6 +212,17 @@ def adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
+def signal_main_thread(pid: int, number: int) -> bool:
+    """Send a signal to the first thread of a process, and return whether that was possible.
+
+    A signal for the whole process goes to another thread if the first one is about to handle a signal.
+    """
+    import ctypes
+
+    tgkill = getattr(ctypes.CDLL(None), "tgkill", None)  # macOS and musl lack it
+    return tgkill is not None and bool(tgkill(pid, pid, number) == 0)
+
+
 def settle_after_fork() -> None:
     """Keep urllib and requests in a forked child from asking macOS for its proxies, which would crash it."""
     if system.IS_MACOS and not any(
