@@ -1,6 +1,7 @@
 """A busy loop is no recovery, but a quick poller or a backlog is no busy loop."""
 
 from contextlib import suppress
+from itertools import count
 
 import pytest
 
@@ -71,6 +72,16 @@ def test_a_service_that_never_sleeps_may_be_slow_too(call_seconds):
                 get(address, "k")
 
     assert signs(result_of(services=[serve], faults="lost", call_seconds=call_seconds)) == "✓"
+
+
+@pytest.mark.parametrize("stalled_round", [4, 5])
+def test_one_stall_does_not_end_the_run_before_a_slow_busy_loop_shows(stalled_round):
+    def serve(address):
+        rounds = count(1)
+        falls_back(lambda _: get(address, "k") or (next(rounds) == stalled_round and pause(1.2)))(address)
+
+    result = result_of(services=[serve], faults="break-watch", patience=4, runs=2, call_seconds=0.35)
+    assert verdicts(result) == [("busy-loop", False)]
 
 
 def test_working_through_a_backlog_is_no_busy_loop():

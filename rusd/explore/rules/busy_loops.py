@@ -17,7 +17,10 @@ from rusd.explore.rules.retries import FAST_REPEATS
 from rusd.explore.rules.routines import Routine
 from rusd.explore.schedules.keys import describe, label
 from rusd.explore.schedules.names import Label
-from rusd.explore.waits import LINGER_SECONDS, PAUSE_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, PAUSE_SECONDS
+
+_FEW_ROUNDS = 3
+"""So many equal calls may be the beginning of a loop."""
 
 _MANY_ROUNDS = 200
 """After so many rounds, the shorter wait for a fast loop is enough."""
@@ -46,6 +49,20 @@ def busy_loops(
             yield Suspicion(_failure(loop, rounds), loop[0].at, is_fast=rounds >= _MANY_ROUNDS, last=last.at)
     elif calls_again and len(calls) < FAST_REPEATS * _LONGEST_ROUND:  # it may be the beginning of a loop
         yield Pending(math.inf)
+    elif _was_interrupted(calls):
+        yield Pending(last.at + BUSY_SECONDS)
+
+
+def _was_interrupted(calls: Sequence[Call]) -> bool:
+    """Return whether a young loop has mostly gone round without a pause, although it pauses now.
+
+    Example: on an overloaded machine, a service gets no core for a second.
+    """
+    rounds = [call for call in calls if _signature(call) == _signature(calls[-1])]
+    if not _FEW_ROUNDS <= len(rounds) < 3 * FAST_REPEATS:
+        return False
+    later = calls[calls.index(rounds[0]) + 1 :]
+    return sum(call.pause >= PAUSE_SECONDS for call in later) <= len(rounds) / 3
 
 
 def is_always_busy(name: str, call: Label, routines: Mapping[str, Routine]) -> bool:
