@@ -44,6 +44,12 @@ def test_the_pause_before_a_retry_does_not_change_the_finding(seconds, ttl, call
     assert [finding.replay for finding in result.failures] == [token]
 
 
+@pytest.mark.parametrize(("seconds", "ttl"), [(2.5, 5), (1, 10)], ids=["a slow retry", "slow renewals"])
+def test_a_slow_machine_does_not_change_the_finding(seconds, ttl, token):
+    result = result_of(services=[registrar(seconds, ttl=ttl)], faults="late", patience=4, call_seconds=0.8)
+    assert [finding.replay for finding in result.failures] == [token]
+
+
 def test_other_calls_during_the_pause_do_not_let_the_write_in():
     def serve(address):
         def report():

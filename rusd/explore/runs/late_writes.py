@@ -33,6 +33,8 @@ class _Write:
     """For its client and the others that have used its keys, the last move that a token can name."""
     pollers: set[str] = attrs.Factory(set)
     """The other clients that have polled its keys.  A token names their next move in place of the poll."""
+    progress_at: float = 0.0
+    """When its client has last made a new call."""
     is_overtaken: bool = False
     """Whether its client has written something else to one of its keys."""
 
@@ -70,8 +72,8 @@ class LateWrites:
     def arrange(self, moves: Sequence[Move], now: float, running: Collection[str]) -> tuple[Move, ...]:
         """Return the moves without those that must wait.  The clients in ``running`` can still make calls."""
         waiting, due = set[MoveName](), set[str]()
-        for name, write in self._writes.items():
-            if self._must_wait(name, now - write.failed_at, moves, running):
+        for name in self._writes:
+            if self._must_wait(name, now, moves, running):
                 waiting.add(name)
             elif name in self._planned:
                 due.update(place.actor for place in self._planned[name])
@@ -95,17 +97,15 @@ class LateWrites:
             if any(_uses_keys_of(self._writes[move.name].call, call) for call in calls)
         )
 
-    def _must_wait(
-        self, name: MoveName, waited: float, moves: Sequence[Move], running: Collection[str]
-    ) -> bool:
+    def _must_wait(self, name: MoveName, now: float, moves: Sequence[Move], running: Collection[str]) -> bool:
         write = self._writes[name]
         may_be_overtaken = name.actor in running and not write.is_overtaken
-        waits = self._waits_for_retry(name) and may_be_overtaken and waited < self._longest_wait(write)
+        waits = self._waits_for_retry(name) and may_be_overtaken and now < self._end_of_wait(write)
         if name not in self._planned:
             return waits
         if missing := self._planned[name] - self._made:
             may_come = any(place.actor in running for place in missing)
-            return may_come and waited < self._script.limits.fault + BUSY_SECONDS
+            return may_come and now - write.failed_at < self._script.limits.fault + BUSY_SECONDS
         # It waits as long as in the search, because leases run out meanwhile.  But it keeps its place.
         own = [each for each in moves if each.actor == name.actor and each.kind is not Kind.LATE]
         return waits and not any(map(self._comes_in_each_run, own))
@@ -114,8 +114,16 @@ class LateWrites:
         """The write of an actor doesn't wait.  It is a move like any other, whose orders the search tries."""
         return name.actor in self._services and not self._script.plan.hurries_late_writes
 
-    def _longest_wait(self, write: _Write) -> float:
-        return self._script.limits.fault * (LATE_WRITE_WITH_LEASE if write.call.access.leases else LATE_WRITE)
+    def _end_of_wait(self, write: _Write) -> float:
+        """Return until when a write waits for a retry.
+
+        Each new call of its client starts the wait again, up to twice its length.  Example: on a busy
+        machine, the grant before the retry takes seconds.
+        """
+        seconds = self._script.limits.fault * (
+            LATE_WRITE_WITH_LEASE if write.call.access.leases else LATE_WRITE
+        )
+        return min(max(write.failed_at, write.progress_at) + seconds, write.failed_at + 2 * seconds)
 
     def note_move(self, move: Move, fault: str, call: SeenCall | None, now: float) -> None:
         """Note that a move is made, which carries out ``call`` unless a ``fault`` strikes it."""
@@ -126,6 +134,8 @@ class LateWrites:
         for name, write in self._writes.items():
             if name.actor == move.actor:
                 self._note_move_of_client(write, move, None if fault else call)
+                if self._comes_in_each_run(move):
+                    write.progress_at = now
             elif self._waits_for_retry(name):
                 self._note_move_of_other(write, move, call)
         if call is not None and traits_of(fault).answer is Answer.LATE:

@@ -15,7 +15,12 @@ from rusd.explore.rules.failure import Advice, Concern, Failure, Suspicion
 from rusd.explore.rules.recovery.aftermath import RULE, Aftermath, disturbed_at
 from rusd.explore.rules.recovery.calls import missing_calls
 from rusd.explore.rules.recovery.keys import missing_keys
-from rusd.explore.rules.recovery.renewals import missing_renewals, possible_renewals, unnoticed_losses
+from rusd.explore.rules.recovery.renewals import (
+    missing_renewals,
+    outdated_leases,
+    possible_renewals,
+    unnoticed_losses,
+)
 from rusd.explore.rules.recovery.watches import missing_watches
 from rusd.explore.rules.routines import Routine
 
@@ -31,6 +36,7 @@ def missing_routines(history: History, routines: Mapping[str, Routine]) -> Itera
             yield from missing_keys(service)
             yield from unnoticed_losses(service)
             yield from possible_renewals(service)
+            yield from outdated_leases(service)
             yield from missing_renewals(service)
             yield from missing_calls(service)
 

@@ -71,6 +71,22 @@ def _leases_for_other_work(service: Aftermath) -> set[int]:
     return {lease for lease in unrenewed if service.ttls.get(lease) in service.routine.keyless_ttls}
 
 
+def outdated_leases(service: Aftermath) -> Iterator[Pending]:
+    """Wait until a lease is renewed or runs out, if a late write has tied a key to it.
+
+    Example: a service has registered again with a new lease, and then its first put arrives.
+    """
+    for call in (each for each in service.calls if each.is_late):
+        renewed = {each.call.request.ID for each in service.renewals if each.at > call.at}
+        for lease in {change.lease for change in call.changes} & set(service.holding.keys.values()) - renewed:
+            ttl = service.ttls.get(lease)
+            if ttl is None or ttl not in service.renewal_periods or is_long_lease(ttl):
+                continue
+            newest = [each for each, seconds in service.ttls.items() if seconds == ttl][-1]
+            if lease != newest:
+                yield Pending(call.at + 1.5 * ttl + 1)
+
+
 def missing_renewals(service: Aftermath) -> Iterator[Concern]:
     """Wait until each lease that the service needs is renewed again, or else until it has run out."""
     last = service.faults[-1]
