@@ -5,6 +5,7 @@ from itertools import count
 
 import pytest
 
+from rusd.explore.runs.limits import LearnedTimings
 from tests.explore.programs import ERRORS, delete, get, put, read, watch
 from tests.explore.simulated import pause, result_of, signs, verdicts
 
@@ -81,6 +82,13 @@ def test_one_stall_does_not_end_the_run_before_a_slow_busy_loop_shows(stalled_ro
         falls_back(lambda _: get(address, "k") or (next(rounds) == stalled_round and pause(1.2)))(address)
 
     result = result_of(services=[serve], faults="break-watch", patience=4, runs=2, call_seconds=0.35)
+    assert verdicts(result) == [("busy-loop", False)]
+
+
+def test_an_earlier_stall_of_the_machine_does_not_make_pauses_of_slow_rounds(monkeypatch):
+    monkeypatch.setattr(LearnedTimings, "busy_streak", property(lambda _: 1, lambda *_: None))
+    serve = falls_back(lambda address: get(address, "k"))
+    result = result_of(services=[serve], faults="break-watch", patience=4, runs=2, call_seconds=0.1)
     assert verdicts(result) == [("busy-loop", False)]
 
 

@@ -38,7 +38,7 @@ from rusd.explore.schedules.equivalence import EVERYTHING, Step, Trace
 from rusd.explore.schedules.keys import span
 from rusd.explore.schedules.names import IDLE_LABEL, LEASES_LABEL, MoveName
 from rusd.explore.schedules.schedule import Kind, Move, Scheduler
-from rusd.explore.waits import LINGER_SECONDS, LISTENING_SECONDS, TIMER_SECONDS
+from rusd.explore.waits import BUSY_SECONDS, LINGER_SECONDS, LISTENING_SECONDS, TIMER_SECONDS
 
 Moves = tuple[Move, ...]
 
@@ -138,7 +138,9 @@ class Director:
         for client in self._clients.values():
             is_busy |= self._intake.take(client, self._step, is_settling=self._is_settling)
         self._quiet.look(is_served=not is_busy)
-        if self._quiet.is_still or self._script.timings.busy_streak:
+        # An overloaded machine can begin a streak too, but then the threads are still seen asleep at times.
+        never_sleeps = self._script.timings.busy_streak and self._quiet.restless_seconds >= BUSY_SECONDS
+        if self._quiet.is_still or never_sleeps:
             for client in self._clients.values():
                 client.reaction.has_slept = True
 

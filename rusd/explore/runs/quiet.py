@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Hashable, Sequence
 
 import trio
@@ -33,6 +34,7 @@ class Quiet:
         self._created = self._began = self._looked_at = self._progress_at = trio.current_time()
         self._sleeps: list[Hashable | None] | None = None  # the calls of sleep at the beginning of the stall
         self._pause = 0.0
+        self._still_at = -math.inf
         self._needs_no_pause = True  # because the last look has only to be confirmed
 
     @property
@@ -82,6 +84,11 @@ class Quiet:
                 await self._timeline.changed()
         await trio.testing.wait_all_tasks_blocked()
 
+    @property
+    def restless_seconds(self) -> float:
+        """How long ago all threads were last seen asleep."""
+        return trio.current_time() - self._still_at
+
     def _next_pause(self, *, is_lazy: bool) -> float:
         if is_lazy:
             age = trio.current_time() - self._created
@@ -111,6 +118,8 @@ class Quiet:
 
     def _note_asleep(self, seconds: float, before: Hashable | None) -> None:
         self.is_still = self._look == before
+        if self.is_still:
+            self._still_at = self._looked_at
         self._needs_no_pause = not self.is_still and not self._needs_no_pause
         if before is not None:
             self.silence += seconds
