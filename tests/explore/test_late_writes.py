@@ -162,6 +162,10 @@ def test_a_replay_waits_for_the_call_that_its_token_names(token):
     assert verdicts(result_of(services=[registrar(8)], replay=token)) == [("no-recovery", False)]
 
 
+def test_a_replay_waits_for_that_call_as_long_as_any_search_can(token):
+    assert verdicts(result_of(services=[registrar(20, ttl=30)], replay=token)) == [("no-recovery", False)]
+
+
 def test_a_replay_in_which_that_call_never_comes_has_no_verdict():
     token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
     with pytest.raises(ExploreError, match=r"does not fit.* waits for a\.put\.75d\.2 "):

@@ -105,7 +105,8 @@ class LateWrites:
             return waits
         if missing := self._planned[name] - self._made:
             may_come = any(place.actor in running for place in missing)
-            return may_come and now - write.failed_at < self._script.limits.fault + BUSY_SECONDS
+            longest = 2 * self._script.limits.fault + BUSY_SECONDS  # more than any wait of a search
+            return may_come and now - write.failed_at < longest
         # It waits as long as in the search, because leases run out meanwhile.  But it keeps its place.
         own = [each for each in moves if each.actor == name.actor and each.kind is not Kind.LATE]
         return waits and not any(map(self._comes_in_each_run, own))
