@@ -58,10 +58,11 @@ def _was_interrupted(calls: Sequence[Call]) -> bool:
 
     Example: on an overloaded machine, a service gets no core for a second.
     """
-    rounds = [call for call in calls if _signature(call) == _signature(calls[-1])]
+    repeated = _signature(calls[-1])
+    rounds = [index for index, call in enumerate(calls) if _signature(call) == repeated]
     if not _FEW_ROUNDS <= len(rounds) < 3 * FAST_REPEATS:
         return False
-    later = calls[calls.index(rounds[0]) + 1 :]
+    later = calls[rounds[0] + 1 :]
     return sum(call.pause >= PAUSE_SECONDS for call in later) <= len(rounds) / 3
 
 

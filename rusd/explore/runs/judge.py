@@ -331,7 +331,7 @@ class Judge:
 def _with_other_lacks(failure: Failure, suspicions: Sequence[Suspicion], now: float) -> Failure:
     """Return ``failure`` with the other activities that its service lacks.
 
-    Example: a service has stopped for good, so it neither keeps its key nor polls.
+    Example: a service has stopped for good, so both its key and its polls are missing.
     """
     if failure.rule.evidence is not Evidence.ROUTINE:
         return failure
