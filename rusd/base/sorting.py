@@ -45,43 +45,43 @@ _LONGEST_PREFIX = 128
 """The maximum length of the prefix used to group keys, in bytes."""
 
 
-def sort_keys_steps(keys: list[bytes], turn: TimeBudget) -> Steps[list[bytes]]:
+def sort_keys_steps(keys: list[bytes], budget: TimeBudget) -> Steps[list[bytes]]:
     """Return ``sorted(keys)``, computed in steps.
 
     Grouping by prefix replaces about ten comparisons per key, mostly cache misses, with one lookup.  This
     halves the time for a million keys (benchmark "growth").
     """
-    if len(keys) <= 4 * turn.sizes.sort_run:
-        return (yield from sort_steps(keys, turn))
-    sample = keys[:: len(keys) // turn.sizes.sort_run]
+    if len(keys) <= 4 * budget.sizes.sort_run:
+        return (yield from sort_steps(keys, budget))
+    sample = keys[:: len(keys) // budget.sizes.sort_run]
     if sample == sorted(sample):  # the keys are probably sorted, so each needs only one comparison
-        return (yield from sort_steps(keys, turn))
-    length = yield from _prefix_length(sample, turn)
+        return (yield from sort_steps(keys, budget))
+    length = yield from _prefix_length(sample, budget)
     groups: dict[bytes, list[bytes]] = {}
-    for first in range(0, len(keys), turn.page):
-        _group(keys[first : first + turn.page], length, groups)
-        turn.left -= turn.page / _SORTED
-        if turn.left <= 0:
+    for first in range(0, len(keys), budget.page):
+        _group(keys[first : first + budget.page], length, groups)
+        budget.left -= budget.page / _SORTED
+        if budget.left <= 0:
             yield
-    prefixes = yield from sort_steps(list(groups), turn)
+    prefixes = yield from sort_steps(list(groups), budget)
     result: list[bytes] = []
     for prefix in prefixes:
         group = groups.pop(prefix)
-        if len(group) <= turn.sizes.sort_run:
+        if len(group) <= budget.sizes.sort_run:
             group.sort()
-            turn.left -= len(group) / _SORTED
+            budget.left -= len(group) / _SORTED
         else:
-            group = yield from sort_steps(group, turn)
-        for first in range(0, len(group), turn.sizes.sort_run):
-            piece = group[first : first + turn.sizes.sort_run]
+            group = yield from sort_steps(group, budget)
+        for first in range(0, len(group), budget.sizes.sort_run):
+            piece = group[first : first + budget.sizes.sort_run]
             result += piece
-            turn.left -= 1 + len(piece) / CHEAP
-            if turn.left <= 0:
+            budget.left -= 1 + len(piece) / CHEAP
+            if budget.left <= 0:
                 yield
     return result
 
 
-def _prefix_length(sample: list[bytes], turn: TimeBudget) -> Steps[int]:
+def _prefix_length(sample: list[bytes], budget: TimeBudget) -> Steps[int]:
     """Return the longest prefix length that splits ``sample`` into groups averaging at least four keys."""
     low, high = 0, _LONGEST_PREFIX
     while low < high:
@@ -90,8 +90,8 @@ def _prefix_length(sample: list[bytes], turn: TimeBudget) -> Steps[int]:
             low = length
         else:
             high = length - 1
-        turn.left -= len(sample) / _SORTED
-        if turn.left <= 0:
+        budget.left -= len(sample) / _SORTED
+        if budget.left <= 0:
             yield
     return low
 
@@ -106,42 +106,42 @@ def _group(keys: list[bytes], length: int, groups: dict[bytes, list[bytes]]) -> 
             group.append(key)
 
 
-def sort_steps(items: list[C], turn: TimeBudget) -> Steps[list[C]]:
+def sort_steps(items: list[C], budget: TimeBudget) -> Steps[list[C]]:
     """Return ``sorted(items)``, computed in steps.
 
     If a large number of items are equal, they all land in one bucket, and that step may take longer.
     """
-    if len(items) <= turn.page or turn.left == math.inf:  # a single step, which takes half the time
+    if len(items) <= budget.page or budget.left == math.inf:  # a single step, which takes half the time
         return sorted(items)
     runs: list[list[C]] = []
-    for first in range(0, len(items), turn.sizes.sort_run):
-        run = yield from _merged([items[first : first + turn.sizes.sort_run]], turn)
+    for first in range(0, len(items), budget.sizes.sort_run):
+        run = yield from _merged([items[first : first + budget.sizes.sort_run]], budget)
         runs.append(run)
     in_order = not any(after[0] < before[-1] for before, after in pairwise(runs))
-    pieces = runs if in_order else (yield from _buckets(runs, turn))
-    return (yield from _concatenated(pieces, turn))
+    pieces = runs if in_order else (yield from _buckets(runs, budget))
+    return (yield from _concatenated(pieces, budget))
 
 
-def _buckets(runs: list[list[C]], turn: TimeBudget) -> Steps[list[list[C]]]:
+def _buckets(runs: list[list[C]], budget: TimeBudget) -> Steps[list[list[C]]]:
     """Move the items from ``runs`` into sorted buckets, and return the buckets."""
-    every = turn.sizes.sample_every
-    per_run = turn.sizes.sort_run // every
+    every = budget.sizes.sample_every
+    per_run = budget.sizes.sort_run // every
     sample: list[C] = []
     for number, run in enumerate(runs):
         # Start at a different item in each run.  Otherwise runs that are alike would have the same sample.
         sample += run[number % every :: every]
-    sample = yield from sort_steps(sample, turn)
+    sample = yield from sort_steps(sample, budget)
     pieces: list[list[C]] = []
     # Start with the last bucket, because its items are at the end of each run and can be cut off there.
     for mark in reversed(sample[per_run::per_run]):
-        taken = yield from _taken_steps(runs, mark, turn)
-        bucket = yield from _merged(taken, turn)
+        taken = yield from _taken_steps(runs, mark, budget)
+        bucket = yield from _merged(taken, budget)
         pieces.append(bucket)
-    lowest = yield from _merged(runs, turn)
+    lowest = yield from _merged(runs, budget)
     return [lowest, *reversed(pieces)]
 
 
-def _taken_steps(runs: list[list[C]], mark: C, turn: TimeBudget) -> Steps[list[list[C]]]:
+def _taken_steps(runs: list[list[C]], mark: C, budget: TimeBudget) -> Steps[list[list[C]]]:
     """Remove the items greater than or equal to ``mark`` from each run, and return them."""
     taken: list[list[C]] = []
     for run in runs:
@@ -149,21 +149,21 @@ def _taken_steps(runs: list[list[C]], mark: C, turn: TimeBudget) -> Steps[list[l
         if position < len(run):
             taken.append(run[position:])
             del run[position:]
-        turn.left -= 1
-        if turn.left <= 0:
+        budget.left -= 1
+        if budget.left <= 0:
             yield
     return taken
 
 
-def _merged(runs: list[list[C]], turn: TimeBudget) -> Steps[list[C]]:
+def _merged(runs: list[list[C]], budget: TimeBudget) -> Steps[list[C]]:
     bucket = sorted(chain.from_iterable(runs))
-    turn.left -= len(bucket) / _SORTED
-    if turn.left <= 0:
+    budget.left -= len(bucket) / _SORTED
+    if budget.left <= 0:
         yield
     return bucket
 
 
-def _concatenated(pieces: list[list[T]], turn: TimeBudget) -> Steps[list[T]]:
+def _concatenated(pieces: list[list[T]], budget: TimeBudget) -> Steps[list[T]]:
     """Concatenate ``pieces`` into one list.
 
     This empties ``pieces`` one by one.  Freeing all of them at the end would take too long.
@@ -173,36 +173,36 @@ def _concatenated(pieces: list[list[T]], turn: TimeBudget) -> Steps[list[T]]:
     while pieces:
         piece = pieces.pop()
         result += piece
-        turn.left -= len(piece) / CHEAP
-        if turn.left <= 0:
+        budget.left -= len(piece) / CHEAP
+        if budget.left <= 0:
             yield
     return result
 
 
 def sort_by_steps(
-    items: list[T], turn: TimeBudget, key: Callable[[T], Any], *, reverse: bool = False
+    items: list[T], budget: TimeBudget, key: Callable[[T], Any], *, reverse: bool = False
 ) -> Steps[list[T]]:
     """Return ``sorted(items, key=key, reverse=reverse)``.  Like ``sorted``, this is stable."""
     runs: list[list[T]] = []
     in_order = True
-    for first in range(0, len(items), turn.page):
-        run = sorted(items[first : first + turn.page], key=key, reverse=reverse)
+    for first in range(0, len(items), budget.page):
+        run = sorted(items[first : first + budget.page], key=key, reverse=reverse)
         if runs and in_order:
             before, after = key(runs[-1][-1]), key(run[0])
             in_order = bool(after <= before if reverse else before <= after)
         runs.append(run)
-        turn.left -= len(run)
-        if turn.left <= 0:
+        budget.left -= len(run)
+        if budget.left <= 0:
             yield
     if in_order:
-        return (yield from _concatenated(runs, turn))
+        return (yield from _concatenated(runs, budget))
     # A run's items are freed as they are merged.  Freeing all of them at the end would take too long.
     merged = merge(*map(_drained, runs), key=key, reverse=reverse)
     result: list[T] = []
-    while part := list(islice(merged, turn.page)):
+    while part := list(islice(merged, budget.page)):
         result += part
-        turn.left -= len(part)
-        if turn.left <= 0:
+        budget.left -= len(part)
+        if budget.left <= 0:
             yield
     return result
 

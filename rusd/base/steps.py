@@ -3,17 +3,18 @@
 Potentially slow work is written as a generator.  It gets a :class:`TimeBudget`, which tracks how much more
 work it may do, and yields when the budget runs out::
 
-    def count_steps(records, turn):
+    def count_steps(records, budget):
         count = 0
         for record in records:
             count += matches(record)
-            turn.left -= 1
-            if turn.left <= 0:
+            budget.left -= 1
+            if budget.left <= 0:
                 yield
         return count
 
-The caller then lets other tasks run, sets ``turn.left`` again and resumes the generator.  Several short jobs
-can share one budget, so they never have to pause.
+The caller then lets other tasks run, sets ``budget.left`` again and resumes the generator.  Several short
+jobs can share one budget, so they never have to pause.  Exported functions call this argument ``turn``,
+because earlier releases did.
 
 Costs are counted in *records*.  One record is the time it takes to read or change one key, which is
 one or two microseconds.
@@ -82,13 +83,13 @@ def finish(steps: Steps[T]) -> T:
 
 
 def discard_steps(
-    garbage: Sequence[list[Any] | dict[Any, Any] | MutableSet[Any]], turn: TimeBudget
+    garbage: Sequence[list[Any] | dict[Any, Any] | MutableSet[Any]], budget: TimeBudget
 ) -> Steps[None]:
     """Empty large collections in steps, because freeing a million objects takes tens of milliseconds."""
     for collection in garbage:
         while collection:
-            turn.left -= _discard_some(collection, turn.page) / CHEAP
-            if turn.left <= 0:
+            budget.left -= _discard_some(collection, budget.page) / CHEAP
+            if budget.left <= 0:
                 yield
 
 

@@ -91,13 +91,13 @@ def _to_etcd(data_dir: str, wal_dir: str, output_dir: str) -> None:
 
 
 def _write_database(path: str, state: state_snapshot.Cut) -> None:
-    writer, turn = Writer(), TimeBudget()
-    steps = backend.write_steps(writer, state, CLUSTER_VERSION, turn)
+    writer, budget = Writer(), TimeBudget()
+    steps = backend.write_steps(writer, state, CLUSTER_VERSION, budget)
     with open(path, "xb") as file:
         file.seek(writer.body_offset)
         is_done = False
         while not is_done:
-            turn.left = _STEP_RECORDS
+            budget.left = _STEP_RECORDS
             is_done = next(steps, True) is True
             file.writelines(writer.take())
         meta_pages = writer.finish()

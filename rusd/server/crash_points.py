@@ -41,12 +41,12 @@ class MachineWithCrashPoints:
         return start(self._configuration_steps(data))
 
     def _request_steps(
-        self, kind: RequestKind, request: AnyRequest, turn: TimeBudget, identity: Identity | None
+        self, kind: RequestKind, request: AnyRequest, budget: TimeBudget, identity: Identity | None
     ) -> Steps[object]:
         yield from self._pass("beforeApplyOneEntryNormal")
         if kind == RequestKind.COMPACT:
             yield from self._pass("compactBeforeCommitScheduledCompact")
-        result = self._machine.apply(kind, request, turn, identity)
+        result = self._machine.apply(kind, request, budget, identity)
         if is_steps(result):
             with closing(result) as steps:
                 yield  # the first step used up the time budget

@@ -107,7 +107,7 @@ def test_with_a_key_no_step_compares_many_more_items_than_allowed(shape: str, re
         looks = 0
 
     items = SHAPES[shape](random.Random(1))[: 20 * SIZES.sort_run]
-    result = run_sliced(lambda turn: sort_by_steps(items, turn, key, reverse=reverse), at_pause, TURN)
+    result = run_sliced(lambda budget: sort_by_steps(items, budget, key, reverse=reverse), at_pause, TURN)
     assert result == sorted(items, reverse=reverse)
     assert most <= TURN + 2 * SIZES.page
 
@@ -115,8 +115,8 @@ def test_with_a_key_no_step_compares_many_more_items_than_allowed(shape: str, re
 @given(st.lists(st.lists(st.sampled_from([b"\0", b"a", b"\xff", b"long" * 40]), max_size=5).map(b"".join)))
 def test_keys_are_sorted_also_if_some_are_prefixes_of_others(keys: list[bytes]) -> None:
     keys = [*keys, *reversed(keys)] * 8
-    turn = TimeBudget(2, Sizes(page=3, sort_run=8, sample_every=2))
-    assert finish(sort_keys_steps(keys[:], turn)) == sorted(keys)
+    budget = TimeBudget(2, Sizes(page=3, sort_run=8, sample_every=2))
+    assert finish(sort_keys_steps(keys[:], budget)) == sorted(keys)
 
 
 @pytest.mark.parametrize("prefix", [b"", b"/registry/pods/", b"x" * 200])

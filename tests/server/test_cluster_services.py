@@ -212,11 +212,11 @@ def spoil(machine: Machine) -> None:
     apply = state.apply
 
     def apply_another(
-        kind: RequestKind, request: AnyRequest, turn: TimeBudget = ENDLESS, identity: Identity | None = None
+        kind: RequestKind, request: AnyRequest, budget: TimeBudget = ENDLESS, identity: Identity | None = None
     ) -> object:
         if isinstance(request, requests.PutRequest):
             request = requests.PutRequest(request.key, request.value + b"!")
-        return apply(kind, request, turn, identity)
+        return apply(kind, request, budget, identity)
 
     state.apply = apply_another  # type: ignore[method-assign]
 

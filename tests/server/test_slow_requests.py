@@ -44,7 +44,7 @@ class SlowMachine:
         self._clock = clock
 
     def apply(
-        self, kind: RequestKind, request: Any, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: Any, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         if kind is RequestKind.TXN:
             return self._steps()

@@ -66,10 +66,10 @@ class RecordingMachine:
         self.outcomes: list[Outcome] = []
 
     def apply(
-        self, kind: RequestKind, request: Request, turn: TimeBudget, identity: Identity | None = None
+        self, kind: RequestKind, request: Request, budget: TimeBudget, identity: Identity | None = None
     ) -> object:
         try:
-            result = self.machine.apply(kind, request, turn, identity)
+            result = self.machine.apply(kind, request, budget, identity)
         except STATE_ERRORS as error:
             self.outcomes.append(outcome_of(None, error))
             raise

@@ -364,9 +364,9 @@ class Context:
         return LongAnswer(partial(self._send_message, make), is_large=True)
 
     async def _send_message(self, make: Callable[[TimeBudget], Steps[LongMessage]], out: AnswerParts) -> None:
-        turn = TimeBudget(0, self.work.sizes)
+        budget = TimeBudget(0, self.work.sizes)
         try:
-            message = await self.work.run(make(turn), turn)
+            message = await self.work.run(make(budget), budget)
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
         await message.send(out, self.work)

@@ -89,14 +89,14 @@ def key_response(header: bytes, record: Record | None) -> bytes:
     return header if record is None else b"".join((header, record.field, _COUNT_OF_ONE))
 
 
-def long_range_response(header: bytes, result: RangeResult, turn: TimeBudget) -> Steps[LongMessage]:
+def long_range_response(header: bytes, result: RangeResult, budget: TimeBudget) -> Steps[LongMessage]:
     """Encode a large ``RangeResponse``."""
     message = LongMessage()
     message.add(header)
     if result.keys_only:
-        yield from message.add_encoded(result.records, turn, _without_value)
+        yield from message.add_encoded(result.records, budget, _without_value)
     else:
-        yield from message.add_records(result.records, turn)
+        yield from message.add_records(result.records, budget)
     message.add(varint_field(_RANGE_MORE, result.more) + varint_field(_RANGE_COUNT, result.count))
     return message
 
@@ -113,11 +113,11 @@ def delete_response(header: bytes, result: DeleteResult) -> bytes:
     return b"".join((header, varint_field(_DELETE_DELETED, result.deleted), *previous))
 
 
-def long_delete_response(header: bytes, result: DeleteResult, turn: TimeBudget) -> Steps[LongMessage]:
+def long_delete_response(header: bytes, result: DeleteResult, budget: TimeBudget) -> Steps[LongMessage]:
     """Encode a large ``DeleteRangeResponse``."""
     message = LongMessage()
     message.add(header + varint_field(_DELETE_DELETED, result.deleted))
-    yield from message.add_records(result.previous, turn, _DELETE_PREV_KVS)
+    yield from message.add_records(result.previous, budget, _DELETE_PREV_KVS)
     return message
 
 
@@ -139,12 +139,12 @@ def txn_response(header: bytes, result: TxnResult) -> bytes:
     return b"".join(parts)
 
 
-def long_txn_response(header: bytes, result: TxnResult, turn: TimeBudget) -> Steps[LongMessage]:
+def long_txn_response(header: bytes, result: TxnResult, budget: TimeBudget) -> Steps[LongMessage]:
     """Encode a large ``TxnResponse``."""
     message = LongMessage()
     message.add(header + varint_field(_TXN_SUCCEEDED, result.succeeded))
     for response in result.responses:
-        if turn.spend(4):
+        if budget.spend(4):
             yield
         if isinstance(response, PutResult) or (isinstance(response, DeleteResult) and not response.previous):
             message.add(length_delimited(_TXN_RESPONSES, _op_response(response)))
@@ -152,13 +152,13 @@ def long_txn_response(header: bytes, result: TxnResult, turn: TimeBudget) -> Ste
         operation = LongMessage()
         match response:
             case RangeResult():
-                inner = yield from long_range_response(revision_only(response.revision), response, turn)
+                inner = yield from long_range_response(revision_only(response.revision), response, budget)
                 operation.add_field(_OP_RANGE, inner)
             case DeleteResult():
-                inner = yield from long_delete_response(revision_only(response.revision), response, turn)
+                inner = yield from long_delete_response(revision_only(response.revision), response, budget)
                 operation.add_field(_OP_DELETE_RANGE, inner)
             case TxnResult():
-                inner = yield from long_txn_response(_EMPTY_HEADER, response, turn)
+                inner = yield from long_txn_response(_EMPTY_HEADER, response, budget)
                 operation.add_field(_OP_TXN, inner)
         message.add_field(_TXN_RESPONSES, operation)
     message.free_later(result.responses)

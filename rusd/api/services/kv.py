@@ -129,14 +129,14 @@ class KVService:
                 self._header.at(store.current_revision), store.get(request.key, request.revision)
             )
         if request.range_end and store.cost(request) > self._sizes.large_records:
-            return self._context.long_answer(lambda turn: self._range_steps(request, since, turn))
+            return self._context.long_answer(lambda budget: self._range_steps(request, since, budget))
         result = evaluate(store, request)
         if request.keys_only:
             self._note_leases(request, result)
         header = self._header.at(result.revision)
         # A long response copies the records only when it is sent.
         if large(result, self._sizes) or call.is_congested:
-            return self._context.long_answer(lambda turn: long_range_response(header, result, turn))
+            return self._context.long_answer(lambda budget: long_range_response(header, result, budget))
         return range_response(header, result)
 
     def _note_leases(self, request: RangeRequest, result: RangeResult) -> None:
@@ -154,12 +154,12 @@ class KVService:
         self._auth.check_read(identity, request.key, request.range_end)
         return 0 if identity is None else identity.revision
 
-    def _range_steps(self, request: RangeRequest, since: int, turn: TimeBudget) -> Steps[LongMessage]:
-        result = yield from evaluate_steps(self._store, request, turn)
+    def _range_steps(self, request: RangeRequest, since: int, budget: TimeBudget) -> Steps[LongMessage]:
+        result = yield from evaluate_steps(self._store, request, budget)
         self._auth.check_unchanged(since)
         if request.keys_only:
             self._note_leases(request, result)
-        return (yield from long_range_response(self._header.at(result.revision), result, turn))
+        return (yield from long_range_response(self._header.at(result.revision), result, budget))
 
     def _read_txn(self, call: Call, request: TxnRequest) -> Answer:
         since = self._check_txn(call, request) if self._auth.enabled else 0
@@ -170,7 +170,7 @@ class KVService:
         # Discard these steps and let the long response start over, because the call may be cancelled before
         # it runs.  Steps that are never resumed would pin their revision forever.
         steps.close()
-        return self._context.long_answer(lambda turn: self._long_txn_steps(request, since, turn))
+        return self._context.long_answer(lambda budget: self._long_txn_steps(request, since, budget))
 
     def _check_txn(self, call: Call, request: TxnRequest) -> int:
         """Check permissions like :meth:`_check_range`, but for a transaction."""
@@ -181,19 +181,19 @@ class KVService:
         self._auth.check_unchanged(identity.revision)  # a transaction without operations was not checked
         return identity.revision
 
-    def _read_txn_steps(self, request: TxnRequest, turn: TimeBudget) -> Steps[TxnResult]:
+    def _read_txn_steps(self, request: TxnRequest, budget: TimeBudget) -> Steps[TxnResult]:
         """Run a read-only transaction.  Every step sees the same revision."""
         transaction = self._store.begin()
         pin = self._store.pin(transaction.revision)
         try:
-            return (yield from txn_steps(transaction, request, self._context.machine.leases.exists, turn))
+            return (yield from txn_steps(transaction, request, self._context.machine.leases.exists, budget))
         finally:
             pin.release()
 
-    def _long_txn_steps(self, request: TxnRequest, since: int, turn: TimeBudget) -> Steps[LongMessage]:
-        result = yield from self._read_txn_steps(request, turn)
+    def _long_txn_steps(self, request: TxnRequest, since: int, budget: TimeBudget) -> Steps[LongMessage]:
+        result = yield from self._read_txn_steps(request, budget)
         self._auth.check_unchanged(since)
-        return (yield from long_txn_response(self._header.at(result.revision), result, turn))
+        return (yield from long_txn_response(self._header.at(result.revision), result, budget))
 
     async def range_stream(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Stream a range in chunks, all read at the revision that was current when the call started."""
@@ -215,8 +215,8 @@ class KVService:
             raise errors.from_state(error) from error
 
     async def _stream_count(self, request: RangeRequest, responses: Responses) -> None:
-        turn = TimeBudget(0, self._sizes)
-        result = await self._context.work.run(evaluate_steps(self._store, request, turn), turn)
+        budget = TimeBudget(0, self._sizes)
+        result = await self._context.work.run(evaluate_steps(self._store, request, budget), budget)
         await self._chunks(request, responses, result.revision).send([], total=result.count)
 
     async def _stream_by_key(self, request: RangeRequest, responses: Responses) -> None:
@@ -224,9 +224,9 @@ class KVService:
         store, work = self._store, self._context.work
         chunks = self._chunks(request, responses, store.current_revision)
         at = store.check_readable(request.revision)
-        turn = TimeBudget(0, self._sizes)
-        counting = store.range_steps(request.key, request.range_end, turn, revision=at, count_only=True)
-        total = (await work.run(counting, turn)).count
+        budget = TimeBudget(0, self._sizes)
+        counting = store.range_steps(request.key, request.range_end, budget, revision=at, count_only=True)
+        total = (await work.run(counting, budget)).count
         end = min(request.limit, total) if request.limit > 0 else total
         key: bytes | None = request.key
         records: list[Record] = []
@@ -251,8 +251,8 @@ class KVService:
         So if the range has more than ten keys, it skips some and sends others twice.
         """
         work = self._context.work
-        turn = TimeBudget(0, self._sizes)
-        result = await work.run(evaluate_steps(self._store, request, turn), turn)
+        budget = TimeBudget(0, self._sizes)
+        result = await work.run(evaluate_steps(self._store, request, budget), budget)
         chunks = self._chunks(request, responses, result.revision)
         records = result.records if isinstance(result.records, list) else list(result.records)
         if len(records) > FIRST_CHUNK_KEYS:
@@ -289,7 +289,7 @@ class KVService:
     def _delete_answer(self, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
         if large(deleted, self._sizes):
-            return self._context.long_answer(lambda turn: long_delete_response(header, deleted, turn))
+            return self._context.long_answer(lambda budget: long_delete_response(header, deleted, budget))
         return delete_response(header, deleted)
 
     def txn(self, call: Call, request: TxnRequest | WideTxn) -> Answer | PendingAnswer:
@@ -321,7 +321,7 @@ class KVService:
     def _txn_answer(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)
         if (txn.weight and large(txn, self._sizes)) or in_parts:
-            return self._context.long_answer(lambda turn: long_txn_response(header, txn, turn))
+            return self._context.long_answer(lambda budget: long_txn_response(header, txn, budget))
         return txn_response(header, txn)
 
     async def _send_guarded_txn(self, call: Call, request: TxnRequest, out: AnswerParts) -> None:
@@ -332,26 +332,26 @@ class KVService:
     # -- transactions with thousands of operations -------------------------------------
 
     async def _send_wide_txn(self, call: Call, wide: WideTxn, out: AnswerParts) -> None:
-        turn = TimeBudget(0, self._sizes)
+        budget = TimeBudget(0, self._sizes)
         try:
-            outcome = await self._context.work.run(self._wide_txn_steps(call, wide, turn), turn)
+            outcome = await self._context.work.run(self._wide_txn_steps(call, wide, budget), budget)
         except DecodeError as error:
             raise errors.UNDECODABLE() from error
         answer = await settled(outcome)
         assert isinstance(answer, LongAnswer)
         await answer.send(out)
 
-    def _wide_txn_steps(self, call: Call, wide: WideTxn, turn: TimeBudget) -> Steps[Answer | PendingAnswer]:
+    def _wide_txn_steps(self, call: Call, wide: WideTxn, budget: TimeBudget) -> Steps[Answer | PendingAnswer]:
         """Incremental version of :meth:`txn`."""
         context = self._context
-        request = yield from wide.decode_steps(turn, context.limits.max_txn_ops)
+        request = yield from wide.decode_steps(budget, context.limits.max_txn_ops)
         call.hold(request.size * _OPERATION_BYTES)
         if not context.quota.admits_any(context.limits.max_request_bytes):
-            cost = yield from txn_cost_steps(request, turn)
+            cost = yield from txn_cost_steps(request, budget)
             if cost and (refused := context.check_quota(cost)) is not None:
                 return refused
-        has_open_delete = yield from validate.check_txn_steps(request, context.limits.max_txn_ops, turn)
-        if has_open_delete and (yield from needs_guards_steps(context, request, turn)):
+        has_open_delete = yield from validate.check_txn_steps(request, context.limits.max_txn_ops, budget)
+        if has_open_delete and (yield from needs_guards_steps(context, request, budget)):
             return LongAnswer(partial(self._send_guarded_txn, call, request))
         yield
         if read_only(request):
@@ -365,16 +365,16 @@ class KVService:
                 yield
         return context.propose(call, _TXN, wide, partial(self._txn_answer, in_parts=True))
 
-    def _read_wide_steps(self, call: Call, wide: WideTxn, turn: TimeBudget) -> Steps[LongMessage]:
-        request = yield from wide.decode_steps(turn)
+    def _read_wide_steps(self, call: Call, wide: WideTxn, budget: TimeBudget) -> Steps[LongMessage]:
+        request = yield from wide.decode_steps(budget)
         since = 0
         if self._auth.enabled:
             for piece in pieces(request):
                 checked_at = self._check_txn(call, piece)
                 since = since or checked_at
                 yield
-        message = yield from self._long_txn_steps(request, since, turn)
-        yield from wide.free_steps(turn)
+        message = yield from self._long_txn_steps(request, since, budget)
+        yield from wide.free_steps(budget)
         return message
 
     # -- compaction ------------------------------------------------------------------

@@ -338,8 +338,8 @@ class LeaseService:
         self._auth.check_unchanged(since)
         if since:  # the leader may know of keys that this member doesn't
             keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer).keys
-            turn = TimeBudget(0, self._context.work.sizes)
-            await self._context.work.run(self._check_steps(keys, identity, since, turn), turn)
+            budget = TimeBudget(0, self._context.work.sizes)
+            await self._context.work.run(self._check_steps(keys, identity, since, budget), budget)
         return self._context.header.now() + answer
 
     async def _time_to_live_for_peer(self, payload: bytes) -> bytes:
@@ -366,16 +366,16 @@ class LeaseService:
         return answer if isinstance(answer, bytes) else await collect(answer)
 
     def _check_steps(
-        self, keys: Sequence[bytes], identity: Identity | None, since: int, turn: TimeBudget
+        self, keys: Sequence[bytes], identity: Identity | None, since: int, budget: TimeBudget
     ) -> Steps[None]:
         """Raise an error unless the user may read all ``keys``.
 
         Also raises if permissions have changed since the auth revision ``since``.
         """
-        for start in range(0, len(keys), turn.page):
-            self._authorization.check_key_reads(keys[start : start + turn.page], identity)
-            turn.left -= turn.page
-            if turn.left <= 0:
+        for start in range(0, len(keys), budget.page):
+            self._authorization.check_key_reads(keys[start : start + budget.page], identity)
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         self._auth.check_unchanged(since)
 
@@ -407,7 +407,7 @@ class LeaseService:
             return answer
         if context.machine.leases.key_count(request.ID) > context.work.sizes.large_records:
             return context.long_answer(
-                lambda turn: self._with_keys(answer, request.ID, identity, since, turn)
+                lambda budget: self._with_keys(answer, request.ID, identity, since, budget)
             )
         return answer + b"".join(map(_key_field, self._attached(request.ID)))
 
@@ -419,7 +419,7 @@ class LeaseService:
         return [record.key for record in records if record is not None and record.lease == lease_id]
 
     def _with_keys(
-        self, answer: bytes, lease_id: int, identity: Identity | None, since: int, turn: TimeBudget
+        self, answer: bytes, lease_id: int, identity: Identity | None, since: int, budget: TimeBudget
     ) -> Steps[LongMessage]:
         """Append a large lease's keys to ``answer``, in steps.
 
@@ -427,15 +427,15 @@ class LeaseService:
         """
         store = self._context.machine.store
         try:
-            keys = yield from self._context.machine.leases.keys_steps(lease_id, turn)
+            keys = yield from self._context.machine.leases.keys_steps(lease_id, budget)
         except LeaseNotFoundError:  # it was revoked while the response was being built
             keys = []
         if since:
-            yield from self._check_steps(keys, identity, since, turn)
+            yield from self._check_steps(keys, identity, since, budget)
         message = LongMessage()
         message.add(answer)
-        for start in range(0, len(keys), turn.page):
-            records = map(store.get, keys[start : start + turn.page])
+        for start in range(0, len(keys), budget.page):
+            records = map(store.get, keys[start : start + budget.page])
             message.add(
                 b"".join(
                     _key_field(record.key)
@@ -443,10 +443,10 @@ class LeaseService:
                     if record is not None and record.lease == lease_id
                 )
             )
-            turn.left -= turn.page
-            if turn.left <= 0:
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
-        yield from discard_steps([keys], turn)
+        yield from discard_steps([keys], budget)
         return message
 
     def leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest) -> Answer:
@@ -455,37 +455,37 @@ class LeaseService:
         identity = context.access.require_user(call)
         header = context.header.now()
         if not self._auth.is_admin(identity):
-            return context.long_answer(lambda turn: self._permitted_leases(header, identity, turn))
+            return context.long_answer(lambda budget: self._permitted_leases(header, identity, budget))
         if len(context.machine.leases) > context.work.sizes.large_records:
-            return context.long_answer(lambda turn: self._all_leases(header, turn))
+            return context.long_answer(lambda budget: self._all_leases(header, budget))
         return header + b"".join(map(_lease_field, context.lessor.by_expiry()))
 
     def _permitted_leases(
-        self, header: bytes, identity: Identity | None, turn: TimeBudget
+        self, header: bytes, identity: Identity | None, budget: TimeBudget
     ) -> Steps[LongMessage]:
         """List all leases if the user may read all their keys.  Raise an error otherwise."""
         leases = self._context.machine.leases
         since = self._auth.revision
         for lease_id in list(leases.ids()):
             if self._has_many_keys(lease_id):
-                keys = yield from leases.keys_steps(lease_id, turn)
-                yield from self._check_steps(keys, identity, since, turn)
+                keys = yield from leases.keys_steps(lease_id, budget)
+                yield from self._check_steps(keys, identity, since, budget)
             else:
                 self._authorization.check_lease_reads(lease_id, identity)
-                turn.left -= 1 + sum(1 for _ in leases.attached(lease_id))
-                if turn.left <= 0:
+                budget.left -= 1 + sum(1 for _ in leases.attached(lease_id))
+                if budget.left <= 0:
                     yield
         self._auth.check_unchanged(since)
-        return (yield from self._all_leases(header, turn))
+        return (yield from self._all_leases(header, budget))
 
-    def _all_leases(self, header: bytes, turn: TimeBudget) -> Steps[LongMessage]:
-        leases = yield from self._context.lessor.by_expiry_steps(turn)
+    def _all_leases(self, header: bytes, budget: TimeBudget) -> Steps[LongMessage]:
+        leases = yield from self._context.lessor.by_expiry_steps(budget)
         message = LongMessage()
         message.add(header)
-        for start in range(0, len(leases), turn.page):
-            message.add(b"".join(map(_lease_field, leases[start : start + turn.page])))
-            turn.left -= turn.page
-            if turn.left <= 0:
+        for start in range(0, len(leases), budget.page):
+            message.add(b"".join(map(_lease_field, leases[start : start + budget.page])))
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         return message
 

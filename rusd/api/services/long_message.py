@@ -65,30 +65,30 @@ class LongMessage:
         self._spent += content._spent
         self.size += content.size
 
-    def add_records(self, records: Sequence[Record], turn: TimeBudget, tag: bytes = b"") -> Steps[None]:
+    def add_records(self, records: Sequence[Record], budget: TimeBudget, tag: bytes = b"") -> Steps[None]:
         """Append the fields of ``records``, with ``tag`` instead of their own tag if one is given.
 
         The caller must not use the list afterwards, because it is emptied once the message has been sent.
         """
-        for start in range(0, len(records), turn.page):
-            self.size += sum([len(record.field) for record in records[start : start + turn.page]])
-            turn.left -= turn.page * _MEASURE_COST
-            if turn.left <= 0:
+        for start in range(0, len(records), budget.page):
+            self.size += sum([len(record.field) for record in records[start : start + budget.page]])
+            budget.left -= budget.page * _MEASURE_COST
+            if budget.left <= 0:
                 yield
         self._items.append(_Run(records, tag))
         self.free_later(records)
 
     def add_encoded(
-        self, records: Sequence[Record], turn: TimeBudget, encode: Callable[[Record], bytes]
+        self, records: Sequence[Record], budget: TimeBudget, encode: Callable[[Record], bytes]
     ) -> Steps[None]:
         """Append ``encode(record)`` for each record.
 
         The records are encoded now rather than when they are sent, so the results should be small.
         """
-        for start in range(0, len(records), turn.page):
-            self.add(b"".join(map(encode, records[start : start + turn.page])))
-            turn.left -= turn.page
-            if turn.left <= 0:
+        for start in range(0, len(records), budget.page):
+            self.add(b"".join(map(encode, records[start : start + budget.page])))
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         self.free_later(records)
 

@@ -163,12 +163,12 @@ class MaintenanceService:
         machine = context.machine
         leases = machine.leases.cut()
         state = repr((machine.members.all(), machine.alarms.active()))
-        turn = TimeBudget(0, context.work.sizes)
+        budget = TimeBudget(0, context.work.sizes)
         began = context.clock.monotonic()
         try:
             history = await finish_hash(machine.store.hash_kv(0), context.work)
             checksum = int(google_crc32c.extend(history.hash, state.encode()))
-            value = await context.work.run(_add_leases(checksum, leases, turn), turn)
+            value = await context.work.run(_add_leases(checksum, leases, budget), budget)
         finally:
             leases.close()
         self.hash_seconds.observe(context.clock.monotonic() - began)
@@ -287,11 +287,11 @@ def _alarm_text(member: int, alarm: int) -> str:
     return (f"memberID:{member} " if member else "") + f"alarm:{alarm_name(alarm)}"
 
 
-def _add_leases(checksum: int, leases: LeaseCut, turn: TimeBudget) -> Steps[int]:
-    states = yield from leases.steps(turn)
-    for start in range(0, len(states), turn.page):
-        checksum = int(google_crc32c.extend(checksum, repr(states[start : start + turn.page]).encode()))
-        turn.left -= turn.page * 2
-        if turn.left <= 0:
+def _add_leases(checksum: int, leases: LeaseCut, budget: TimeBudget) -> Steps[int]:
+    states = yield from leases.steps(budget)
+    for start in range(0, len(states), budget.page):
+        checksum = int(google_crc32c.extend(checksum, repr(states[start : start + budget.page]).encode()))
+        budget.left -= budget.page * 2
+        if budget.left <= 0:
             yield
     return checksum

@@ -43,10 +43,10 @@ _SPARE_BYTES = 1 << 20
 """How far a log entry may exceed the maximum request size and still be accepted by members."""
 
 
-def needs_guards_steps(context: Context, request: TxnRequest, turn: TimeBudget) -> Steps[bool]:
+def needs_guards_steps(context: Context, request: TxnRequest, budget: TimeBudget) -> Steps[bool]:
     """Return whether a put may try to keep the value or lease of a key removed by an open-ended delete."""
     found: set[EtcdBug] = set()
-    yield from _search(request, None, found, turn)
+    yield from _search(request, None, found, budget)
     if EtcdBug.KEPT_AFTER_DELETE in found:
         context.etcd_bugs.avoided(EtcdBug.KEPT_AFTER_DELETE)
         return True
@@ -56,7 +56,7 @@ def needs_guards_steps(context: Context, request: TxnRequest, turn: TimeBudget) 
 
 
 def _search(
-    txn: TxnRequest, before: bytes | None, found: set[EtcdBug], turn: TimeBudget
+    txn: TxnRequest, before: bytes | None, found: set[EtcdBug], budget: TimeBudget
 ) -> Steps[bytes | None]:
     """Return the lowest start key of any open delete that may have run by the end of ``txn``.
 
@@ -67,12 +67,12 @@ def _search(
         start = before
         for op in branch:
             if isinstance(op, TxnRequest):
-                start = yield from _search(op, start, found, turn)
+                start = yield from _search(op, start, found, budget)
             elif isinstance(op, DeleteRangeRequest) and _is_open(op):
                 start = _lower(start, op.key)
             elif isinstance(op, PutRequest) and start is not None and start <= op.key:
                 found.add(EtcdBug.KEPT_AFTER_DELETE if _keeps(op) else EtcdBug.PUT_AFTER_DELETE)
-            if turn.spend(1):
+            if budget.spend(1):
                 yield
         after = _lower(after, start)
     return after
@@ -94,12 +94,12 @@ async def run_guarded(context: Context, call: Call, request: TxnRequest) -> TxnR
     """Run ``request`` with guard operations added.  Raises :class:`~rusd.rpc.grpc.StatusError`."""
     deadline = context.clock.monotonic() + context.request_timeout
     revision = _FAR_REVISION + context.random.getrandbits(60)  # random, to tell it from the client's reads
-    turn = TimeBudget(0, context.work.sizes)
+    budget = TimeBudget(0, context.work.sizes)
     guarded = b""
     while context.clock.monotonic() < deadline:
         # If another client toggles a key between attempts, a fresh prediction would always be wrong.
         if not guarded or context.random.getrandbits(1):
-            guarded = await context.work.run(_guarded_steps(context, request, revision, turn), turn)
+            guarded = await context.work.run(_guarded_steps(context, request, revision, budget), budget)
         in_log = WideTxn(guarded, request.depth)
         try:
             return cast("TxnResult", await context.propose_and_wait(call, RequestKind.TXN, request, in_log))
@@ -109,12 +109,12 @@ async def run_guarded(context: Context, call: Call, request: TxnRequest) -> TxnR
     raise errors.TIMEOUT()
 
 
-def _guarded_steps(context: Context, request: TxnRequest, revision: int, turn: TimeBudget) -> Steps[bytes]:
+def _guarded_steps(context: Context, request: TxnRequest, revision: int, budget: TimeBudget) -> Steps[bytes]:
     """Return the encoded transaction to propose in place of ``request``."""
     message = parse(rpc_pb2.TxnRequest, request.encoded)
     yield
     store = context.machine.store
-    prediction = _Prediction(store.begin(), revision, context.random.randbytes(16), turn)
+    prediction = _Prediction(store.begin(), revision, context.random.randbytes(16), budget)
     pin = store.pin(store.current_revision)
     try:
         yield from prediction.steps(request, message)
@@ -132,18 +132,18 @@ class _Prediction:
     The guards read at ``revision``.  Appending ``suffix`` to a key gives a key that doesn't exist.
     """
 
-    def __init__(self, view: View, revision: int, suffix: bytes, turn: TimeBudget) -> None:
+    def __init__(self, view: View, revision: int, suffix: bytes, budget: TimeBudget) -> None:
         self._view = view
         self._revision = revision
         self._suffix = suffix
-        self._turn = turn
+        self._budget = budget
         self._unguarded: list[tuple[rpc_pb2.TxnRequest, bool]] = []  # enclosing the current operation
         self._deleted_from: bytes | None = None
         self._around_delete: list[tuple[rpc_pb2.TxnRequest, bool]] = []  # likewise for that delete
 
     def steps(self, txn: TxnRequest, message: rpc_pb2.TxnRequest) -> Steps[None]:
         """Add the extra operations to ``message``, which is the protobuf form of ``txn``."""
-        succeeded = yield from comparisons_steps(self._view, txn, self._turn)
+        succeeded = yield from comparisons_steps(self._view, txn, self._budget)
         depth = len(self._unguarded)
         if txn.compare and (yield from self._matters(txn.failure if succeeded else txn.success)):
             self._guard(message, succeeded)
@@ -161,7 +161,7 @@ class _Prediction:
                 refused_key = op.key
                 while self._around_delete:  # if the delete is not reached, one of these guards fails first
                     self._guard(*self._around_delete.pop())
-            if self._turn.spend(3):
+            if self._budget.spend(3):
                 yield
         if refused_key:
             # This key is in the deleted range too, so the user needs no other permission.
@@ -183,7 +183,7 @@ class _Prediction:
                 matters = isinstance(op, DeleteRangeRequest) and _is_open(op)
             if matters:
                 return True
-            if self._turn.spend(1):
+            if self._budget.spend(1):
                 yield
         return False
 
@@ -193,4 +193,4 @@ class _Prediction:
         if not other or other[-1].request_range.revision != self._revision:
             key = message.compare[0].key  # the user may read it
             other.add().request_range.CopyFrom(rpc_pb2.RangeRequest(key=key, revision=self._revision))
-            self._turn.left -= 3
+            self._budget.left -= 3

@@ -94,7 +94,7 @@ def txn_cost(request: TxnRequest) -> int:
     return finish(txn_cost_steps(request, ENDLESS))
 
 
-def txn_cost_steps(request: TxnRequest, turn: TimeBudget) -> Steps[int]:
+def txn_cost_steps(request: TxnRequest, budget: TimeBudget) -> Steps[int]:
     """Incremental version of :func:`txn_cost`."""
     most = 0
     for branch in (request.success, request.failure):
@@ -103,8 +103,8 @@ def txn_cost_steps(request: TxnRequest, turn: TimeBudget) -> Steps[int]:
             if isinstance(op, PutRequest):
                 cost += put_cost(op)
             elif isinstance(op, TxnRequest):
-                cost += yield from txn_cost_steps(op, turn)
-            if turn.spend(1):
+                cost += yield from txn_cost_steps(op, budget)
+            if budget.spend(1):
                 yield
         most = max(most, cost)
     return most

@@ -84,10 +84,10 @@ class _Queue:
         self._records: list[Record] = []
         self._revision = 0
 
-    def find_steps(self, store: Store, create_revision: int, turn: TimeBudget) -> Steps[bytes | None]:
+    def find_steps(self, store: Store, create_revision: int, budget: TimeBudget) -> Steps[bytes | None]:
         """Return the newest existing key created before ``create_revision``, if any."""
         if self._revision < create_revision:
-            result = yield from evaluate_steps(store, self._request, turn)
+            result = yield from evaluate_steps(store, self._request, budget)
             self._records, self._revision = list(result.records), result.revision
         records = self._records
         for index in reversed(
@@ -97,8 +97,8 @@ class _Queue:
             if present is not None and present.create_revision < create_revision:
                 return present.key
             del records[index]
-            turn.left -= 2
-            if turn.left <= 0:
+            budget.left -= 2
+            if budget.left <= 0:
                 yield
         return None
 
@@ -278,11 +278,11 @@ class Recipes:
         while True:
             await self.range(call, count_request(prefix))  # fails without permission or a leader
             async with queue.in_use:
-                store, turn = context.machine.store, TimeBudget(0, context.work.sizes)
+                store, budget = context.machine.store, TimeBudget(0, context.work.sizes)
                 # Without a pin, a store that a snapshot replaces is emptied, and the lock would look free.
                 pin = store.pin(store.current_revision)
                 try:
-                    older = await context.work.run(queue.find_steps(store, create_revision, turn), turn)
+                    older = await context.work.run(queue.find_steps(store, create_revision, budget), budget)
                 finally:
                     pin.release()
             if older is None:

@@ -110,15 +110,17 @@ class SnapshotFiles:
             voters=[member.id for member in members if not member.is_learner],
             learners=[member.id for member in members if member.is_learner],
         )
-        turn = TimeBudget(0, work.sizes)
+        budget = TimeBudget(0, work.sizes)
         with contextlib.ExitStack() as garbage:
             with contextlib.closing(state):
                 contents = Contents(state.summary, version)
                 garbage.callback(work.discard, contents.history)
                 garbage.callback(work.discard, contents.leases)
-                await work.run(contents.collect_steps(state, turn), turn, slices_per_turn=_SLICES_PER_TURN)
+                await work.run(
+                    contents.collect_steps(state, budget), budget, slices_per_turn=_SLICES_PER_TURN
+                )
             meta_pages, size = await work.run(
-                contents.measure_steps(turn), turn, slices_per_turn=_SLICES_PER_TURN
+                contents.measure_steps(budget), budget, slices_per_turn=_SLICES_PER_TURN
             )
             about = {"total_bytes": size, "storage_version": version}
             context.log.info("sending database snapshot to client", **about)
@@ -134,8 +136,8 @@ class SnapshotFiles:
         from rusd.etcd_files.bbolt import Writer
 
         clock, work, patience = self._context.clock, self._context.work, self._patience_seconds
-        writer, turn, blobs = Writer(), TimeBudget(0, work.sizes), _Blobs(meta_pages, size, version)
-        steps = contents.write_steps(writer, turn)
+        writer, budget, blobs = Writer(), TimeBudget(0, work.sizes), _Blobs(meta_pages, size, version)
+        steps = contents.write_steps(writer, budget)
 
         unsent: Iterator[bytes] = iter(())
         is_written = False
@@ -160,7 +162,7 @@ class SnapshotFiles:
                 if is_written:
                     return True
                 async with work.turn():
-                    turn.left = _SLICES_PER_TURN * turn.sizes.turn_records
+                    budget.left = _SLICES_PER_TURN * budget.sizes.turn_records
                     is_written = next(steps, True) is True
                 if is_written and writer.finish() != meta_pages:
                     raise AssertionError("the snapshot differs from its dry run")

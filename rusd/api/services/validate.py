@@ -94,9 +94,9 @@ def _may_overlap(ops: list[Operation]) -> bool:
     return False
 
 
-def check_txn_steps(request: TxnRequest, max_ops: int, turn: TimeBudget) -> Steps[bool]:
+def check_txn_steps(request: TxnRequest, max_ops: int, budget: TimeBudget) -> Steps[bool]:
     """Incremental version of :func:`check_txn`."""
-    yield from _check_all_ops(request, max_ops, turn)
+    yield from _check_all_ops(request, max_ops, budget)
     if request.depth > MAX_DEPTH:
         if max_ops <= MAX_DEPTH:  # each level has an operation
             raise errors.TOO_MANY_OPS()
@@ -105,7 +105,7 @@ def check_txn_steps(request: TxnRequest, max_ops: int, turn: TimeBudget) -> Step
     has_open_delete = False
     for branch in (request.success, request.failure):
         if request.depth or len(branch) > 1:
-            found = yield from _changes(branch, turn, is_outermost=True)
+            found = yield from _changes(branch, budget, is_outermost=True)
             has_open_delete = has_open_delete or found.has_open_delete
     return has_open_delete
 
@@ -122,15 +122,15 @@ def _check_level(request: TxnRequest, max_ops: int) -> int:
     return max_ops - count
 
 
-def _check_all_ops(request: TxnRequest, max_ops: int, turn: TimeBudget) -> Steps[None]:
+def _check_all_ops(request: TxnRequest, max_ops: int, budget: TimeBudget) -> Steps[None]:
     max_nested_ops = _check_level(request, max_ops)
     for branch in (request.success, request.failure):
         for op in branch:
             if isinstance(op, TxnRequest):
-                yield from _check_all_ops(op, max_nested_ops, turn)
+                yield from _check_all_ops(op, max_nested_ops, budget)
             else:
                 _check_op(op)
-            if turn.spend(1):
+            if budget.spend(1):
                 yield
 
 
@@ -187,43 +187,43 @@ class _Changes:
         if (self.puts and self.is_put(key)) or (self.deletes and self.is_deleted(key)):
             raise errors.DUPLICATE_KEY()
 
-    def check_later(self, later: _Changes, turn: TimeBudget) -> Steps[None]:
+    def check_later(self, later: _Changes, budget: TimeBudget) -> Steps[None]:
         """Raise an error if ``later`` puts a key that this part already puts or deletes."""
         puts = later.puts
         if len(puts) <= self.size:
             for key in puts:
                 self.check_put(key)
-                if turn.spend(1):
+                if budget.spend(1):
                     yield
             return
         for key in self.puts:
             if later.is_put(key):
                 raise errors.DUPLICATE_KEY()
-            if turn.spend(1):
+            if budget.spend(1):
                 yield
         for start, end in self.deletes:
             if bisect_left(puts, start) < bisect_left(puts, end):
                 raise errors.DUPLICATE_KEY()
-            if turn.spend(1):
+            if budget.spend(1):
                 yield
 
-    def union(self, other: _Changes, turn: TimeBudget) -> Steps[_Changes]:
+    def union(self, other: _Changes, budget: TimeBudget) -> Steps[_Changes]:
         """Merge the smaller set of changes into the larger one, and return the result."""
         smaller, larger = (self, other) if self.size < other.size else (other, self)
         larger.has_open_delete = self.has_open_delete or other.has_open_delete
         for key in smaller.puts:
             if not larger.is_put(key):
                 insort(larger.puts, key)
-            if turn.spend(_INSERT_COST):
+            if budget.spend(_INSERT_COST):
                 yield
         for start, end in smaller.deletes:
             larger.delete(start, end)
-            if turn.spend(_INSERT_COST):
+            if budget.spend(_INSERT_COST):
                 yield
         return larger
 
 
-def _changes(ops: list[Operation], turn: TimeBudget, *, is_outermost: bool = False) -> Steps[_Changes]:
+def _changes(ops: list[Operation], budget: TimeBudget, *, is_outermost: bool = False) -> Steps[_Changes]:
     """Collect what one branch changes, including nested transactions, in etcd's order.
 
     The order matters because it decides what is refused.  A put must not be in a range that its branch
@@ -240,28 +240,28 @@ def _changes(ops: list[Operation], turn: TimeBudget, *, is_outermost: bool = Fal
             keys.append(op.key)
         elif isinstance(op, DeleteRangeRequest):
             found.delete(op.key, op.range_end or op.key + b"\0")
-            turn.left -= _INSERT_COST
+            budget.left -= _INSERT_COST
         elif isinstance(op, TxnRequest):
             txns.append(op)
-        if turn.spend(1):
+        if budget.spend(1):
             yield
     for txn in txns:
-        success = yield from _changes(txn.success, turn)
-        failure = yield from _changes(txn.failure, turn)
-        nested = yield from success.union(failure, turn)
-        yield from found.check_later(nested, turn)
-        found = yield from found.union(nested, turn)
-        if turn.spend(_INSERT_COST):
+        success = yield from _changes(txn.success, budget)
+        failure = yield from _changes(txn.failure, budget)
+        nested = yield from success.union(failure, budget)
+        yield from found.check_later(nested, budget)
+        found = yield from found.union(nested, budget)
+        if budget.spend(_INSERT_COST):
             yield
     own = _Changes()
-    own.puts = yield from sort_steps(keys, turn)
-    for first in range(0, len(own.puts), turn.page):
-        page = own.puts[first : first + turn.page + 1]  # overlaps the next page by one key
+    own.puts = yield from sort_steps(keys, budget)
+    for first in range(0, len(own.puts), budget.page):
+        page = own.puts[first : first + budget.page + 1]  # overlaps the next page by one key
         if len(set(page)) < len(page):
             raise errors.DUPLICATE_KEY()
-        if turn.spend(len(page) / 4):
+        if budget.spend(len(page) / 4):
             yield
-    yield from found.check_later(own, turn)
+    yield from found.check_later(own, budget)
     if is_outermost:
         return found
-    return (yield from found.union(own, turn))
+    return (yield from found.union(own, budget))

@@ -34,19 +34,19 @@ class LongWork:
     def __init__(self, after_slice: Callable[[], None] = lambda: None, sizes: Sizes = SIZES) -> None:
         self.sizes = sizes
         self._after_slice = after_slice
-        self._place = trio.Lock()  # serves waiting jobs in FIFO order
+        self._lock = trio.Lock()  # serves waiting jobs in FIFO order
         self._garbage: deque[list[Any] | dict[Any, Any] | MutableSet[Any]] = deque()
         self._dirty = Signal()
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
         """Wait for the job's turn, and run the body of ``async with`` as one slice.  This is a checkpoint."""
-        async with self._place:
+        async with self._lock:
             yield
             self._after_slice()
 
-    async def run(self, steps: Steps[T], turn: TimeBudget, *, slices_per_turn: int = 1) -> T:
-        """Run ``steps`` to completion and return the result.  ``turn`` is the time budget that they use.
+    async def run(self, steps: Steps[T], budget: TimeBudget, *, slices_per_turn: int = 1) -> T:
+        """Run ``steps`` to completion and return the result.  ``budget`` is the time budget that they use.
 
         A job with short slices can set ``slices_per_turn`` to run several at a time.  If this call is
         cancelled, the generator is closed.
@@ -54,7 +54,7 @@ class LongWork:
         try:
             while True:
                 async with self.turn():
-                    turn.left = slices_per_turn * self.sizes.turn_records
+                    budget.left = slices_per_turn * self.sizes.turn_records
                     try:
                         next(steps)
                     except StopIteration as stop:
@@ -69,8 +69,8 @@ class LongWork:
 
     async def clean_up(self) -> None:
         """Free the discarded collections.  Runs until cancelled."""
-        turn = TimeBudget(0, self.sizes)
+        budget = TimeBudget(0, self.sizes)
         while True:
             await self._dirty.wait()
             while self._garbage:
-                await self.run(discard_steps([self._garbage.popleft()], turn), turn)
+                await self.run(discard_steps([self._garbage.popleft()], budget), budget)

@@ -105,7 +105,7 @@ class Contents:
         """Write all buckets.  After each step, the caller takes the finished pages."""
         return self._steps(writer, turn, is_dry=False)
 
-    def _steps(self, writer: Writer, turn: TimeBudget, *, is_dry: bool) -> Steps[None]:
+    def _steps(self, writer: Writer, budget: TimeBudget, *, is_dry: bool) -> Steps[None]:
         for name, entries in self._small.items():
             bucket = writer.begin_bucket(name)
             bucket.put(entries)
@@ -113,8 +113,8 @@ class Contents:
         bucket = writer.begin_bucket(b"lease")
         for entries in self.leases:
             bucket.put(entries)
-            turn.left -= len(entries)
-            if turn.left <= 0:
+            budget.left -= len(entries)
+            if budget.left <= 0:
                 yield
         bucket.end()
         bucket = writer.begin_bucket(b"key")
@@ -122,12 +122,12 @@ class Contents:
             pages = writer.next_page
             if is_dry:
                 bucket.skip(_sizes(records), partial(_key_at, records))
-                turn.left -= len(records) / 2 + _SLICE_COST + (writer.next_page - pages) / 2
+                budget.left -= len(records) / 2 + _SLICE_COST + (writer.next_page - pages) / 2
             else:
                 bucket.put(_entries(records))
-                turn.left -= len(records) * _RECORD_COST + (writer.next_page - pages) * _PAGE_COST
+                budget.left -= len(records) * _RECORD_COST + (writer.next_page - pages) * _PAGE_COST
                 records.clear()
-            if turn.left <= 0:
+            if budget.left <= 0:
                 yield
         bucket.put(self._after_history)
         bucket.end()

@@ -113,7 +113,7 @@ class Applier:
         self._pending = pending
         self._member = member
         self._boot = boot
-        self._turn = TimeBudget(sizes=sizes)
+        self._budget = TimeBudget(sizes=sizes)
         self._results: list[tuple[int, Callback, object, Exception | None]] = []  # empty outside apply()
         self.late_callbacks: dict[int, Callback] = {}
         """Callbacks added by :meth:`~rusd.member.replica.core.Core.also_call`, keyed by proposal number."""
@@ -191,13 +191,13 @@ class Applier:
         callback receives the error and the entry counts as applied.  Any other exception is a bug, and
         propagates.  The server must then stop, because its state may have diverged from the other members.
         """
-        turn, committed, before = self._turn, self.committed, self.applied_index
-        turn.left = float(budget)
+        time_budget, committed, before = self._budget, self.committed, self.applied_index
+        time_budget.left = float(budget)
         if self.long_entry is not None:
             self._continue(self.long_entry)
         try:
-            while committed and turn.left > 0:
-                turn.left -= ENTRY_COST
+            while committed and time_budget.left > 0:
+                time_budget.left -= ENTRY_COST
                 self._apply(committed.popleft())
         finally:
             self._answer()
@@ -228,17 +228,17 @@ class Applier:
             if decided_in and decided_in != entry.term:
                 raise SupersededError  # see ``term`` in Core.propose()
             if pending is not None and pending.kind is not None:  # no need to decode the request
-                result = self._machine.apply(pending.kind, pending.request, self._turn, pending.identity)
+                result = self._machine.apply(pending.kind, pending.request, self._budget, pending.identity)
             else:
                 decoded = proposal.decode(entry.data, lazily=True)
-                result = self._machine.apply(decoded.kind, decoded.request, self._turn, decoded.identity)
+                result = self._machine.apply(decoded.kind, decoded.request, self._budget, decoded.identity)
         except _REFUSALS as error:
             # The traceback would create a reference cycle, which may never be freed
             # (rusd.base.collector).
             failure = error.with_traceback(None)
         if is_steps(result):
             self.long_entry = LongEntry(entry, result, pending, late_callback)
-            self._turn.left = 0.0  # the next entry has to wait until this entry is complete
+            self._budget.left = 0.0  # the next entry has to wait until this entry is complete
             return
         self.applied_index, self.applied_term = entry.index, entry.term
         if late_callback is not None:
@@ -247,8 +247,8 @@ class Applier:
             self._results.append((entry.index, pending.callback, result, failure))
             if pending.kind not in _ANSWERED_TOGETHER:
                 self._answer()
-        elif self._turn.left <= 0 and replacement.is_first_half(entry.data):
-            self._turn.left = 1.0  # so that the second half is applied in this time slice
+        elif self._budget.left <= 0 and replacement.is_first_half(entry.data):
+            self._budget.left = 1.0  # so that the second half is applied in this time slice
 
     def _answer(self) -> None:
         """Deliver the collected results to their callers, in log order."""
@@ -269,7 +269,7 @@ class Applier:
         except _REFUSALS as error:
             failure = error.with_traceback(None)
         else:
-            self._turn.left = 0.0
+            self._budget.left = 0.0
             return
         self.long_entry = None
         entry = long_entry.entry
@@ -288,7 +288,7 @@ class Applier:
         pending = self._pending.pop(number, None)
         if is_steps(result):  # it sleeps at a crash point
             self.long_entry = LongEntry(entry, result, pending)
-            self._turn.left = 0.0
+            self._budget.left = 0.0
             return
         self.applied_index, self.applied_term = entry.index, entry.term
         self._note_configuration(configuration)

@@ -297,10 +297,10 @@ class Snapshotter:
         sizes = self._measure()
         marker = SnapshotMarker(index, term, core.node.configuration_at(index))
         cut = self._cut(marker)
-        turn = TimeBudget(0, self._work.sizes)
+        budget = TimeBudget(0, self._work.sizes)
         began = self._clock.monotonic()
         with contextlib.closing(cut):
-            header = await self._work.run(cut.header_steps(turn), turn)
+            header = await self._work.run(cut.header_steps(budget), budget)
             reach = self._reach_in_shrinking if shrinks else self._reach
             create = partial(self._data_dir.write_snapshot, SnapshotName(index, term), header, reach=reach)
             async with new_snapshot_file(self._threads, create) as writer:

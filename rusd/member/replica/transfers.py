@@ -200,8 +200,8 @@ class SnapshotTransfers:
         start = self._clock.monotonic()
         state = cut(self._machine, index, term, configuration.voters, configuration.learners)
         with contextlib.closing(state):
-            turn = TimeBudget(0, self._work.sizes)
-            header = await self._work.run(state.header_steps(turn), turn)
+            budget = TimeBudget(0, self._work.sizes)
+            header = await self._work.run(state.header_steps(budget), budget)
             await self._pass("snapshotBeforeSend")
             with (
                 self._counted(self.sent, peer),
@@ -371,8 +371,8 @@ class SnapshotTransfers:
             await file.write(chunk)
             await self._pass("snapshotAfterChunk")
         await file.flush()
-        turn = TimeBudget(0, self._work.sizes)
-        await self._work.run(loading.finish_steps(turn), turn)
+        budget = TimeBudget(0, self._work.sizes)
+        await self._work.run(loading.finish_steps(budget), budget)
         await file.finish()
 
     async def _sync(self, sync: Callable[[], None]) -> None:

@@ -172,7 +172,7 @@ class Lessor:
             finish(self._promotion)
             self._promotion = None
 
-    def _promotion_steps(self, now: float, former: dict[int, _Timer], turn: TimeBudget) -> Steps[None]:
+    def _promotion_steps(self, now: float, former: dict[int, _Timer], budget: TimeBudget) -> Steps[None]:
         leases, ids = self._leases, list(self._leases.ids())
         ordered: list[tuple[float, int]] = []
         try:
@@ -181,18 +181,18 @@ class Lessor:
                     expiry = self._first_expiry_of(lease_id)
                     timer = former.get(lease_id)
                     ordered.append((expiry if timer is None else max(expiry, timer.expiry), lease_id))
-                if turn.spend(0.5):
+                if budget.spend(0.5):
                     yield
             spreader = None
             if len(ordered) >= leases.sizes.spread_from_leases:
                 spreader = _Spreader(leases.sizes.spread_per_second)
-                ordered = yield from sort_steps(ordered, turn)
+                ordered = yield from sort_steps(ordered, budget)
             for expiry, lease_id in ordered:
                 delay = 0.0 if spreader is None else spreader.next_delay(expiry)
                 # Between steps, a lease may have been revoked, or a renewal may have started its timer.
                 if leases.exists(lease_id) and lease_id not in self._timers:
                     self._start_timer(lease_id, max(expiry, self._first_expiry_of(lease_id) + delay), now)
-                if turn.spend(2):
+                if budget.spend(2):
                     yield
         finally:
             self._free(former, ordered)

@@ -121,7 +121,7 @@ class KeyIndex:
         return history[-2]
 
     def add_steps(
-        self, records: Sequence[Record], newest: Mapping[bytes, Record], turn: TimeBudget
+        self, records: Sequence[Record], newest: Mapping[bytes, Record], budget: TimeBudget
     ) -> Steps[Callable[[], Garbage]]:
         """Incrementally add a large number of changes from one revision.
 
@@ -132,13 +132,13 @@ class KeyIndex:
         """
         appearing: list[bytes] = []
         vanishing: list[bytes] = []
-        for start in range(0, len(records), turn.page):
-            turn.left -= self._add_page(records[start : start + turn.page], newest, appearing, vanishing)
-            if turn.left <= 0:
+        for start in range(0, len(records), budget.page):
+            budget.left -= self._add_page(records[start : start + budget.page], newest, appearing, vanishing)
+            if budget.left <= 0:
                 yield
-        leaving = yield from sort_steps(appearing, turn)
-        entering = yield from sort_steps(vanishing, turn)
-        commit = yield from merge_steps(self.deleted, leaving, entering, turn)
+        leaving = yield from sort_steps(appearing, budget)
+        entering = yield from sort_steps(vanishing, budget)
+        commit = yield from merge_steps(self.deleted, leaving, entering, budget)
         return lambda: [commit(), leaving, entering, appearing, vanishing]
 
     def _add_page(
@@ -185,21 +185,21 @@ class KeyIndex:
             if not record.version:
                 self._tombstones.append(record)
 
-    def order_steps(self, turn: TimeBudget) -> Steps[None]:
+    def order_steps(self, budget: TimeBudget) -> Steps[None]:
         """Sort the keys of a new index after :meth:`load`.  O(n log n)."""
         tombstones = self._tombstones
         deleted: list[bytes] = []
         while tombstones:
-            deleted += [last.key for last in tombstones[-turn.page :] if self.newest_is(last, _EVER)]
-            del tombstones[-turn.page :]
-            turn.left -= turn.page / 4
-            if turn.left <= 0:
+            deleted += [last.key for last in tombstones[-budget.page :] if self.newest_is(last, _EVER)]
+            del tombstones[-budget.page :]
+            budget.left -= budget.page / 4
+            if budget.left <= 0:
                 yield
         for keys, unordered in ((self._keys, self._unordered), (self.deleted, deleted)):
-            ordered = yield from sort_keys_steps(unordered, turn)
-            commit = yield from merge_steps(keys, (), ordered, turn)
+            ordered = yield from sort_keys_steps(unordered, budget)
+            commit = yield from merge_steps(keys, (), ordered, budget)
             commit()
-            yield from discard_steps([unordered, ordered], turn)
+            yield from discard_steps([unordered, ordered], budget)
 
     def shrink(self) -> None:
         """Shrink the dict if most of its keys have been removed.

@@ -93,7 +93,7 @@ def check_keys(keys: SortedList[bytes]) -> None:
 
 
 def merge_steps(
-    keys: SortedList[bytes], leaving: Sequence[bytes], entering: Sequence[bytes], turn: TimeBudget
+    keys: SortedList[bytes], leaving: Sequence[bytes], entering: Sequence[bytes], budget: TimeBudget
 ) -> Steps[Commit]:
     """Incrementally prepare to remove ``leaving`` and add ``entering``.  Both lists must be sorted.
 
@@ -112,13 +112,13 @@ def merge_steps(
         # Keys that sort after all existing ones go into the last chunk.
         is_last = number >= len(maxes) - 1
         merge.take(inside._lists[number] if maxes else [], None if is_last else maxes[number])
-        turn.left -= merge.cost
+        budget.left -= merge.cost
         while merge.unfinished:
-            if turn.left <= 0:
+            if budget.left <= 0:
                 yield
             merge.go_on()
-            turn.left -= merge.cost
-        if turn.left <= 0:
+            budget.left -= merge.cost
+        if budget.left <= 0:
             yield
     return partial(_replace_chunks, keys, slice(first, last), merge.chunks, len(entering) - len(leaving))
 

@@ -255,36 +255,36 @@ def _only_ranges(operations: list[Operation]) -> bool:
 # -- choose -------------------------------------------------------------------
 
 
-def _choose(view: View, request: TxnRequest, turn: TimeBudget) -> Steps[_Plan]:
+def _choose(view: View, request: TxnRequest, budget: TimeBudget) -> Steps[_Plan]:
     succeeded = True
     for compare in request.compare:
         if compare.range_end:
-            succeeded = yield from _compare_range(view, compare, turn)
+            succeeded = yield from _compare_range(view, compare, budget)
         else:
             record = view.get(compare.key)
             succeeded = _compare_key(compare, record)
-            turn.left -= 1
+            budget.left -= 1
             if record is not None and compare.target == TARGET_VALUE:
-                turn.left -= len(record.field) // _BYTES_PER_RECORD
+                budget.left -= len(record.field) // _BYTES_PER_RECORD
         if not succeeded:
             break
-        if turn.left <= 0:
+        if budget.left <= 0:
             yield
     operations = request.success if succeeded else request.failure
     nested: dict[int, _Plan] = {}
     for position, operation in enumerate(operations):
         if isinstance(operation, TxnRequest):
-            nested[position] = yield from _choose(view, operation, turn)
-            turn.left -= 1
-        turn.left -= _LOOK_COST
-        if turn.left <= 0:
+            nested[position] = yield from _choose(view, operation, budget)
+            budget.left -= 1
+        budget.left -= _LOOK_COST
+        if budget.left <= 0:
             yield
     return _Plan(succeeded, operations, nested)
 
 
-def comparisons_steps(view: View, request: TxnRequest, turn: TimeBudget) -> Steps[bool]:
+def comparisons_steps(view: View, request: TxnRequest, budget: TimeBudget) -> Steps[bool]:
     """Return whether all of a Txn's comparisons hold, ignoring nested transactions."""
-    plan = yield from _choose(view, TxnRequest(request.compare, [], []), turn)
+    plan = yield from _choose(view, TxnRequest(request.compare, [], []), budget)
     return plan.succeeded
 
 
@@ -297,18 +297,18 @@ def compare_holds(view: View, compare: Compare) -> bool:
     return finish(_compare_range(view, compare, ENDLESS))
 
 
-def _compare_range(view: View, compare: Compare, turn: TimeBudget) -> Steps[bool]:
+def _compare_range(view: View, compare: Compare, budget: TimeBudget) -> Steps[bool]:
     """Incremental version of :func:`compare_holds`."""
-    result = yield from view.range_steps(compare.key, compare.range_end, turn)
-    if len(result.records) <= turn.page:
+    result = yield from view.range_steps(compare.key, compare.range_end, budget)
+    if len(result.records) <= budget.page:
         return _compare_records(compare, result.records)
     records = result.records if isinstance(result.records, list) else list(result.records)
     holds = True
     while records:
-        holds = holds and _compare_records(compare, records[-turn.page :])
-        del records[-turn.page :]
-        turn.left -= turn.page
-        if turn.left <= 0:
+        holds = holds and _compare_records(compare, records[-budget.page :])
+        del records[-budget.page :]
+        budget.left -= budget.page
+        if budget.left <= 0:
             yield
     return holds
 
@@ -361,16 +361,16 @@ def _holds(result: int, is_equal: bool, is_greater: bool) -> bool:
 
 
 def _check(
-    transaction: WriteTransaction, plan: _Plan, lease_exists: LeaseExists, turn: TimeBudget
+    transaction: WriteTransaction, plan: _Plan, lease_exists: LeaseExists, budget: TimeBudget
 ) -> Steps[None]:
     """Raise an error for the first operation that would fail."""
     for position, operation in enumerate(plan.operations):
         if isinstance(operation, TxnRequest):
-            yield from _check(transaction, plan.nested[position], lease_exists, turn)
+            yield from _check(transaction, plan.nested[position], lease_exists, budget)
         else:
             _check_operation(transaction, operation, lease_exists)
-        turn.left -= _LOOK_COST
-        if turn.left <= 0:
+        budget.left -= _LOOK_COST
+        if budget.left <= 0:
             yield
 
 
@@ -402,24 +402,24 @@ def _check_kept(transaction: WriteTransaction, request: PutRequest) -> None:
 # -- execute ------------------------------------------------------------------
 
 
-def _execute(transaction: WriteTransaction, plan: _Plan, turn: TimeBudget) -> Steps[TxnResult]:
+def _execute(transaction: WriteTransaction, plan: _Plan, budget: TimeBudget) -> Steps[TxnResult]:
     responses: list[OpResult] = []
     weight = 0
     for position, operation in enumerate(plan.operations):
         response: OpResult
         if isinstance(operation, TxnRequest):
-            response = yield from _execute(transaction, plan.nested.pop(position), turn)
+            response = yield from _execute(transaction, plan.nested.pop(position), budget)
         elif isinstance(operation, RangeRequest) and operation.range_end:
-            response = yield from evaluate_steps(transaction, operation, turn)
+            response = yield from evaluate_steps(transaction, operation, budget)
             transaction.count_range()
         elif isinstance(operation, DeleteRangeRequest) and operation.range_end:
-            response = yield from delete_steps(transaction, operation, turn)
+            response = yield from delete_steps(transaction, operation, budget)
         else:
             response = _carry_out(transaction, operation)
         responses.append(response)
         weight += _weight(response)
-        turn.left -= _KEY_COST
-        if turn.left <= 0:
+        budget.left -= _KEY_COST
+        if budget.left <= 0:
             yield
     return TxnResult(0, plan.succeeded, responses, weight)
 

@@ -86,7 +86,7 @@ class View(Protocol):
         self,
         key: bytes,
         range_end: bytes,
-        turn: TimeBudget,
+        budget: TimeBudget,
         *,
         revision: int = 0,
         limit: int = 0,
@@ -179,30 +179,30 @@ def evaluate_steps(view: View, request: RangeRequest, turn: TimeBudget) -> Steps
     return result if request.count_only else (yield from _shape_steps(result, request, turn))
 
 
-def _shape_steps(result: RangeResult, request: RangeRequest, turn: TimeBudget) -> Steps[RangeResult]:
+def _shape_steps(result: RangeResult, request: RangeRequest, budget: TimeBudget) -> Steps[RangeResult]:
     """Incremental version of :func:`_shape`."""
-    if len(result.records) <= turn.page:
+    if len(result.records) <= budget.page:
         return _shape(result, request)
     records = result.records if isinstance(result.records, list) else list(result.records)
     if _has_filters(request):
         everything, records = records, []
-        for start in range(0, len(everything), turn.page):
-            records += _filtered(everything[start : start + turn.page], request)
-            turn.left -= turn.page / 4
-            if turn.left <= 0:
+        for start in range(0, len(everything), budget.page):
+            records += _filtered(everything[start : start + budget.page], request)
+            budget.left -= budget.page / 4
+            if budget.left <= 0:
                 yield
-        yield from discard_steps([everything], turn)
+        yield from discard_steps([everything], budget)
     if request.sort_target != SORT_BY_KEY or request.sort_order == ORDER_DESCEND:
         key = _SORT_KEYS.get(request.sort_target, _SORT_KEYS[SORT_BY_KEY])
-        ordered = yield from sort_by_steps(records, turn, key, reverse=request.sort_order == ORDER_DESCEND)
-        yield from discard_steps([records], turn)
+        ordered = yield from sort_by_steps(records, budget, key, reverse=request.sort_order == ORDER_DESCEND)
+        yield from discard_steps([records], budget)
         records = ordered
     limit = request.limit
     result.more = 0 < limit < len(records)
     while 0 < limit < len(records):
-        del records[max(limit, len(records) - turn.page) :]
-        turn.left -= turn.page / CHEAP
-        if turn.left <= 0:
+        del records[max(limit, len(records) - budget.page) :]
+        budget.left -= budget.page / CHEAP
+        if budget.left <= 0:
             yield
     result.records = records
     result.keys_only = request.keys_only
@@ -213,7 +213,7 @@ def read_steps(
     store: Store,
     key: bytes,
     range_end: bytes,
-    turn: TimeBudget,
+    budget: TimeBudget,
     *,
     revision: int = 0,
     limit: int = 0,
@@ -228,7 +228,7 @@ def read_steps(
     """
     at = pinned_revision or store.check_readable(revision)
     if not range_end:
-        turn.left -= 1
+        budget.left -= 1
         record = store.index.get(key, at)
         found = [] if record is None or count_only else [record]
         return RangeResult(found, int(record is not None), False, store.current_revision)
@@ -246,13 +246,13 @@ def read_steps(
             enough = count_only or 0 < limit <= len(records)
             if enough and total is not None:
                 break
-            size = int(max(1, min(turn.left, turn.page)))
+            size = int(max(1, min(budget.left, budget.page)))
             page, start = read_page(store, start, range_end, at, size)
             count += len(page)
             if not enough:
                 records += page
-            turn.left -= size
-            if turn.left <= 0:
+            budget.left -= size
+            if budget.left <= 0:
                 yield
     finally:
         pin.release()

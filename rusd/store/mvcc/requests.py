@@ -235,12 +235,12 @@ class WideTxn(Request):
         self.depth = depth
         self._decoded: TxnRequest | None = None
 
-    def decode_steps(self, turn: TimeBudget, max_ops: int = _NO_LIMIT) -> Steps[TxnRequest]:
+    def decode_steps(self, budget: TimeBudget, max_ops: int = _NO_LIMIT) -> Steps[TxnRequest]:
         """Incremental version of :func:`decode_txn`.  The result is cached for later calls."""
         request = self._decoded
         if request is None:
             try:
-                request = yield from _whole_txn_steps(self.encoded, max_ops * _MAX_IN_ALL, turn)
+                request = yield from _whole_txn_steps(self.encoded, max_ops * _MAX_IN_ALL, budget)
             except TooDeepError:
                 request = _too_deep()
             except TooManyFieldsError:
@@ -248,19 +248,19 @@ class WideTxn(Request):
             self._decoded, self.encoded, self.depth = request, request.encoded, request.depth
         return request
 
-    def free_steps(self, turn: TimeBudget) -> Steps[None]:
+    def free_steps(self, budget: TimeBudget) -> Steps[None]:
         """Incrementally free the result of :meth:`decode_steps`."""
         waiting = [] if self._decoded is None else [self._decoded]
         self._decoded = None
         while waiting:
             request = waiting.pop()
-            yield from discard_steps([request.compare], turn)
+            yield from discard_steps([request.compare], budget)
             for branch in (request.success, request.failure):
                 while branch:
                     operation = branch.pop()
                     if isinstance(operation, TxnRequest):
                         waiting.append(operation)
-                    if turn.spend(0.25):
+                    if budget.spend(0.25):
                         yield
 
 
@@ -388,13 +388,13 @@ def _whole_txn(data: bytes, max_ops: int, room: int) -> TxnRequest:
     return request
 
 
-def _whole_txn_steps(data: bytes, room: int, turn: TimeBudget) -> Steps[TxnRequest]:
+def _whole_txn_steps(data: bytes, room: int, budget: TimeBudget) -> Steps[TxnRequest]:
     for is_first_try in (True, False):
         if not is_first_try:
             data = parse_known(rpc_pb2.TxnRequest, data, room * _FIELDS_PER_OPERATION).SerializeToString()
             yield
         try:
-            request = yield from _txn_steps(data, 0, len(data), 0, room, turn)
+            request = yield from _txn_steps(data, 0, len(data), 0, room, budget)
         except (_UnusualFormError, IndexError):
             if room >= _NO_LIMIT:  # only entries from release 0.1.0 can be non-canonical, see _txn
                 return decode_txn(data)
@@ -656,7 +656,7 @@ def _txn(  # noqa: PLR0917
 
 
 def _txn_steps(  # noqa: PLR0917
-    data: bytes, position: int, end: int, level: int, room: int, turn: TimeBudget
+    data: bytes, position: int, end: int, level: int, room: int, budget: TimeBudget
 ) -> Steps[TxnRequest]:
     """Incremental version of :func:`_txn`.  Raises :class:`TooManyFieldsError` if ``room`` is exceeded."""
     if level > MAX_DEPTH:
@@ -679,13 +679,13 @@ def _txn_steps(  # noqa: PLR0917
             start, stop = _span(data, start + 1, position)
             if stop != position:
                 raise _UnusualFormError
-            nested = yield from _txn_steps(data, start, stop, level + 1, room - request.size, turn)
+            nested = yield from _txn_steps(data, start, stop, level + 1, room - request.size, budget)
             request.size += nested.size
             request.depth = max(request.depth, nested.depth + 1)
             branch.append(nested)
         else:
             branch.append(_operation(data, start, position, level, 0, 0))
-        if turn.spend(2):
+        if budget.spend(2):
             yield
     return request
 

@@ -156,25 +156,25 @@ class WriteTransaction:
         return result
 
     def _own_range_steps(
-        self, key: bytes, range_end: bytes, limit: int, turn: TimeBudget, *, count_only: bool
+        self, key: bytes, range_end: bytes, limit: int, budget: TimeBudget, *, count_only: bool
     ) -> Steps[RangeResult]:
         """Read a range, including this transaction's unpublished changes."""
         records: list[Record] = []
         total = 0
         start: bytes | None = key
-        yield from self._sort_overlay(turn)
+        yield from self._sort_overlay(budget)
         while start is not None:
-            page, start = self._page(start, range_end, turn)
+            page, start = self._page(start, range_end, budget)
             total += len(page)
             if not count_only and not 0 < limit <= len(records):
                 records += page
-            if turn.left <= 0:
+            if budget.left <= 0:
                 yield
         if limit > 0:
             del records[limit:]
         return RangeResult(records, total, not count_only and len(records) < total, self.view_revision)
 
-    def _sort_overlay(self, turn: TimeBudget) -> Steps[None]:
+    def _sort_overlay(self, budget: TimeBudget) -> Steps[None]:
         """Sort the overlay's keys.  Put-only transactions don't need this."""
         if not self._overlay:
             return
@@ -182,27 +182,27 @@ class WriteTransaction:
         if keys is None:
             keys = self._sorted = SortedList()
         while self._sorted_records < len(self._records):
-            part = self._records[self._sorted_records : self._sorted_records + turn.page]
+            part = self._records[self._sorted_records : self._sorted_records + budget.page]
             for record in part:
                 if record.key in self._overlay and record.key not in keys:
                     keys.add(record.key)
             self._sorted_records += len(part)
-            turn.left -= len(part)
-            if turn.left <= 0:
+            budget.left -= len(part)
+            if budget.left <= 0:
                 yield
 
-    def _page(self, key: bytes, range_end: bytes, turn: TimeBudget) -> tuple[list[Record], bytes | None]:
+    def _page(self, key: bytes, range_end: bytes, budget: TimeBudget) -> tuple[list[Record], bytes | None]:
         """Read one page of a range.  Return its records and the next key, which is ``None`` at the end.
 
         This sees the changes that were made before :meth:`_sort_overlay`.
         """
         if not range_end:
             record = self.get(key)
-            turn.left -= 1
+            budget.left -= 1
             return ([] if record is None else [record]), None
-        size = int(max(1, min(turn.left, turn.page)))
+        size = int(max(1, min(budget.left, budget.page)))
         page, stop = read_page(self._store, key, range_end, self.revision, size)
-        turn.left -= len(page) if stop is None else max(len(page), size / PASSED_PER_RECORD)
+        budget.left -= len(page) if stop is None else max(len(page), size / PASSED_PER_RECORD)
         if self._gaps and page and not self._is_between_gaps(page[0].key, page[-1].key):
             page = [record for record in page if not self._in_gap(record.key)]
         if self._sorted is not None:
@@ -219,7 +219,7 @@ class WriteTransaction:
             if own:
                 live += [overlay[name] for name in own if overlay[name].version]
                 live.sort(key=by_key)
-            turn.left -= len(own)
+            budget.left -= len(own)
             page = live
         return page, stop
 

@@ -48,13 +48,13 @@ class Loading:
         """Load the next chunk.  Raises :class:`~rusd.store.mvcc.SnapshotFormatError`."""
         self._loader.feed(chunk)
 
-    def finish_steps(self, turn: TimeBudget) -> Steps[None]:
+    def finish_steps(self, budget: TimeBudget) -> Steps[None]:
         """Finish building the state after the last chunk has been loaded.
 
         Raises :class:`~rusd.store.mvcc.SnapshotFormatError` if the chunks don't match the header.
         """
         summary = self._summary
-        store = yield from self._loader.finish_steps(turn)
+        store = yield from self._loader.finish_steps(budget)
         if (store.current_revision, store.compact_revision) != (
             summary.current_revision,
             summary.compact_revision,
@@ -62,19 +62,19 @@ class Loading:
             raise SnapshotFormatError("header and history of the snapshot are of different revisions")
         leases = self._leases
         granted = iter(summary.leases)
-        while page := list(islice(granted, turn.page)):
+        while page := list(islice(granted, budget.page)):
             leases.restore(LeaseState(lease.id, lease.ttl, lease.remaining_ttl) for lease in page)
-            turn.left -= turn.page
-            if turn.left <= 0:
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         # A snapshot doesn't list each lease's keys, because every record contains its lease id.
         leased = iter(self._loader.leased.items())
-        while pairs := list(islice(leased, turn.page)):
+        while pairs := list(islice(leased, budget.page)):
             for key, lease_id in pairs:
                 if leases.exists(lease_id):  # the lease can be missing in data from etcd; the key is kept
                     leases.attach(key, lease_id)
-            turn.left -= turn.page
-            if turn.left <= 0:
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         self._store = store
 

@@ -265,7 +265,7 @@ class StateMachine:
             + self.alarms.bytes_in_use
         )
 
-    def _put(self, request: PutRequest, _turn: TimeBudget) -> PutResult:
+    def _put(self, request: PutRequest, _budget: TimeBudget) -> PutResult:
         lease = request.lease
         if request.ignore_value or request.ignore_lease or (lease and not self.leases.exists(lease)):
             transaction = self.store.begin()
@@ -279,51 +279,53 @@ class StateMachine:
         return PutResult(record.mod_revision, record, previous if request.prev_kv else None)
 
     def _delete_range(
-        self, request: DeleteRangeRequest, turn: TimeBudget
+        self, request: DeleteRangeRequest, budget: TimeBudget
     ) -> DeleteResult | Steps[DeleteResult]:
-        return start(self._delete_range_steps(request, turn))
+        return start(self._delete_range_steps(request, budget))
 
-    def _delete_range_steps(self, request: DeleteRangeRequest, turn: TimeBudget) -> Steps[DeleteResult]:
+    def _delete_range_steps(self, request: DeleteRangeRequest, budget: TimeBudget) -> Steps[DeleteResult]:
         transaction = self.store.begin()
-        result = yield from delete_steps(transaction, request, turn, alone=True)
-        yield from self._publish_steps(transaction, turn)
+        result = yield from delete_steps(transaction, request, budget, alone=True)
+        yield from self._publish_steps(transaction, budget)
         return result
 
-    def _txn(self, request: TxnRequest, turn: TimeBudget) -> TxnResult | Steps[TxnResult]:
+    def _txn(self, request: TxnRequest, budget: TimeBudget) -> TxnResult | Steps[TxnResult]:
         if not is_short(request):
-            return start(self._txn_steps(request, turn))
-        turn.left -= len(request.compare)
+            return start(self._txn_steps(request, budget))
+        budget.left -= len(request.compare)
         succeeded = keys_compare(self.store.index.get_newest, request)
         for operation in request.success if succeeded else request.failure:  # at most one
             if isinstance(operation, PutRequest):
-                put = self._put(operation, turn)
+                put = self._put(operation, budget)
                 return TxnResult(put.revision, succeeded, [put], 0 if put.previous is None else 1)
         transaction = self.store.begin()
         result = apply_short_branch(transaction, request, succeeded, self.leases.exists)
         self._publish(transaction)
         return result
 
-    def _txn_steps(self, request: TxnRequest, turn: TimeBudget) -> Steps[TxnResult]:
+    def _txn_steps(self, request: TxnRequest, budget: TimeBudget) -> Steps[TxnResult]:
         transaction = self.store.begin()
-        result = yield from txn_steps(transaction, request, self.leases.exists, turn)
-        yield from self._publish_steps(transaction, turn)
+        result = yield from txn_steps(transaction, request, self.leases.exists, budget)
+        yield from self._publish_steps(transaction, budget)
         return result
 
-    def _wide_txn_steps(self, wide: WideTxn, turn: TimeBudget, identity: Identity | None) -> Steps[TxnResult]:
+    def _wide_txn_steps(
+        self, wide: WideTxn, budget: TimeBudget, identity: Identity | None
+    ) -> Steps[TxnResult]:
         """Decode, check and apply a very large transaction, all in steps."""
-        request = yield from wide.decode_steps(turn)
+        request = yield from wide.decode_steps(budget)
         if self.alarms.nospace:
             for piece in pieces(request):
                 self.check_alarms(RequestKind.TXN, piece)
-                if turn.spend(piece.size):
+                if budget.spend(piece.size):
                     yield
         if self.auth.enabled:
             for piece in pieces(request):
                 self.authorization.check(RequestKind.TXN, piece, identity)
-                if turn.spend(2 * piece.size):
+                if budget.spend(2 * piece.size):
                     yield
-        result = yield from self._txn_steps(request, turn)
-        yield from wide.free_steps(turn)
+        result = yield from self._txn_steps(request, budget)
+        yield from wide.free_steps(budget)
         return result
 
     def _publish(self, transaction: WriteTransaction, tell: Callable[[], None] | None = None) -> None:
@@ -349,7 +351,7 @@ class StateMachine:
             self.leases.detach(record.key, previous.lease)
 
     def _publish_steps(
-        self, transaction: WriteTransaction, turn: TimeBudget, revoked: int = 0
+        self, transaction: WriteTransaction, budget: TimeBudget, revoked: int = 0
     ) -> Steps[None]:
         """Publish a transaction of any size, in steps.
 
@@ -360,80 +362,82 @@ class StateMachine:
         few = len(changes.records) <= self.store.publish_at_once
         tell: Callable[[], None] | None = None
         if not few or self.observer.is_long(len(changes.records)):
-            tell = yield from self.observer.revision_steps(changes.revision, changes.records, turn)
+            tell = yield from self.observer.revision_steps(changes.revision, changes.records, budget)
         if few:
             self._publish(transaction, tell)
             if revoked:
                 self._remove_lease(revoked)
             return
         assert tell is not None
-        yield from self._attach_steps(changes, turn)
-        commit = yield from transaction.prepare_steps(turn)
+        yield from self._attach_steps(changes, budget)
+        commit = yield from transaction.prepare_steps(budget)
         garbage = commit()
         tell()
         keys = self._remove_lease(revoked) if revoked else ()
-        yield from self._detach_steps(changes, turn)
-        yield from discard_steps([*garbage, *keys, changes.previous], turn)
+        yield from self._detach_steps(changes, budget)
+        yield from discard_steps([*garbage, *keys, changes.previous], budget)
 
-    def _attach_steps(self, changes: Changes, turn: TimeBudget) -> Steps[None]:
+    def _attach_steps(self, changes: Changes, budget: TimeBudget) -> Steps[None]:
         """Attach keys to the leases that they will have once ``changes`` are published."""
         records = changes.records
-        for first in range(0, len(records), turn.page):
-            for record in records[first : first + turn.page]:
+        for first in range(0, len(records), budget.page):
+            for record in records[first : first + budget.page]:
                 if record.lease:
                     self.leases.attach(record.key, record.lease)
-            turn.left -= turn.page / 16
-            if turn.left <= 0:
+            budget.left -= budget.page / 16
+            if budget.left <= 0:
                 yield
 
-    def _detach_steps(self, changes: Changes, turn: TimeBudget) -> Steps[None]:
+    def _detach_steps(self, changes: Changes, budget: TimeBudget) -> Steps[None]:
         """Detach keys from the leases that they had before ``changes`` were published."""
         leases, get = self.leases, self.store.get
-        for first in range(0, len(changes.records), turn.page):
-            for previous in changes.previous[first : first + turn.page]:
+        for first in range(0, len(changes.records), budget.page):
+            for previous in changes.previous[first : first + budget.page]:
                 if previous is None or not previous.lease or not leases.exists(previous.lease):
                     continue
                 now = get(previous.key)
                 if now is None or now.lease != previous.lease:
                     leases.detach(previous.key, previous.lease)
-            turn.left -= turn.page / 8
-            if turn.left <= 0:
+            budget.left -= budget.page / 8
+            if budget.left <= 0:
                 yield
 
-    def _compact(self, request: rpc_pb2.CompactionRequest, _turn: TimeBudget) -> Compaction:
+    def _compact(self, request: rpc_pb2.CompactionRequest, _budget: TimeBudget) -> Compaction:
         job = self.store.compact(request.revision)
         self.observer.history_compacted(job)
         return job
 
     # -- leases ------------------------------------------------------------------
 
-    def _lease_grant(self, request: rpc_pb2.LeaseGrantRequest, _turn: TimeBudget) -> GrantResult:
+    def _lease_grant(self, request: rpc_pb2.LeaseGrantRequest, _budget: TimeBudget) -> GrantResult:
         self.leases.grant(request.ID, request.TTL)
         self.observer.lease_granted(request.ID, request.TTL)
         return GrantResult(request.ID, request.TTL)
 
-    def _lease_revoke(self, request: rpc_pb2.LeaseRevokeRequest, turn: TimeBudget) -> Steps[None] | None:
-        return start(self._lease_revoke_steps(request.ID, turn))
+    def _lease_revoke(self, request: rpc_pb2.LeaseRevokeRequest, budget: TimeBudget) -> Steps[None] | None:
+        return start(self._lease_revoke_steps(request.ID, budget))
 
-    def _lease_revoke_steps(self, lease_id: int, turn: TimeBudget) -> Steps[None]:
-        keys = yield from self.leases.keys_steps(lease_id, turn)  # sorted, for the same order on all members
+    def _lease_revoke_steps(self, lease_id: int, budget: TimeBudget) -> Steps[None]:
+        keys = yield from self.leases.keys_steps(
+            lease_id, budget
+        )  # sorted, for the same order on all members
         transaction = self.store.begin()
         if len(keys) > 1:
             transaction.count_txn()
-        for first in range(0, len(keys), turn.page):
-            transaction.delete_keys(keys[first : first + turn.page], alone=True)
-            turn.left -= 2 * turn.page
-            if turn.left <= 0:
+        for first in range(0, len(keys), budget.page):
+            transaction.delete_keys(keys[first : first + budget.page], alone=True)
+            budget.left -= 2 * budget.page
+            if budget.left <= 0:
                 yield
-        yield from self._publish_steps(transaction, turn, revoked=lease_id)
-        yield from discard_steps([keys], turn)
+        yield from self._publish_steps(transaction, budget, revoked=lease_id)
+        yield from discard_steps([keys], budget)
 
     def _remove_lease(self, lease_id: int) -> Sequence[set[bytes]]:
         keys = self.leases.revoke(lease_id)
         self.observer.lease_revoked(lease_id)
         return keys
 
-    def _lease_checkpoint(self, request: rpc_pb2.LeaseCheckpointRequest, _turn: TimeBudget) -> None:
+    def _lease_checkpoint(self, request: rpc_pb2.LeaseCheckpointRequest, _budget: TimeBudget) -> None:
         for checkpoint in request.checkpoints:
             if self.leases.exists(checkpoint.ID):  # it may have been revoked since
                 self.leases.checkpoint(checkpoint.ID, checkpoint.remaining_TTL)
@@ -441,7 +445,7 @@ class StateMachine:
 
     # -- the cluster -----------------------------------------------------------------
 
-    def _alarm(self, request: rpc_pb2.AlarmRequest, _turn: TimeBudget) -> AlarmResult:
+    def _alarm(self, request: rpc_pb2.AlarmRequest, _budget: TimeBudget) -> AlarmResult:
         touched = ((request.memberID, request.alarm),)
         match request.action:
             case rpc_pb2.AlarmRequest.GET:
@@ -452,21 +456,21 @@ class StateMachine:
                 return AlarmResult(touched if self.alarms.deactivate(*touched[0]) else ())
         return AlarmResult(())
 
-    def _set_cluster_version(self, request: rusd_pb2.ClusterVersion, _turn: TimeBudget) -> None:
+    def _set_cluster_version(self, request: rusd_pb2.ClusterVersion, _budget: TimeBudget) -> None:
         before, self.cluster_version = self.cluster_version, request.version
         self.observer.cluster_version_changed(request.version, before)
         if request.version == self.downgrade_target:
             self.observer.ready_to_downgrade(request.version)
 
-    def _set_downgrade(self, request: rpc_pb2.DowngradeInfo, _turn: TimeBudget) -> None:
+    def _set_downgrade(self, request: rpc_pb2.DowngradeInfo, _budget: TimeBudget) -> None:
         self.downgrade_target = request.targetVersion if request.enabled else ""
 
-    def _set_member_attributes(self, request: rusd_pb2.MemberAttributes, _turn: TimeBudget) -> None:
+    def _set_member_attributes(self, request: rusd_pb2.MemberAttributes, _budget: TimeBudget) -> None:
         self.members.set_attributes(request.id, request.name, request.client_urls)
         if (member := self.members.get(request.id)) is not None:
             self.observer.member_published(member)
 
-    def _update_member(self, request: rusd_pb2.Member, _turn: TimeBudget) -> list[Member]:
+    def _update_member(self, request: rusd_pb2.Member, _budget: TimeBudget) -> list[Member]:
         self.members.require(request.id)
         self.members.require_free(request.peer_urls, besides=request.id)
         self.members.set_peer_urls(request.id, request.peer_urls)
@@ -494,7 +498,7 @@ class StateMachine:
         }
 
     def _change_access(
-        self, kind: RequestKind, change: Callable[[Any], None], request: Message, _turn: TimeBudget
+        self, kind: RequestKind, change: Callable[[Any], None], request: Message, _budget: TimeBudget
     ) -> None:
         """Handle a request that involves users, roles or permissions."""
         change(request)

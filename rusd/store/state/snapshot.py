@@ -41,15 +41,15 @@ class Cut:
         """The encoded ``SnapshotHeader``.  For a large state, use :meth:`header_steps`."""
         return finish(self.header_steps(ENDLESS))
 
-    def header_steps(self, turn: TimeBudget) -> Steps[bytes]:
+    def header_steps(self, budget: TimeBudget) -> Steps[bytes]:
         """Encode the ``SnapshotHeader``, in steps."""
-        leases = yield from self.leases.steps(turn)
+        leases = yield from self.leases.steps(budget)
         parts = [self.summary.SerializeToString(deterministic=True)]
-        for start in range(0, len(leases), turn.page):
+        for start in range(0, len(leases), budget.page):
             # Protobuf allows fields in any order.
-            parts += map(_lease_field, leases[start : start + turn.page])
-            turn.left -= turn.page
-            if turn.left <= 0:
+            parts += map(_lease_field, leases[start : start + budget.page])
+            budget.left -= budget.page
+            if budget.left <= 0:
                 yield
         return b"".join(parts)
 

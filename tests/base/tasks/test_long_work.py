@@ -14,9 +14,9 @@ async def test_jobs_take_turns_and_each_gets_its_result() -> None:
     work = LongWork()
     log: list[str] = []
 
-    def job(name: str, turn: TimeBudget) -> Steps[str]:
+    def job(name: str, budget: TimeBudget) -> Steps[str]:
         for _ in range(3):
-            assert turn.left == SIZES.turn_records
+            assert budget.left == SIZES.turn_records
             log.append(name)
             yield
         return name.upper()
@@ -24,8 +24,8 @@ async def test_jobs_take_turns_and_each_gets_its_result() -> None:
     results: list[str] = []
 
     async def run(name: str) -> None:
-        turn = TimeBudget(0)
-        results.append(await work.run(job(name, turn), turn))
+        budget = TimeBudget(0)
+        results.append(await work.run(job(name, budget), budget))
 
     async with trio.open_nursery() as nursery:
         for name in "abc":

@@ -123,12 +123,12 @@ def test_large_values_are_written_in_short_steps() -> None:
     machine = StateMachine()
     for number in range(20):
         apply(machine, RequestKind.PUT, rpc_pb2.PutRequest(key=b"%d" % number, value=bytes(1_000_000)))
-    writer, turn = Writer(), TimeBudget()
+    writer, budget = Writer(), TimeBudget()
     state = state_snapshot.cut(machine, 9, 2, (), ())
-    steps = backend.write_steps(writer, state, "3.7.0", turn)
+    steps = backend.write_steps(writer, state, "3.7.0", budget)
     is_done = False
     while not is_done:
-        turn.left = SIZES.turn_records
+        budget.left = SIZES.turn_records
         is_done = next(steps, True) is True
         assert sum(map(len, writer.take())) < 4_000_000
     state.close()

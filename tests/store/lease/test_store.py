@@ -79,13 +79,13 @@ def test_many_keys_are_listed_in_steps() -> None:
     names = [b"%06d" % (number * 7919 % 5000) for number in range(5000)]
     for name in names:
         leases.attach(name, 1)
-    job = Sliced(lambda turn: leases.keys_steps(1, turn))
+    job = Sliced(lambda budget: leases.keys_steps(1, budget))
     while not job.step(100):
         leases.check()
     assert job.result == sorted(names)
     assert job.pauses >= 5000 // SIZES.page
     with pytest.raises(LeaseNotFoundError):
-        Sliced(lambda turn: leases.keys_steps(2, turn)).step()
+        Sliced(lambda budget: leases.keys_steps(2, budget)).step()
 
 
 @pytest.mark.parametrize("count", [900, 5000])
@@ -94,7 +94,7 @@ def test_keys_come_and_go_while_they_are_listed(count: int) -> None:
     leases.grant(1, 60)
     for number in range(count):
         leases.attach(b"old %d" % number, 1)
-    job = Sliced(lambda turn: leases.keys_steps(1, turn))
+    job = Sliced(lambda budget: leases.keys_steps(1, budget))
     step = 0
     while not job.step():
         leases.detach(b"old %d" % step, 1)

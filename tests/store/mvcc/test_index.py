@@ -45,7 +45,7 @@ def test_ranges_leave_out_any_runs_of_deleted_keys(
     store = store_with(300, *deleted)
     expected = [name(n) for n in range(*asked) if not any(start <= n < end for start, end in deleted)]
     key, end = map(name, asked)
-    in_steps = run_sliced(lambda turn: store.range_steps(key, end, turn, limit=limit), budget=7)
+    in_steps = run_sliced(lambda budget: store.range_steps(key, end, budget, limit=limit), budget=7)
     for result in (store.range(key, end, limit=limit), in_steps):
         assert [record.key for record in result.records] == expected[: limit or None]
         assert result.count == store.count(key, end) == len(expected)
@@ -66,7 +66,7 @@ def test_a_read_skips_long_runs_of_deleted_keys(three_of_20000: Store) -> None:
 
 
 def test_a_read_in_steps_skips_them_too(three_of_20000: Store) -> None:
-    job = Sliced(lambda turn: three_of_20000.range_steps(ALL, ALL, turn))
+    job = Sliced(lambda budget: three_of_20000.range_steps(ALL, ALL, budget))
     while not job.step(100):
         pass
     assert len(job.result.records) == 3
@@ -82,7 +82,7 @@ def test_many_short_runs_of_deleted_keys_count_for_the_cost_of_a_read() -> None:
 def test_reading_what_the_transaction_has_deleted_takes_turns() -> None:
     transaction = store_with(3_000).begin()
     transaction.delete_range(ALL, ALL)
-    job = Sliced(lambda turn: transaction.range_steps(ALL, ALL, turn))
+    job = Sliced(lambda budget: transaction.range_steps(ALL, ALL, budget))
     while not job.step(100):
         pass
     assert job.result.count == 0
@@ -91,7 +91,7 @@ def test_reading_what_the_transaction_has_deleted_takes_turns() -> None:
 
 def test_a_former_store_is_freed_in_steps() -> None:
     collections = store_with(3_000, (0, 1_000)).collections()
-    job = Sliced(lambda turn: discard_steps(collections, turn))
+    job = Sliced(lambda budget: discard_steps(collections, budget))
     while not job.step(100):
         pass
     assert job.pauses >= 6

@@ -27,7 +27,7 @@ def test_a_merge_is_visible_only_when_it_is_complete(
     names = SortedList(before)
     names._reset(load)
     gone, come = sorted(leaving & before), sorted(entering - before)
-    job = Sliced(lambda turn: merge_steps(names, gone, come, turn))
+    job = Sliced(lambda budget: merge_steps(names, gone, come, budget))
     while not job.step(0.1):
         assert list(names) == sorted(before)
         check_keys(names)

@@ -50,8 +50,8 @@ def apply(request, player):
     def apply(message):
         is_wide = request.param == "wide" and isinstance(message, TxnRequest)
         entry = WideTxn(message.SerializeToString()) if is_wide else decoded(message)
-        turn = TimeBudget(1000 if request.param == "at once" else 0)
-        result = machine.apply(kinds[type(message)], entry, turn)
+        budget = TimeBudget(1000 if request.param == "at once" else 0)
+        result = machine.apply(kinds[type(message)], entry, budget)
         return finish(result) if is_steps(result) else result
 
     return apply
@@ -330,7 +330,7 @@ def test_a_large_transaction_runs_in_steps(player) -> None:
             get(b"a", b"\0"),
         ],
     )
-    job = Sliced(lambda turn: txn_steps(transaction, decoded(request), LEASES.__contains__, turn))
+    job = Sliced(lambda budget: txn_steps(transaction, decoded(request), LEASES.__contains__, budget))
     while not job.step(100):
         assert player.store.key_count == 3 * SIZES.page
     listed, deleted, _, left = job.result.responses
@@ -400,7 +400,7 @@ def test_a_transaction_is_read_only_if_both_branches_only_have_ranges() -> None:
 def test_many_comparisons_run_in_steps(player) -> None:
     request = TxnRequest(compare=[Compare(key=b"k", target=Compare.VERSION)] * 1000, success=[put(b"k")])
     transaction = player.store.begin()
-    job = Sliced(lambda turn: txn_steps(transaction, decoded(request), LEASES.__contains__, turn))
+    job = Sliced(lambda budget: txn_steps(transaction, decoded(request), LEASES.__contains__, budget))
     while not job.step(100):
         pass
     assert job.result.succeeded
@@ -410,7 +410,9 @@ def test_many_comparisons_run_in_steps(player) -> None:
 def test_comparisons_of_a_large_value_cost_more(player) -> None:
     player.put(b"k", bytes(1 << 20))
     request = TxnRequest(compare=[Compare(key=b"k", target=Compare.VALUE, result=Compare.GREATER)] * 10)
-    job = Sliced(lambda turn: txn_steps(player.store.begin(), decoded(request), LEASES.__contains__, turn))
+    job = Sliced(
+        lambda budget: txn_steps(player.store.begin(), decoded(request), LEASES.__contains__, budget)
+    )
     while not job.step(100):
         pass
     assert job.result.succeeded

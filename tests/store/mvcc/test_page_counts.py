@@ -26,11 +26,11 @@ def store():
 
 def page(store, key, end=b"l", revision=2001):
     """Return a page, and how much work it took."""
-    turn = TimeBudget(BUDGET)
-    result = finish(store.range_steps(key, end, turn, revision=revision, limit=101))
+    budget = TimeBudget(BUDGET)
+    result = finish(store.range_steps(key, end, budget, revision=revision, limit=101))
     whole = store.range(key, end, revision=revision)
     assert (result.count, result.records) == (whole.count, whole.records[:101])
-    return result, BUDGET - turn.left
+    return result, BUDGET - budget.left
 
 
 def test_only_the_first_page_looks_at_all_keys(store):

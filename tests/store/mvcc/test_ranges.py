@@ -28,7 +28,7 @@ def fields(result):
 
 
 def job_of(store, request):
-    return Sliced(lambda turn: evaluate_steps(store, request, turn))
+    return Sliced(lambda budget: evaluate_steps(store, request, budget))
 
 
 def ask(player, **options):

@@ -214,7 +214,7 @@ def test_many_changes_of_a_transaction_are_read_in_steps(player) -> None:
     expected = sorted({*range(0, 3000, 3), *range(0, 3000, 2)} - set(range(6, 13)))
     for start, stop in [(0, 3000), (5, 14), (100, 2200), (6, 13)]:
         wanted = [number for number in expected if start <= number < stop]
-        job = Sliced(lambda turn: transaction.range_steps(b"k%06d" % start, b"k%06d" % stop, turn))  # noqa: B023
+        job = Sliced(lambda budget: transaction.range_steps(b"k%06d" % start, b"k%06d" % stop, budget))  # noqa: B023
         while not job.step(7):
             pass
         assert [int(record.key[1:]) for record in job.result.records] == wanted
@@ -381,7 +381,7 @@ def test_overlapping_reads_do_not_stop_compactions(abc) -> None:
     job = abc.store.compact(10)
 
     def read() -> Sliced:
-        return Sliced(lambda turn: abc.store.range_steps(b"\0", b"\0", turn))
+        return Sliced(lambda budget: abc.store.range_steps(b"\0", b"\0", budget))
 
     under_way = read()
     for _ in range(20):

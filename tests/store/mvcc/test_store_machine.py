@@ -371,7 +371,7 @@ class StoreMachine(RuleBasedStateMachine):
         revision = data.draw(st.integers(max(self.model.compacted, 0), self.model.current))
         options = RangeRequest(**{**fields(options), "revision": revision})
         expected = self.model.range(self.model.states[revision or self.model.current], options)
-        job = Sliced(lambda turn: evaluate_steps(self.store, options, turn))
+        job = Sliced(lambda budget: evaluate_steps(self.store, options, budget))
         job.step(0)  # the job reads the revision that is current now
         self.range_jobs.append((job, expected, options.count_only))
 

@@ -40,8 +40,8 @@ class Hub(Observer):
     def revision_published(self, revision: int, records: Any) -> None:
         self.hub.publish(revision, records)
 
-    def revision_steps(self, revision: int, records: Any, turn: TimeBudget) -> Any:
-        return self.hub.publish_steps(revision, records, turn)
+    def revision_steps(self, revision: int, records: Any, budget: TimeBudget) -> Any:
+        return self.hub.publish_steps(revision, records, budget)
 
     def is_long(self, changes: int) -> bool:
         return True
@@ -228,18 +228,18 @@ LARGE = {
 def test_a_turn_of_a_large_entry_does_not_do_much_more_than_it_may(name: str) -> None:
     machine = filled(lease=5)
     spent: list[float] = []
-    turn = TimeBudget(BUDGET)
+    budget = TimeBudget(BUDGET)
 
     kind, request = LARGE[name]
-    result = machine.apply(kind, decoded(request), turn)
+    result = machine.apply(kind, decoded(request), budget)
     while isinstance(result, GeneratorType):
-        spent.append(BUDGET - turn.left)
-        turn.left = BUDGET
+        spent.append(BUDGET - budget.left)
+        budget.left = BUDGET
         try:
             next(result)
         except StopIteration as stop:
             result = stop.value
-    spent.append(BUDGET - turn.left)
+    spent.append(BUDGET - budget.left)
     assert max(spent) <= BUDGET + 5 * SIZES.page
     assert sum(spent) >= SIZE
     assert len(spent) >= SIZE / (BUDGET + 5 * SIZES.page)
@@ -252,10 +252,10 @@ def test_the_comparisons_of_a_short_transaction_use_up_the_turn() -> None:
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"b"))
     request = rpc_pb2.TxnRequest(compare=[compare] * 128, success=[put])
     machine = StateMachine()
-    turn = TimeBudget(BUDGET)
-    machine.apply(RequestKind.TXN, decoded(request), turn)
+    budget = TimeBudget(BUDGET)
+    machine.apply(RequestKind.TXN, decoded(request), budget)
     assert machine.store.get(b"b") is not None
-    assert turn.left <= BUDGET - 128
+    assert budget.left <= BUDGET - 128
 
 
 def test_a_cut_of_many_leases_is_the_state_of_its_moment() -> None:
@@ -264,8 +264,8 @@ def test_a_cut_of_many_leases_is_the_state_of_its_moment() -> None:
         machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=number, TTL=60))
     expected = machine.leases.states()
     cut = machine.leases.cut()
-    turn = TimeBudget(10)
-    steps = cut.steps(turn)
+    budget = TimeBudget(10)
+    steps = cut.steps(budget)
     next(steps)
     machine.apply(RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1400))
     machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1400, TTL=99))
@@ -274,7 +274,7 @@ def test_a_cut_of_many_leases_is_the_state_of_its_moment() -> None:
     machine.apply(RequestKind.LEASE_CHECKPOINT, rpc_pb2.LeaseCheckpointRequest(checkpoints=[checkpoint]))
     states, pauses = None, 1
     while states is None:
-        turn.left = 10
+        budget.left = 10
         try:
             next(steps)
         except StopIteration as stop:

@@ -92,7 +92,7 @@ class World:
         if at_pause is not None and transaction.changed:
             done = transaction.changes
             end = run_sliced(
-                lambda turn: self.hub.publish_steps(done.revision, done.records, turn), at_pause, 0.1
+                lambda budget: self.hub.publish_steps(done.revision, done.records, budget), at_pause, 0.1
             )
             transaction.publish()
             end()

@@ -237,7 +237,7 @@ def test_a_publication_that_a_replaced_history_ends_leaves_nothing_behind(world,
     transaction = world.store.begin()
     transaction.put(b"k", b"v")
     done = transaction.changes
-    publication = Sliced(lambda turn: world.hub.publish_steps(done.revision, done.records, turn))
+    publication = Sliced(lambda budget: world.hub.publish_steps(done.revision, done.records, budget))
     publication.step()
     newer = make_world()
     newer.put(b"k")
