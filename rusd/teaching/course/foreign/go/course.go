@@ -1,6 +1,6 @@
-// The interface of the course: the entries, the messages and the host.  Your work goes into raft.go.
+// The course's interface: the entries, the messages and the host.  Your code goes in raft.go.
 //
-// The second half of this file speaks the protocol of protocol.md, and you need not read it.
+// The second half of this file implements the protocol in protocol.md.  You don't need to read it.
 
 package main
 
@@ -15,7 +15,7 @@ import (
 	"regexp"
 	"runtime"
 	"runtime/debug"
-	protocolSort "sort" // under its own name, it would forbid a function sort in your files
+	protocolSort "sort" // renamed, so that your files can define a function called sort
 	"strings"
 	"syscall"
 	"unsafe"
@@ -24,30 +24,30 @@ import (
 const (
 	// A leader sends each follower a message at least this often.
 	HeartbeatTicks = 3
-	// An election timeout is a random number of ticks between this and twice as many.
+	// An election timeout is a random number of ticks between this value and twice this value.
 	ElectionTicks = 10
 )
 
-// Entry is an entry of the log.  The first one has the index 1.  In a no-op, Command is "".
+// Entry is a log entry.  Indexes start at 1.  In a no-op, Command is "".
 type Entry struct {
 	Index   int    `json:"index"`
 	Term    int    `json:"term"`
 	Command string `json:"command,omitempty"`
 }
 
-// Snapshot is the state machine after the entry LastIncludedIndex.  Only the host understands Data.
+// Snapshot is the state machine's contents as of LastIncludedIndex.  Only the host can interpret Data.
 type Snapshot struct {
 	LastIncludedIndex int    `json:"lastIncludedIndex"`
 	LastIncludedTerm  int    `json:"lastIncludedTerm"`
 	Data              string `json:"data"`
 }
 
-// ConfigurationOf returns the command of an entry that changes the members to these, such as "{1,2,4}" (stage 8).
+// ConfigurationOf returns the command that sets the membership to members, such as "{1,2,4}" (stage 8).
 func ConfigurationOf(members []int) string {
 	return "{" + strings.Trim(toJSON(protocolSet(members)), "[]") + "}"
 }
 
-// MembersOf returns the sorted members in a command or in a snapshot's Data.  It returns none if the text has no
+// MembersOf returns the sorted members in a command or in a snapshot's Data.  It returns nil if the text has no
 // configuration (stage 8).
 func MembersOf(text string) []int {
 	found := protocolConfiguration.FindStringSubmatch(text)
@@ -61,8 +61,8 @@ func MembersOf(text string) []int {
 	return protocolSet(members)
 }
 
-// Message is one of the six structs below, whose field Extra is free for your own use.  You can also send
-// structs of your own.  Only their exported fields travel, and none of these may be called Type.
+// Message is one of the six structs below, whose Extra field is free for your own use.  You can also send
+// your own structs.  Only their exported fields are sent, and no field may be named Type.
 type Message interface {
 	GetTerm() int
 }
@@ -123,14 +123,14 @@ func (m InstallSnapshot) GetTerm() int      { return m.Term }
 func (m InstallSnapshotReply) GetTerm() int { return m.Term }
 
 // Host is the network, the disk and the state machine of one server.  No method calls back into the Raft.
-// Call its methods before your own method returns, and not later from a goroutine.
+// Call its methods before your own method returns, not later from a goroutine.
 type Host struct {
-	// Random gives the same numbers each time a run is repeated, unlike the functions of math/rand.
+	// Random returns the same numbers each time a run is repeated, unlike the functions in math/rand.
 	Random *rand.Rand
-	disk   []json.RawMessage // the disk at the start, and each save since then
+	disk   []json.RawMessage // the disk at startup, followed by each save since then
 }
 
-// Send sends a copy of a message at once.  It may be lost, delayed, duplicated or overtaken.
+// Send sends a copy of a message immediately.  It may be lost, delayed, duplicated or reordered.
 func (h *Host) Send(to int, message Message) {
 	kind := reflect.Indirect(reflect.ValueOf(message)).Type()
 	messageTypes[kind.Name()] = kind
@@ -141,7 +141,7 @@ func (h *Host) Send(to int, message Message) {
 	writeAction(`"send","to":%d,"message":{"type":%q%s`, to, kind.Name(), fields)
 }
 
-// Save writes the exported fields of a struct to disk and syncs them, all or none.  Fields that were saved
+// Save atomically writes a struct's exported fields to disk and syncs them.  Fields that were saved
 // under other names keep their values.
 func (h *Host) Save(state any) {
 	values := toJSON(state)
@@ -151,16 +151,16 @@ func (h *Host) Save(state any) {
 	writeAction(`"save","values":%s`, values)
 }
 
-// Load sets the fields of the struct that state points to.  Those that were never saved stay as they are.
+// Load sets the fields of the struct that state points to.  Fields that were never saved are left unchanged.
 func (h *Host) Load(state any) { fromJSON(h.merged(), state) }
 
-// Apply gives the next committed entry to the state machine, which is empty after each start.
+// Apply applies the next committed entry to the state machine, which is empty after every restart.
 func (h *Host) Apply(entry Entry) { writeAction(`"apply","entry":%s`, toJSON(entry)) }
 
-// Restore replaces the state machine by a snapshot.
+// Restore replaces the state machine's contents with a snapshot.
 func (h *Host) Restore(snapshot Snapshot) { writeAction(`"restore","snapshot":%s`, toJSON(snapshot)) }
 
-// Answer answers a client's read from the state machine as it is at this moment.
+// Answer answers a client's read from the state machine's current state.
 func (h *Host) Answer(read int) { writeAction(`"answer","read":%d`, read) }
 
 // -- The protocol ---------------------------------------------------------------------------------------
@@ -190,7 +190,7 @@ func protocolSet(numbers []int) []int {
 	return set
 }
 
-// merged returns the latest value of each name.  Save leaves this for later, because few servers load twice.
+// merged returns the latest value for each name.  Save defers this work, because few servers load twice.
 func (h *Host) merged() json.RawMessage {
 	if len(h.disk) == 1 {
 		return h.disk[0]
@@ -202,7 +202,7 @@ func (h *Host) merged() json.RawMessage {
 	return []byte(toJSON(values))
 }
 
-// rawFile reads and writes behind the back of Go's scheduler, which would wake a thread for each call.
+// rawFile bypasses Go's scheduler, which would wake a thread for each read and write.
 // That saves a third of this program's CPU time in `rusd course check --stage 7 --seed 1-8`.
 type rawFile struct{ *os.File }
 
@@ -227,8 +227,8 @@ func (f rawFile) call(number uintptr, data []byte, usual func([]byte) (int, erro
 	return usual(data)
 }
 
-// takeProtocolOutput returns the standard output, and lets os.Stdout write to standard error, which the story shows.
-// It changes the file and not the variable, because a logger in a package variable may have the pointer already.
+// takeProtocolOutput returns the real standard output, and redirects os.Stdout to standard error for the trace.
+// It modifies the file instead of the variable, because a package-level logger may already hold the pointer.
 func takeProtocolOutput() *os.File {
 	output := *os.Stdout
 	*os.Stdout = *os.Stderr
@@ -237,13 +237,13 @@ func takeProtocolOutput() *os.File {
 
 var protocolOutput = bufio.NewWriterSize(rawFile{takeProtocolOutput()}, 1<<16)
 var protocolActions = 0
-var protocolIsInCall = false // whether the grader waits for a method of the Raft
-var protocolLateAction = ""  // describes the first call of the host at another time
+var protocolIsInCall = false // whether the grader is waiting for a Raft method to return
+var protocolLateAction = ""  // describes the first host call made outside such a method
 
-// All servers run in this process, so a type of your own is known here before it arrives.
+// All servers run in this process, so Send registers your own message types before they are received.
 var messageTypes = map[string]reflect.Type{}
 
-// quickSource is Knuth's generator.  That of math/rand takes longer to seed than a server takes to start.
+// quickSource is Knuth's generator.  The one in math/rand takes longer to seed than a server takes to start.
 type quickSource struct{ state uint64 }
 
 func (s *quickSource) Seed(seed int64) { s.state = uint64(seed) }
@@ -255,7 +255,7 @@ func (s *quickSource) Int63() int64 {
 
 func main() {
 	debug.SetGCPercent(1000)
-	debug.SetMaxStack(16 << 20) // so that an endless recursion ends soon
+	debug.SetMaxStack(16 << 20) // so that infinite recursion fails quickly
 	runtime.GOMAXPROCS(1)       // more threads would only wake each other
 	for _, message := range []Message{
 		RequestVote{}, RequestVoteReply{}, AppendEntries{}, AppendEntriesReply{}, InstallSnapshot{}, InstallSnapshotReply{},
@@ -277,8 +277,8 @@ func main() {
 		end := call.serve(servers)
 		protocolIsInCall = false
 		if runtime.NumGoroutine() > 1 {
-			// Let new goroutines run now, so that a late action is reported in the call that has caused it.
-			// The scheduler sometimes returns from one Gosched at once.
+			// Let new goroutines run now, so that a late action is reported in the call that caused it.
+			// The scheduler sometimes returns from a single Gosched immediately.
 			runtime.Gosched()
 			runtime.Gosched()
 		}
@@ -290,7 +290,7 @@ func main() {
 	}
 }
 
-// serve calls the Raft, and returns the other fields of the action "done".
+// serve calls the Raft, and returns the remaining fields of the "done" action.
 func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	defer func() {
 		if problem := recover(); problem != nil {
@@ -311,7 +311,7 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 		}
 		end = fmt.Sprintf(`,"ticks":%d`, ticks)
 	case "message":
-		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // it begins with {"type":"name"
+		name := bytes.SplitN(call.Message, []byte(`"`), 5)[3] // the JSON starts with {"type":"name"
 		message := reflect.New(messageTypes[string(name)])
 		protocolDecode(call.Message, message.Interface())
 		if value, ok := message.Elem().Interface().(Message); ok {
@@ -346,13 +346,13 @@ func (call *protocolCall) serve(servers map[int]*Raft) (end string) {
 	return end
 }
 
-// protocolLacks returns the field of the action "done" that reports a missing method.
+// protocolLacks returns the "error" field that reports a missing method.
 func protocolLacks(method string) string {
 	return `,"error":` + toJSON("stage 8 needs a method that your Raft lacks: `func (r *Raft) "+method+"(server int)`")
 }
 
-// protocolProblem returns text with its place, and below it the calls in your files, the innermost one last.
-// It reads the printed stack, because only that has the go statement that has started a goroutine.
+// protocolProblem returns text with its location, followed by the stack frames in your files, innermost last.
+// It parses the printed stack, because only that shows the go statement that started a goroutine.
 func protocolProblem(text string) string {
 	frame := regexp.MustCompile(`(?m)^(?:created by )?main\.(\S+?)(?:\([^()]*\)| in goroutine \d+)?\n\t.*/(.+:\d+)`)
 	place, trace := "", ""
@@ -370,8 +370,8 @@ func protocolProblem(text string) string {
 func writeAction(format string, values ...any) {
 	if !protocolIsInCall {
 		if protocolLateAction == "" {
-			protocolLateAction = protocolProblem("a goroutine calls the host after your method has returned. " +
-				"Call the host directly, without `go`: none of its methods waits")
+			protocolLateAction = protocolProblem("a goroutine calls the host after your method returned. " +
+				"Call the host directly, without `go`: its methods never block")
 		}
 		return
 	}
@@ -393,7 +393,7 @@ func fromJSON(text []byte, value any) {
 	}
 }
 
-// protocolFields has the field numbers of this file's structs, by their names in JSON.
+// protocolFields maps JSON names to field numbers, for each struct in this file.
 var protocolFields = map[reflect.Type]map[string]int{}
 
 func noteProtocolFields(values ...any) {
@@ -410,8 +410,8 @@ func noteProtocolFields(values ...any) {
 	}
 }
 
-// protocolText is the unread rest of a call.  Its methods are faster than encoding/json, but read only the
-// structs of this file, and no spaces or escapes.  They report whether they have succeeded.
+// protocolText is the unread remainder of a call.  Its methods are faster than encoding/json, but handle only the
+// structs in this file, without spaces or escapes.  They report whether they succeeded.
 type protocolText []byte
 
 func (t *protocolText) skip(prefix string) bool {
@@ -498,8 +498,8 @@ func (t *protocolText) readRaw(value reflect.Value) bool {
 	return false
 }
 
-// protocolDecode is fromJSON for a call or a message, whose target is still empty.
-// It saves a third of this program's user time for the calls of `rusd course check` on the solution.
+// protocolDecode is a faster fromJSON for calls and messages.  target must point to a zero value.
+// It saves a third of this program's user time when `rusd course check` grades the solution.
 func protocolDecode(text []byte, target any) {
 	rest, value := protocolText(text), reflect.ValueOf(target).Elem()
 	if protocolFields[value.Type()] == nil || !rest.read(value) {

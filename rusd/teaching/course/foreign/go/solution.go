@@ -1,9 +1,9 @@
 // Raft in one file: elections, replication, the disk, fast repair, snapshots and reads.
 //
-// The names are those of figure 2 in "In Search of an Understandable Consensus Algorithm (Extended Version)"
+// The names follow figure 2 of "In Search of an Understandable Consensus Algorithm (Extended Version)"
 // by Diego Ongaro and John Ousterhout.  § refers to its sections.
 //
-// The host calls the methods whose names begin with On, one at a time.  None of them waits for anything.
+// The host calls the methods whose names start with On, one at a time.  None of them blocks.
 
 package main
 
@@ -35,13 +35,13 @@ type Raft struct {
 	CommitIndex int
 	LastApplied int
 	ticksLeft   int          // until the next election, or a leader's next heartbeat
-	votes       map[int]bool // of a candidate
+	votes       map[int]bool // the votes that a candidate has received
 
-	// Volatile state of a leader.
+	// Volatile state on leaders.
 	NextIndex  map[int]int // a guess: the next entry that each follower needs
 	MatchIndex map[int]int // a fact: the last entry that each follower is known to have
-	round      int         // counts the reads, and travels in each AppendEntries and its reply
-	answered   map[int]int // the latest round that each follower has answered
+	round      int         // counts the reads, and is sent in each AppendEntries and its reply
+	answered   map[int]int // the latest round that each follower has replied to
 	reads      []waitingRead
 }
 
@@ -56,21 +56,21 @@ func NewRaft(me int, peers []int, host *Host) *Raft {
 	return r
 }
 
-// persist syncs the persistent state.  This comes before any message that relies on it.
+// persist syncs the persistent state.  Call it before sending a message that depends on that state.
 func (r *Raft) persist() { r.host.Save(r.Persistent) }
 
 // -- The log --------------------------------------------------------------------------------------------
 
-// base returns the index of the last entry that the snapshot has replaced, or 0.
+// base returns the index of the last entry covered by the snapshot, or 0.
 func (r *Raft) base() int { return r.Snapshot.LastIncludedIndex }
 
-// lastIndex returns the index of the last entry, be it in the log or in the snapshot.
+// lastIndex returns the index of the last entry, whether it is in the log or in the snapshot.
 func (r *Raft) lastIndex() int { return r.base() + len(r.Log) }
 
 // entryAt returns an entry after the snapshot.
 func (r *Raft) entryAt(index int) Entry { return r.Log[index-r.base()-1] }
 
-// termAt returns the term of an entry from base to lastIndex.
+// termAt returns the term at index, which must be between base and lastIndex.
 func (r *Raft) termAt(index int) int {
 	if index == r.base() {
 		return r.Snapshot.LastIncludedTerm
@@ -78,14 +78,14 @@ func (r *Raft) termAt(index int) int {
 	return r.entryAt(index).Term
 }
 
-// has reports whether the log agrees with a leader's entry.  Committed entries always do.
+// has reports whether the log matches a leader's entry.  Committed entries always do.
 func (r *Raft) has(index, term int) bool {
 	return index < r.base() || (index <= r.lastIndex() && r.termAt(index) == term)
 }
 
 // -- Time and terms (§5.1) ------------------------------------------------------------------------------
 
-// OnTick sends heartbeats or starts an election, if it is time.
+// OnTick sends heartbeats or starts an election when the timer expires.
 func (r *Raft) OnTick() {
 	r.ticksLeft--
 	if r.ticksLeft > 0 {
@@ -102,7 +102,7 @@ func (r *Raft) resetElectionTimer() {
 	r.ticksLeft = ElectionTicks + r.host.Random.Intn(ElectionTicks+1)
 }
 
-// OnMessage applies the rules on terms, which hold for all messages, and then handles this one.
+// OnMessage applies the rules for terms, which are the same for all messages, and then dispatches by type.
 func (r *Raft) OnMessage(sender int, message Message) {
 	if message.GetTerm() > r.CurrentTerm {
 		r.enterTerm(message.GetTerm())
@@ -142,7 +142,7 @@ func (r *Raft) enterTerm(term int) {
 	r.persist()
 }
 
-// refuse tells the sender of an outdated request the current term.  An outdated reply is dropped.
+// refuse tells the sender of a stale request the current term.  A stale reply is dropped.
 func (r *Raft) refuse(sender int, message Message) {
 	switch message.(type) {
 	case RequestVote:
@@ -217,7 +217,7 @@ func (r *Raft) appendEntry(command string) {
 	r.persist()
 }
 
-// broadcast sends each follower what it lacks.  If that is nothing, the message is a heartbeat.
+// broadcast sends each follower the entries that it is missing, or a heartbeat if there are none.
 func (r *Raft) broadcast() {
 	r.ticksLeft = HeartbeatTicks
 	for _, peer := range r.peers {
@@ -225,7 +225,7 @@ func (r *Raft) broadcast() {
 	}
 }
 
-// replicate sends a follower everything from its NextIndex on.
+// replicate sends a follower all entries starting at its NextIndex.
 func (r *Raft) replicate(peer int) {
 	previous := r.NextIndex[peer] - 1
 	if previous < r.base() {
@@ -243,7 +243,7 @@ func (r *Raft) replicate(peer int) {
 	})
 }
 
-// handleAppendReply goes forward after a success, and back after a refusal.  Replies may be late, or come twice.
+// handleAppendReply advances after a success, and backs up after a rejection.  Replies may be late or duplicated.
 func (r *Raft) handleAppendReply(peer int, reply AppendEntriesReply) {
 	if reply.Success {
 		r.recordMatch(peer, reply.MatchIndex)
@@ -257,7 +257,7 @@ func (r *Raft) handleAppendReply(peer int, reply AppendEntriesReply) {
 	r.answerReads()
 }
 
-// recordMatch notes that a follower's log agrees up to index, and commits what that allows (§5.4.2).
+// recordMatch records that a follower's log matches up to index, and commits what it can (§5.4.2).
 func (r *Raft) recordMatch(peer, index int) {
 	if index > r.MatchIndex[peer] {
 		r.MatchIndex[peer] = index
@@ -279,7 +279,7 @@ func (r *Raft) reachedByMajority(own int, others map[int]int) int {
 	return numbers[len(numbers)-r.majority]
 }
 
-// commit raises CommitIndex, and applies the entries up to it.
+// commit advances CommitIndex, and applies the entries up to it.
 func (r *Raft) commit(index int) {
 	if index > r.CommitIndex {
 		r.CommitIndex = index
@@ -298,7 +298,7 @@ func (r *Raft) follow() {
 	r.resetElectionTimer()
 }
 
-// handleAppendEntries stores the leader's entries if they fit onto the log.
+// handleAppendEntries stores the leader's entries if they pass the consistency check.
 func (r *Raft) handleAppendEntries(request AppendEntries) {
 	r.follow()
 	reply := AppendEntriesReply{Term: r.CurrentTerm, Round: request.Round}
@@ -316,7 +316,7 @@ func (r *Raft) handleAppendEntries(request AppendEntries) {
 	r.host.Send(request.LeaderID, reply)
 }
 
-// store puts a leader's entries into the log.
+// store adds a leader's entries to the log, replacing any that conflict.
 func (r *Raft) store(entries []Entry) {
 	for at, entry := range entries {
 		if !r.has(entry.Index, entry.Term) {
@@ -327,7 +327,7 @@ func (r *Raft) store(entries []Entry) {
 	}
 }
 
-// whereToRetry returns the NextIndex that the leader should try, now that the logs differ at index.
+// whereToRetry returns the NextIndex that the leader should try, given that the logs differ at index.
 func (r *Raft) whereToRetry(index int) int {
 	if index > r.lastIndex() {
 		return r.lastIndex() + 1
@@ -340,7 +340,7 @@ func (r *Raft) whereToRetry(index int) int {
 
 // -- Snapshots (§7) -------------------------------------------------------------------------------------
 
-// OnSnapshot replaces the beginning of the log by a snapshot.
+// OnSnapshot replaces the start of the log with a snapshot.
 func (r *Raft) OnSnapshot(snapshot Snapshot) {
 	if r.has(snapshot.LastIncludedIndex, snapshot.LastIncludedTerm) {
 		r.Log = r.Log[snapshot.LastIncludedIndex-r.base():]
@@ -361,7 +361,7 @@ func (r *Raft) handleInstallSnapshot(request InstallSnapshot) {
 	r.host.Send(request.LeaderID, InstallSnapshotReply{Term: r.CurrentTerm, MatchIndex: index})
 }
 
-// restore lets the state machine go on from the snapshot.
+// restore loads the snapshot into the state machine.
 func (r *Raft) restore() {
 	r.host.Restore(r.Snapshot)
 	r.CommitIndex, r.LastApplied = r.base(), r.base()
@@ -369,20 +369,20 @@ func (r *Raft) restore() {
 
 // -- Reads (§8) -----------------------------------------------------------------------------------------
 
-// OnRead starts a round of heartbeats, which shows whether this server still leads.
+// OnRead starts a round of heartbeats, to confirm that this server is still the leader.
 func (r *Raft) OnRead(read int) {
 	if r.Role != leader {
 		return
 	}
 	if r.termAt(r.lastIndex()) != r.CurrentTerm {
-		r.appendEntry("") // a no-op: its commit tells a new leader what is committed
+		r.appendEntry("") // a no-op: committing it tells a new leader what is committed
 	}
 	r.round++
 	r.reads = append(r.reads, waitingRead{r.round, read})
 	r.broadcast()
 }
 
-// answerReads answers the reads that are safe by now.
+// answerReads answers the reads that are now safe.
 func (r *Raft) answerReads() {
 	if r.termAt(r.CommitIndex) != r.CurrentTerm {
 		return

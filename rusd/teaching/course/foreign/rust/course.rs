@@ -1,8 +1,8 @@
-//! The interface of the course: the entries, the messages and the host.  Your work goes into raft.rs.
+//! The course's interface: the entries, the messages and the host.  Your code goes in raft.rs.
 //!
-//! The second half of this file speaks the protocol of protocol.md, and you need not read it.
+//! The second half of this file implements the protocol in protocol.md.  You don't need to read it.
 
-#![allow(dead_code)] // the early stages use only a part
+#![allow(dead_code)] // the early stages use only part of this file
 
 mod json;
 mod raft;
@@ -20,10 +20,10 @@ use raft::Raft;
 
 /// A leader sends each follower a message at least this often.
 pub const HEARTBEAT_TICKS: usize = 3;
-/// An election timeout is a random number of ticks between this and twice as many.
+/// An election timeout is a random number of ticks between this value and twice this value.
 pub const ELECTION_TICKS: usize = 10;
 
-/// An entry of the log.  The first one has the index 1.  In a no-op, `command` is `None`.
+/// A log entry.  Indexes start at 1.  In a no-op, `command` is `None`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Entry {
     pub index: usize,
@@ -31,7 +31,7 @@ pub struct Entry {
     pub command: Option<String>,
 }
 
-/// The state machine after the entry `last_included_index`.  Only the host understands `data`.
+/// The state machine's contents as of `last_included_index`.  Only the host can interpret `data`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
     pub last_included_index: usize,
@@ -39,19 +39,19 @@ pub struct Snapshot {
     pub data: String,
 }
 
-/// Returns the command of an entry that changes the members to these, such as `{1,2,4}` (stage 8).
+/// Returns the command that sets the membership to `members`, such as `{1,2,4}` (stage 8).
 pub fn configuration_of(members: &[usize]) -> String {
     let numbers: Vec<String> = sorted_set(members.to_vec()).iter().map(usize::to_string).collect();
     format!("{{{}}}", numbers.join(","))
 }
 
-/// Returns the sorted members in `&entry.command` or `&snapshot.data`.  It returns none if the text has no
+/// Returns the sorted members in `&entry.command` or `&snapshot.data`.  The result is empty if the text has no
 /// configuration (stage 8).
 pub fn members_of(text: &(impl CommandOrData + ?Sized)) -> Vec<usize> {
     parse_configuration(text.text_or_empty()).map(sorted_set).unwrap_or_default()
 }
 
-/// The persistent state of figure 2, and the snapshot of stage 6.
+/// The persistent state from figure 2, and the snapshot from stage 6.
 #[derive(Clone, Debug, Default)]
 pub struct Persistent {
     pub current_term: usize,
@@ -67,7 +67,7 @@ pub enum Role {
     Leader,
 }
 
-/// What the pictures show of a server.  No verdict depends on it.
+/// The server state that the diagrams show.  It doesn't affect grading.
 pub struct View<'a> {
     pub role: Role,
     pub state: &'a Persistent,
@@ -98,7 +98,7 @@ macro_rules! messages {
         #[derive(Clone, Debug, PartialEq)]
         pub enum Message {
             $($name($name),)*
-            /// A message of your own, such as `object! {"type": "PreVote", "term": 3}`.
+            /// Your own message type, such as `object! {"type": "PreVote", "term": 3}`.
             Own(Json),
         }
 
@@ -138,7 +138,7 @@ macro_rules! messages {
     };
 }
 
-// Each also has `term` and `extra`.  Leave fields out with `..Default::default()`.
+// Each message also has `term` and `extra`.  To omit fields, use `..Default::default()`.
 messages! {
     RequestVote {
         candidate_id: usize = "candidateId",
@@ -179,38 +179,38 @@ pub struct Host {
 }
 
 impl Host {
-    /// Sends a message at once.  It may be lost, delayed, duplicated or overtaken.
+    /// Sends a message immediately.  It may be lost, delayed, duplicated or reordered.
     pub fn send(&self, to: usize, message: impl Into<Message>) {
         write(object! {"action": "send", "to": to, "message": message.into().encode()});
     }
 
-    /// Writes the state to disk and syncs it, all or nothing.
+    /// Atomically writes the state to disk and syncs it.
     pub fn save(&self, state: &Persistent) {
         self.disk.borrow_mut().clone_from(state);
         write(object! {"action": "save", "values": state.encode()});
     }
 
-    /// Returns what was saved last, or the default on a new disk.
+    /// Returns the most recently saved state, or the default on a new disk.
     pub fn load(&self) -> Persistent {
         self.disk.borrow().clone()
     }
 
-    /// Gives the next committed entry to the state machine, which is empty after each start.
+    /// Applies the next committed entry to the state machine, which is empty after every restart.
     pub fn apply(&self, entry: &Entry) {
         write(object! {"action": "apply", "entry": entry.encode()});
     }
 
-    /// Replaces the state machine by a snapshot.
+    /// Replaces the state machine's contents with a snapshot.
     pub fn restore(&self, snapshot: &Snapshot) {
         write(object! {"action": "restore", "snapshot": snapshot.encode()});
     }
 
-    /// Answers a client's read from the state machine as it is at this moment.
+    /// Answers a client's read from the state machine's current state.
     pub fn answer(&self, read: usize) {
         write(object! {"action": "answer", "read": read});
     }
 
-    /// Returns a random number from `least` to `most`, both included.  A repeated run gets the same numbers.
+    /// Returns a random number from `least` to `most`, inclusive.  A repeated run gets the same numbers.
     pub fn random(&self, least: usize, most: usize) -> usize {
         let mut seed = self.seed.borrow_mut();
         *seed = seed.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407); // Knuth's generator
@@ -351,10 +351,10 @@ extern "C" {
 
 const SIGTERM: i32 = 15;
 
-/// Tells the grader where a call is stuck.  A signal handler should not allocate, but the program ends anyway.
+/// Tells the grader where a call is stuck.  A signal handler shouldn't allocate, but the program exits anyway.
 extern "C" fn print_stack(_: i32) {
     let text = format!("The stack of this call:\n{}", Backtrace::force_capture());
-    // SAFETY: the descriptor is never closed.  `eprintln!` would fail if the signal has interrupted a print.
+    // SAFETY: the descriptor is never closed.  `eprintln!` would fail if the signal interrupted a print.
     unsafe {
         let mut errors = File::from_raw_fd(2);
         let _ = errors.write_all(text.as_bytes());
@@ -362,7 +362,7 @@ extern "C" fn print_stack(_: i32) {
     }
 }
 
-/// Returns the standard output, and lets `println!` write to standard error, so that it appears in the story.
+/// Returns the real standard output, and redirects `println!` to standard error, so that it appears in the trace.
 fn take_output() -> File {
     // SAFETY: nothing else owns the new descriptor.
     unsafe {
@@ -383,14 +383,14 @@ fn write(action: Json) {
     let mut line = String::with_capacity(512);
     action.write(&mut line);
     line.push('\n');
-    OUTPUT.with(|output| output.borrow_mut().write_all(line.as_bytes())).expect("the grader reads");
+    OUTPUT.with(|output| output.borrow_mut().write_all(line.as_bytes())).expect("cannot write to the grader");
 }
 
 fn flush() {
-    OUTPUT.with(|output| output.borrow_mut().flush()).expect("the grader reads");
+    OUTPUT.with(|output| output.borrow_mut().flush()).expect("cannot write to the grader");
 }
 
-/// Lets a Raft for stages 1 to 7 compile without these methods.  Rust prefers the Raft's own, if they are `pub`.
+/// Lets a Raft for stages 1 to 7 compile without these methods.  The Raft's own take priority if they are `pub`.
 trait WithoutStage8 {
     fn on_add(&self, _: usize) {
         report_missing_method("on_add")
@@ -402,7 +402,7 @@ trait WithoutStage8 {
 
 impl WithoutStage8 for Raft {}
 
-/// Ends the call with an error.  `panic!` would name a line of this file as its place.
+/// Ends the call with an error.  `panic!` would report a location in this file.
 fn report_missing_method(name: &str) -> ! {
     let problem = format!("stage 8 needs a method that your Raft lacks: `pub fn {name}(&mut self, server: usize)`");
     PANIC.with(|text| text.replace(problem));
@@ -442,13 +442,13 @@ fn serve(servers: &mut BTreeMap<usize, Raft>, call: &Json) -> Json {
 }
 
 fn main() {
-    flush(); // takes the standard output before your code can print
+    flush(); // claims standard output before your code can print
     // SAFETY: the handler never returns into the code that it interrupts.
     unsafe { signal(SIGTERM, print_stack) };
     panic::set_hook(Box::new(|panic| PANIC.with(|text| *text.borrow_mut() = panic.to_string().replace('\n', " "))));
     let mut servers = BTreeMap::new();
     for line in stdin().lock().lines() {
-        let call = Json::parse(&line.expect("a line of the grader"));
+        let call = Json::parse(&line.expect("cannot read a line from the grader"));
         let end = panic::catch_unwind(AssertUnwindSafe(|| serve(&mut servers, &call)));
         write(end.unwrap_or_else(|_| object! {"action": "done", "error": PANIC.with(RefCell::take).as_str()}));
         flush();

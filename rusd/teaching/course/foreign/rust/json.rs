@@ -1,9 +1,9 @@
-//! As much JSON as the protocol needs, so that the course builds without a download.
+//! Just enough JSON for the protocol, so that the course builds without downloading a crate.
 
 use std::fmt::{self, Display, Formatter};
 use std::ops::Index;
 
-/// A value.  The protocol has only whole numbers that are not negative.
+/// A JSON value.  The protocol's only numbers are non-negative integers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Json {
     Null,
@@ -23,7 +23,7 @@ macro_rules! object {
 }
 
 impl Json {
-    /// Reads a line of the grader, which is valid and has no spaces between its parts.
+    /// Parses a line from the grader, which is valid JSON with no whitespace between tokens.
     pub fn parse(text: &str) -> Json {
         Parser { rest: text }.value()
     }
@@ -47,7 +47,7 @@ impl Json {
         }
     }
 
-    /// Returns the items of a list, or none.
+    /// Returns the items of a list, or an empty slice.
     pub fn items(&self) -> &[Json] {
         match self {
             Json::List(items) => items,
@@ -198,7 +198,7 @@ impl<'a> Parser<'a> {
             if self.skip("\"") {
                 return text;
             }
-            let mut units = Vec::new(); // of UTF-16, in which a letter can take two escapes
+            let mut units = Vec::new(); // UTF-16 code units, because one character can take two escapes
             while self.skip("\\") {
                 units.push(match self.take(1) {
                     "u" => u16::from_str_radix(self.take(4), 16).expect("four hexadecimal digits"),

@@ -1,9 +1,9 @@
 //! Raft in one file: elections, replication, the disk, fast repair, snapshots and reads.
 //!
-//! The names are those of figure 2 in "In Search of an Understandable Consensus Algorithm (Extended Version)"
+//! The names follow figure 2 of "In Search of an Understandable Consensus Algorithm (Extended Version)"
 //! by Diego Ongaro and John Ousterhout.  § refers to its sections.
 //!
-//! The host calls the methods whose names begin with `on_`, one at a time.  None of them waits for anything.
+//! The host calls the methods whose names start with `on_`, one at a time.  None of them blocks.
 
 use crate::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,14 +25,14 @@ pub struct Raft {
     commit_index: usize,
     last_applied: usize,
     ticks_left: usize,      // until the next election, or a leader's next heartbeat
-    votes: BTreeSet<usize>, // of a candidate
+    votes: BTreeSet<usize>, // the votes that a candidate has received
 
-    // Volatile state of a leader.
+    // Volatile state on leaders.
     next_index: ByPeer,         // a guess: the next entry that each follower needs
     match_index: ByPeer,        // a fact: the last entry that each follower is known to have
-    round: usize,               // counts the reads, and travels in each AppendEntries and its reply
-    answered: ByPeer,           // the latest round that each follower has answered
-    reads: Vec<(usize, usize)>, // the waiting reads, each after its round
+    round: usize,               // counts the reads, and is sent in each AppendEntries and its reply
+    answered: ByPeer,           // the latest round that each follower has replied to
+    reads: Vec<(usize, usize)>, // the pending reads, as (round, read) pairs
 }
 
 impl Raft {
@@ -62,25 +62,25 @@ impl Raft {
         raft
     }
 
-    /// Returns what the pictures show.
+    /// Returns the state that the diagrams show.
     pub fn view(&self) -> View<'_> {
         let Raft { state, next_index, match_index, .. } = self;
         View { role: self.role, state, commit_index: self.commit_index, next_index, match_index }
     }
 
-    /// Syncs the persistent state.  This comes before any message that relies on it.
+    /// Syncs the persistent state.  Call it before sending a message that depends on that state.
     fn persist(&self) {
         self.host.save(&self.state);
     }
 
     // -- The log ----------------------------------------------------------------------------------------
 
-    /// The index of the last entry that the snapshot has replaced, or 0.
+    /// The index of the last entry covered by the snapshot, or 0.
     fn base(&self) -> usize {
         self.state.snapshot.last_included_index
     }
 
-    /// The index of the last entry, be it in the log or in the snapshot.
+    /// The index of the last entry, whether it is in the log or in the snapshot.
     fn last_index(&self) -> usize {
         self.base() + self.state.log.len()
     }
@@ -90,7 +90,7 @@ impl Raft {
         &self.state.log[index - self.base() - 1]
     }
 
-    /// Returns the term of an entry from `base` to `last_index`.
+    /// Returns the term at `index`, which must be between `base` and `last_index`.
     fn term_at(&self, index: usize) -> usize {
         if index == self.base() {
             self.state.snapshot.last_included_term
@@ -99,14 +99,14 @@ impl Raft {
         }
     }
 
-    /// Returns whether the log agrees with a leader's entry.  Committed entries always do.
+    /// Returns whether the log matches a leader's entry.  Committed entries always do.
     fn has(&self, index: usize, term: usize) -> bool {
         index < self.base() || (index <= self.last_index() && self.term_at(index) == term)
     }
 
     // -- Time and terms (§5.1) --------------------------------------------------------------------------
 
-    /// Sends heartbeats or starts an election, if it is time.
+    /// Sends heartbeats or starts an election when the timer expires.
     pub fn on_tick(&mut self) {
         self.ticks_left -= 1;
         match (self.ticks_left, self.role) {
@@ -120,7 +120,7 @@ impl Raft {
         self.ticks_left = self.host.random(ELECTION_TICKS, 2 * ELECTION_TICKS);
     }
 
-    /// Applies the rules on terms, which hold for all messages, and then handles this one.
+    /// Applies the rules for terms, which are the same for all messages, and then dispatches by type.
     pub fn on_message(&mut self, sender: usize, message: Message) {
         if message.term() > self.state.current_term {
             self.enter_term(message.term());
@@ -150,7 +150,7 @@ impl Raft {
         self.persist();
     }
 
-    /// Tells the sender of an outdated request the current term.  An outdated reply is dropped.
+    /// Tells the sender of a stale request the current term.  A stale reply is dropped.
     fn refuse(&self, sender: usize, message: Message) {
         let term = self.state.current_term;
         match message {
@@ -232,7 +232,7 @@ impl Raft {
         self.persist();
     }
 
-    /// Sends each follower what it lacks.  If that is nothing, the message is a heartbeat.
+    /// Sends each follower the entries that it is missing, or a heartbeat if there are none.
     fn broadcast(&mut self) {
         self.ticks_left = HEARTBEAT_TICKS;
         for &peer in &self.peers {
@@ -240,7 +240,7 @@ impl Raft {
         }
     }
 
-    /// Sends a follower everything from its `next_index` on.
+    /// Sends a follower all entries starting at its `next_index`.
     fn replicate(&self, peer: usize) {
         let (term, leader_id) = (self.state.current_term, self.me);
         let previous = self.next_index[&peer] - 1;
@@ -261,7 +261,7 @@ impl Raft {
         self.host.send(peer, request);
     }
 
-    /// Goes forward after a success, and back after a refusal.  Replies may be late, or come twice.
+    /// Advances after a success, and backs up after a rejection.  Replies may be late or duplicated.
     fn handle_append_reply(&mut self, peer: usize, reply: AppendEntriesReply) {
         if reply.success {
             self.record_match(peer, reply.match_index);
@@ -273,7 +273,7 @@ impl Raft {
         self.answer_reads();
     }
 
-    /// Notes that a follower's log agrees up to `index`, and commits what that allows (§5.4.2).
+    /// Records that a follower's log matches up to `index`, and commits what it can (§5.4.2).
     fn record_match(&mut self, peer: usize, index: usize) {
         let matching = self.match_index[&peer].max(index);
         self.match_index.insert(peer, matching);
@@ -291,7 +291,7 @@ impl Raft {
         numbers[numbers.len() - self.majority]
     }
 
-    /// Raises `commit_index`, and applies the entries up to it.
+    /// Advances `commit_index`, and applies the entries up to it.
     fn commit(&mut self, index: usize) {
         self.commit_index = self.commit_index.max(index);
         while self.last_applied < self.commit_index {
@@ -308,7 +308,7 @@ impl Raft {
         self.reset_election_timer();
     }
 
-    /// Stores the leader's entries if they fit onto the log.
+    /// Stores the leader's entries if they pass the consistency check.
     fn handle_append_entries(&mut self, request: AppendEntries) {
         self.follow();
         let mut reply = AppendEntriesReply { term: request.term, round: request.round, ..Default::default() };
@@ -323,7 +323,7 @@ impl Raft {
         self.host.send(request.leader_id, reply);
     }
 
-    /// Puts a leader's entries into the log.
+    /// Adds a leader's entries to the log, replacing any that conflict.
     fn store(&mut self, entries: &[Entry]) {
         if let Some(new) = entries.iter().position(|entry| !self.has(entry.index, entry.term)) {
             self.state.log.truncate(entries[new].index - self.base() - 1);
@@ -332,7 +332,7 @@ impl Raft {
         }
     }
 
-    /// Returns the `next_index` that the leader should try, now that the logs differ at `index`.
+    /// Returns the `next_index` that the leader should try, given that the logs differ at `index`.
     fn where_to_retry(&self, index: usize) -> usize {
         if index > self.last_index() {
             return self.last_index() + 1;
@@ -343,7 +343,7 @@ impl Raft {
 
     // -- Snapshots (§7) ---------------------------------------------------------------------------------
 
-    /// Replaces the beginning of the log by a snapshot.
+    /// Replaces the start of the log with a snapshot.
     pub fn on_snapshot(&mut self, snapshot: Snapshot) {
         if self.has(snapshot.last_included_index, snapshot.last_included_term) {
             let replaced = snapshot.last_included_index - self.base();
@@ -365,7 +365,7 @@ impl Raft {
         self.host.send(request.leader_id, InstallSnapshotReply { term: request.term, match_index, extra: None });
     }
 
-    /// Lets the state machine go on from the snapshot.
+    /// Loads the snapshot into the state machine.
     fn restore(&mut self) {
         self.host.restore(&self.state.snapshot);
         self.commit_index = self.base();
@@ -374,20 +374,20 @@ impl Raft {
 
     // -- Reads (§8) -------------------------------------------------------------------------------------
 
-    /// Starts a round of heartbeats, which shows whether this server still leads.
+    /// Starts a round of heartbeats, to confirm that this server is still the leader.
     pub fn on_read(&mut self, read: usize) {
         if self.role != Role::Leader {
             return;
         }
         if self.term_at(self.last_index()) != self.state.current_term {
-            self.append(None); // a no-op: its commit tells a new leader what is committed
+            self.append(None); // a no-op: committing it tells a new leader what is committed
         }
         self.round += 1;
         self.reads.push((self.round, read));
         self.broadcast();
     }
 
-    /// Answers the reads that are safe by now.
+    /// Answers the reads that are now safe.
     fn answer_reads(&mut self) {
         if self.term_at(self.commit_index) != self.state.current_term {
             return;
