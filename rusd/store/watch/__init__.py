@@ -74,14 +74,14 @@ Tests call :meth:`WatchHub.check`, which calls the other ``check()`` methods nam
    notifications queued behind events (``WatchStream.check``) are bounded too.
 5. A catch-up holds the events of an incomplete revision only while it is partway through that revision
    (``CatchUp.check``).
+6. Every revision is published, so the hub is at the store's revision (``WatchHub.check``).
+   :meth:`WatchHub.publish` raises :class:`ValueError` if a revision was skipped.
+7. No event is missed.  A watcher becomes ``LIVE`` only when it needs no past revision (``WatchHub.go_live``).
+   From then on, its unsent events are pending, unless its stream has fallen behind (``WatchStream.check``).
+8. A progress notification never overtakes an event, because it waits in the same pending list, behind all
+   revisions that it covers (``WatchStream.check``).
 
-Three more rules describe sequences of events rather than a single state, so no ``check()`` asserts them:
-
-6. Revisions are published without gaps.  :meth:`WatchHub.publish` raises :class:`ValueError` otherwise.
-7. No event is sent twice, because both sources skip the revisions before a watcher's ``next``.  No event is
-   missed in the switch to ``LIVE``, because the same ``pull`` call reaches the current revision and registers
-   the watcher with the hub.
-8. A progress notification never overtakes an event, because it waits in the same pending list.
+No event is sent twice either, because both sources skip the revisions before a watcher's ``next``.
 
 Example
 -------

@@ -213,6 +213,7 @@ class WatchHub:
 
     def go_live(self, watcher: Watcher) -> None:
         """Subscribe ``watcher`` to new revisions as they are published."""
+        assert watcher.next > self.current_revision, "the watcher would miss past events"
         watcher.state = WatcherState.LIVE
         watcher.live_from = watcher.next
         watcher.prompt = False
@@ -227,6 +228,7 @@ class WatchHub:
 
     def check(self) -> None:
         """Check the invariants of the hub and its streams.  Raises :class:`AssertionError`."""
+        assert self.current_revision == self.history.current_revision, "a revision was not published"
         self._live.check()
         self._recent.check()
         self.excerpts.check()

@@ -488,8 +488,26 @@ class WatchStream:
         assert self._pending[: len(batched)] == batched, "a batch is not at the front"
         assert all(self in item.deliveries for item in waiting), "a pending publication was dropped"
         assert self.woken or not self.has_output, "there is output, but wake was not called"
+        self._check_unsent_events_are_pending(waiting)
+        self._check_progress_follows_events()
         if self._catch_up is not None:
             self._catch_up.check()
+
+    def _check_unsent_events_are_pending(self, publications: list[Publication]) -> None:
+        if self._fallen_behind:  # the next pull() reads them from the history
+            return
+        pending = {(watcher, item.revision) for item in publications for watcher, _ in item.deliveries[self]}
+        for watcher in self.watchers.values():
+            if watcher.state is _LIVE and watcher.has_unsent:
+                assert (watcher, watcher.last_hit) in pending, "a live watcher would miss an event"
+
+    def _check_progress_follows_events(self) -> None:
+        reported = 0
+        for item in self._pending:
+            if isinstance(item, ProgressMark):
+                reported = item.revision
+            else:
+                assert item.revision > reported, "a progress response would overtake an event"
 
     # -- bookkeeping --------------------------------------------------------
 

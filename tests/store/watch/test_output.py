@@ -275,3 +275,41 @@ def test_a_slice_of_large_values_is_short_and_reports_all_of_its_work(
         stream.pull(1 << 16, 1 << 30)
     slices = stream.history_steps / world.hub.sizes.catch_up_steps
     assert stream.unfinished_bytes <= slices * 400_000
+
+
+# -- the invariants ----------------------------------------------------------------------------------
+
+
+def test_the_check_notices_a_revision_that_was_not_published(world) -> None:
+    transaction = world.store.begin()
+    transaction.put(b"k", b"v", 0)
+    transaction.publish()
+    with pytest.raises(AssertionError, match="not published"):
+        world.hub.check()
+
+
+def test_a_watcher_that_needs_past_events_cannot_become_live(world) -> None:
+    client = world.client()
+    watch_id = client.watch(b"k", start_revision=world.put(b"k"))
+    with pytest.raises(AssertionError, match="miss past events"):
+        world.hub.go_live(client.stream.watchers[watch_id])
+
+
+def test_the_check_notices_an_event_that_will_never_be_sent(world) -> None:
+    client = world.client()
+    watcher = client.stream.watchers[client.watch(b"k")]
+    watcher.hit(world.put(b"other"))
+    with pytest.raises(AssertionError, match="miss an event"):
+        world.hub.check()
+
+
+def test_the_check_notices_progress_that_is_ahead_of_an_event(world) -> None:
+    client = world.client()
+    client.watch(b"k")
+    world.put(b"k")
+    world.hub.current_revision += 1  # so that the progress response claims the next write
+    client.stream.request_progress()
+    world.hub.current_revision -= 1
+    world.put(b"k")
+    with pytest.raises(AssertionError, match="overtake"):
+        world.hub.check()
