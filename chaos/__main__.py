@@ -63,7 +63,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not options.subcommand:
         return _run(parser, options, given)
     if given[0] != options.subcommand:
-        parser.error(f"{given[0]} is for a run, and has no effect on check")
+        parser.error(f"{given[0]} applies only to a run, and can't be used with check")
     return _check(options.file)
 
 
@@ -75,7 +75,7 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
     if is_random:
         options.seed = random.SystemRandom().randrange(1_000_000)
     if options.junit is not None and (options.junit.is_dir() or not os.access(options.junit.parent, os.W_OK)):
-        parser.error(f"--junit needs a file that can be written, not {options.junit}")
+        parser.error(f"--junit needs a writable file, not {options.junit}")
     try:
         endpoints.check_flags(given)
         if options.endpoints:
@@ -108,7 +108,9 @@ def _run(parser: Parser, options: argparse.Namespace, given: Sequence[str]) -> i
         for line in left_out:
             progress.say(line, is_error=True)
         if not has_random_faults:
-            progress.say("no random faults follow --scenarios; for them, add --faults all", is_error=True)
+            progress.say(
+                "--scenarios skips the random faults; add --faults all to include them", is_error=True
+            )
             return PASSED
         if is_random:
             progress.say(f"seed={settings.seed}", is_error=True)
@@ -131,7 +133,7 @@ def _start(
     try:
         folder = _new_folder(options.report)
     except OSError as error:
-        parser.error(f"--report needs a folder that can be written: {error}")
+        parser.error(f"--report needs a writable folder: {error}")
     progress.say(test.heading)
     if options.report not in (None, folder):
         progress.say(f"{options.report} is not empty, so this run writes to {folder}")
@@ -202,17 +204,19 @@ def _settings(options: argparse.Namespace, command: str) -> Settings:
         duration = COMMAND_SECONDS if options.command else 60.0
     serve_clients = options.serve_clients or bool(options.command)
     if serve_clients and options.workloads not in (None, "none"):
-        raise ValueError("--workloads works only without --serve-clients and --command")
+        raise ValueError("--workloads can't be used with --serve-clients or --command")
     if (options.port or options.env) and not serve_clients:
-        raise ValueError("--port and --env are for your own program, so give --command or --serve-clients")
+        raise ValueError(
+            "--port and --env apply only to your own program, so they need --command or --serve-clients"
+        )
     if not all(0 < number < math.inf for number in (options.members, duration, options.rate)):
         raise ValueError("--members, --duration and --rate must be positive")
     if options.stale_reads and (options.tls or options.auth):
-        raise ValueError("--stale-reads works only without --tls and --auth")
+        raise ValueError("--stale-reads can't be used with --tls or --auth")
     if options.shrink is not None and options.shrink < 1:
         raise ValueError("--shrink needs at least 1 run")
     if options.shrink and serve_clients and not options.command:
-        raise ValueError("--shrink must start your application again and again, so give it as --command")
+        raise ValueError("--shrink has to rerun your application, so pass it with --command")
     chosen = choose("all" if options.faults is None else options.faults, FAULTS)
     faults = [FAULTS[name] for name in chosen if not _lacking_flag(name, options)]
     wanted = choose("none" if serve_clients else options.workloads or "all", WORKLOADS, "workload")
@@ -353,11 +357,12 @@ class _Test:
     def _shrink(self, happened: history.History, verdict: Verdict, runs: int | None) -> list[history.Shrunk]:
         if runs and (failure := find_failure(happened, verdict)) is not None:
             self._progress.say(
-                f"Shrinking, with at most {counted(runs, 'run')}.  Ctrl-C keeps the best so far."
+                f"Shrinking, with at most {counted(runs, 'run')}.  Press Ctrl-C to keep the best result so"
+                " far."
             )
             return [_Shrinking(self._settings, self._given, failure, self._progress).search(runs)]
         if runs:
-            self._progress.say("  The random faults have shown no failure, so there is nothing to shrink.")
+            self._progress.say("  The random faults caused no failure, so there is nothing to shrink.")
         return []
 
     def _command_of(self, scenario: Scenario) -> str:
@@ -443,7 +448,9 @@ class _Shrinking:
         if failure is not None:
             write_pages(happened, verdict, self._folder)
         names = listed(f"{plan.fault} at {plan.at:.1f} s" for plan in settings.schedule) or "no fault"
-        result = "failed" if failure else "failed in another way" if verdict.violations else "did not fail"
+        result = (
+            "failed" if failure else "failed in a different way" if verdict.violations else "did not fail"
+        )
         self._progress.say(f"  run {self._count} with {names}: {result}")
         return failure
 
@@ -462,7 +469,7 @@ def _reason(error: BaseException, progress: Progress) -> str:
     if BaseExceptionGroup("", [error]).subgroup(KeyboardInterrupt) is not None:
         return "interrupted"
     if full := _full_disk(error):
-        return f"the results can't be written: {full.strerror}; give --report a folder with more room"
+        return f"the results can't be written: {full.strerror}; set --report to a folder with more free space"
     if not isinstance(error, NotStartedError | ScenarioError):
         progress.say("".join(traceback.format_exception(error)).rstrip(), is_error=True)
     return str(error)

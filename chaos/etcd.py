@@ -44,7 +44,7 @@ def find_etcd(program: str = "etcd") -> Path:
         elif program != "etcd":
             path = path.with_name(program)
         if not (path.is_file() and os.access(path, os.X_OK)):
-            raise NoEtcdError(f"ETCD_BIN is {configured!r}, but {path} is not a program")
+            raise NoEtcdError(f"ETCD_BIN is {configured!r}, but {path} is not an executable file")
         return path
     if (MODULE / "go.mod").is_file():
         return build(MODULE, _cache_folder()) / program
@@ -62,19 +62,21 @@ def build(module: Path, cache: Path) -> Path:
     """
     pins = (module / "go.mod").read_bytes() + (module / "go.sum").read_bytes()
     release = re.search(rb"go.etcd.io/etcd/server/v3 v(\S+)", pins)
-    assert release is not None, f"{module / 'go.mod'} names no etcd"
+    assert release is not None, f"{module / 'go.mod'} does not specify an etcd version"
     name = f"etcd-{release[1].decode()}"
     built = cache / f"{name}-{sysconfig.get_platform()}-{hashlib.sha256(pins).hexdigest()[:12]}"
     if built.is_dir():
         return built
     go = shutil.which("go")
     if go is None:
-        raise NoEtcdError(f"no Go to build {name} with: install Go 1.26 or later, or set ETCD_BIN to an etcd")
+        raise NoEtcdError(
+            f"building {name} needs Go: install Go 1.26 or later, or set ETCD_BIN to an etcd binary"
+        )
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{built.name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not built.is_dir():
-            print(f"building {name}, which takes some minutes and is done once", file=sys.stderr)
+            print(f"building {name}, which takes a few minutes but is needed only once", file=sys.stderr)
             with tempfile.TemporaryDirectory(dir=cache) as folder:
                 _go_build(go, module, Path(folder, "programs"))
                 # The folder appears with all programs in it, or not at all.

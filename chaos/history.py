@@ -582,7 +582,7 @@ def from_line(line: str) -> Record:
         kind = _TOP[content.pop("record")]
         record: Record = kind(**{name: _decode(value) for name, value in content.items()})
     except (ValueError, KeyError, TypeError, AttributeError) as error:
-        raise FormatError(f"not a record of a history: {line[:80]!r} ({error})") from error
+        raise FormatError(f"not a history record: {line[:80]!r} ({error})") from error
     return record
 
 

@@ -81,10 +81,12 @@ def _first_violation(arguments: list[str]) -> tuple[str, str]:
 def main() -> int:
     """Return 0 if at least 90 % of the bugs were found."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.chaos_bugs", description=__doc__)
-    parser.add_argument("bugs", nargs="*", metavar="BUG", help=f"only these, of: {', '.join(BUGS)}")
+    parser.add_argument(
+        "bugs", nargs="*", metavar="BUG", help=f"test only these bugs; choose from {', '.join(BUGS)}"
+    )
     parser.add_argument("--seed", type=int, default=1, help="the seed of each run (default: 1)")
     parser.add_argument("--jobs", type=int, default=1, help="how many runs at a time (default: 1)")
-    parser.add_argument("--plain", action="store_true", help="play the scenarios in their usual order")
+    parser.add_argument("--plain", action="store_true", help="run the scenarios in their usual order")
     options = parser.parse_args()
     if unknown := [name for name in options.bugs if name not in BUGS]:
         parser.error(f"there is no bug {unknown[0]!r}")

@@ -15,9 +15,9 @@ def check(history: History) -> list[Violation]:
     violations = []
     for one in history.operations:
         if one.note == FORBIDDEN and one.outcome == OK:
-            violations.append(_violation(one, "was executed, although its user had no right to it"))
+            violations.append(_violation(one, "was executed, although its user did not have permission"))
         elif one.note == ALLOWED and "permission denied" in one.error:
-            violations.append(_violation(one, "was refused, although its user had the right to it"))
+            violations.append(_violation(one, "was refused, although its user had permission"))
     return violations
 
 

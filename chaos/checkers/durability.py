@@ -177,9 +177,9 @@ def _losses(history: History, log: Log) -> list[_Loss]:
 def _violation(loss: _Loss, log: Log) -> Violation:
     lost, later = loss.lost, loss.later
     text = (
-        f"the cluster went back by at least {counted(lost.revision - later.revision + 1, 'revision')}:"
-        f" operation {lost.id} was acknowledged with revision {lost.revision}, but operation"
-        f" {later.id} was sent after that, and created revision {later.revision} again"
+        f"the cluster rolled back by at least {counted(lost.revision - later.revision + 1, 'revision')}:"
+        f" operation {lost.id} was acknowledged with revision {lost.revision}, but operation {later.id} was"
+        f" sent after that, and created revision {later.revision} again"
     )
     headline = ""
     if later.revision == _FIRST_CHANGE and loss.gone > 1:

@@ -24,8 +24,8 @@ def check(history: History) -> list[Violation]:
             violations.append(
                 Violation(
                     "election",
-                    f"for term {status.term}, n{first.member} has named n{first.leader} as leader, but"
-                    f" n{status.member} has named n{status.leader}",
+                    f"n{first.member} reported n{first.leader} as the leader of term {status.term}, but"
+                    f" n{status.member} reported n{status.leader}",
                     max(first.at, status.at),
                 )
             )

@@ -16,7 +16,7 @@ def check(history: History) -> list[Violation]:
     return [
         Violation(
             "hash",
-            f"the hashes at revision {revision} (compacted at {compacted}) are different: "
+            f"the hashes at revision {revision} (compacted at {compacted}) differ: "
             + ", ".join(f"{one.hash:08x} on n{one.member}" for one in hashes),
             max(one.at for one in hashes),
         )

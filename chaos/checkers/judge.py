@@ -52,7 +52,7 @@ from .verdict import Violation
 
 LAST_WAIT_SECONDS = 30.0
 """The minimum time that a run waits at its end before reporting that a member did not recover."""
-STARVED = "the tool itself got too little CPU time, so it could not see whether the cluster recovers"
+STARVED = "the tool itself got too little CPU time, so it could not tell whether the cluster recovered"
 
 
 @attrs.frozen

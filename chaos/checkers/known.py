@@ -62,11 +62,11 @@ def remark(violations: Sequence[Violation], bugs: Mapping[Violation, str]) -> st
     ``bugs`` is the result of :func:`recognise`.
     """
     if not all(one in bugs for one in violations):
-        return f"not a known bug of {ETCD}"
+        return f"not a known bug in {ETCD}"
     names = dict.fromkeys(bugs[one] for one in violations)
     what = "known bugs" if len(names) > 1 else "a known bug"
     versions = listed(dict.fromkeys(_MENDED.get(name, ETCD) for name in names))
-    return f"{what} of {versions}, which --allow {','.join(names)} accepts"
+    return f"{what} in {versions}, which --allow {','.join(names)} accepts"
 
 
 def _bug_of_waiter(one: Operation, log: Log) -> str:

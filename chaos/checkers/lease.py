@@ -139,7 +139,7 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
             f"lease {lease:x} ended at revision {revision}, but was renewed for {_ttl(one)} s after that",
             one.returned,
             (one.id,),
-            "A lease was renewed after its end",
+            "A lease was renewed after it ended",
         )
         for one in asked.renewals
         if one.invoked > at and _earliest_end(one, one.invoked, skews) - _ttl(one) > at
@@ -152,8 +152,8 @@ def _check_end(lease: int, asked: _Lease, revision: int, at: float, skews: Seque
         violations.append(
             Violation(
                 "lease",
-                f"lease {lease:x} ended at revision {revision}, at least {left:.2f} s before the end of its"
-                f" {_ttl(last)} s to live",
+                f"lease {lease:x} ended at revision {revision}, at least {left:.2f} s before its TTL of"
+                f" {_ttl(last)} s ran out",
                 settled([last, *asked.refused], at),
                 (last.id,),
                 TOO_EARLY,
@@ -179,7 +179,7 @@ def _check_late(
     if at <= latest or _disturbed(faults, statuses, asked.doubtful, at):
         return []
     text = (
-        f"lease {lease:x} has a TTL of {ttl} s, but lived {at - asked.doubtful:.1f} s after its last renewal"
+        f"lease {lease:x} has a TTL of {ttl} s, but lasted {at - asked.doubtful:.1f} s after its last renewal"
     )
     return [Violation("lease", text, at, (asked.renewals[-1].id,), _TOO_LATE)]
 

@@ -285,8 +285,8 @@ class _Ledger:
             state, since = describe_results([(found,) if found else ()]), entry.source
         else:
             what = f"is missing some of its changes up to revision {entry.mod}, because"
-            state, since = f"its version {found.version}, created at revision {found.create}", entry.basis
-        cause = "a key was changed, but not by this run" if is_foreign else "the cluster went back"
+            state, since = f"version {found.version}, created at revision {found.create}", entry.basis
+        cause = "a key was changed, but not by this run" if is_foreign else "the cluster rolled back"
         witness = f"operation {source.operation}" if is_read else "a watcher"
         text = f"{cause}: {key} {what} at revision {source.revision} {witness} found {state}"
         operations = tuple(dict.fromkeys(filter(None, (since.operation, source.operation))))

@@ -8,8 +8,8 @@ from ..history import History, Note
 from ..words import counted
 
 _LEFT_OUT = (
-    "left out: the checks access, certificate, election, exit, hash, past and state, and late ends of leases,"
-    " because they need a cluster that rusd has started"
+    "left out: the checks access, certificate, election, exit, hash, past and state, and the check for"
+    " leases that expire late, because they need a cluster started by rusd"
 )
 
 
@@ -17,9 +17,9 @@ def notes(history: History, gaps: Sequence[range]) -> tuple[str, ...]:
     """Return the notes to print with the verdict, such as which checks were skipped."""
     texts = [_LEFT_OUT] * history.is_external
     if gaps:
-        more = f" and of {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
+        more = f" and in {counted(len(gaps) - 1, 'later gap')}" if gaps[1:] else ""
         texts.append(
-            f"left out: any events of the revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because all"
-            " watchers skipped them after a compaction"
+            f"left out: any events in revisions {gaps[0][0]} to {gaps[0][-1]}{more}, because all watchers"
+            " skipped them after a compaction"
         )
     return tuple(dict.fromkeys([*texts, *(note.text for note in history.of(Note))]))

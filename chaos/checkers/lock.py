@@ -86,8 +86,8 @@ def _check_writes(
             violations.append(
                 Violation(
                     "lock",
-                    f"operation {one.id} wrote revision {revision} with the key {key}, but the holder of the"
-                    f" lock was {holder or 'no client'}",
+                    f"operation {one.id} wrote revision {revision} with the key {key}, but the lock was held"
+                    f" by {holder or 'no client'}",
                     max(one.returned or one.invoked, log.known(revision)),
                     (one.id,),
                 )

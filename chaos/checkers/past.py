@@ -44,5 +44,5 @@ def check(history: History, log: Log) -> list[Violation]:
         elif _COMPACTED in one.error and not any(
             at <= one.returned and up_to > revision for at, up_to in compactions
         ):
-            add(one, "was refused because of a compaction that no client has asked for")
+            add(one, "was refused because of a compaction that no client requested")
     return violations

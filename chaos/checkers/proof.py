@@ -21,19 +21,19 @@ def why_untested(history: History, answers: Answers) -> str:
     # observed.
     if any(run.endpoints and run.faults for run in history.of(Run)):
         if not played:
-            return "no script was played; see what this run has left out"
+            return "no script was run; see the notes on what this run left out"
         if idle := [fault for fault in played if not fault.happened]:
             what = "no script had a visible effect" if idle == played else "a script had no visible effect"
             return f"{what}: {_named(idle)}; check that --break hits this member, or raise --hold"
         if lost := [fault for fault in played if not fault.has_returned]:
-            advice = "check that --heal starts it, and give the address of each member"
+            advice = "check that --heal starts it, and pass each member's address to --endpoints"
             return f"a broken member was not seen to come back: {_named(lost)}; {advice}"
 
     if is_summary(history) and not any(one.outcome in (HELD, ACCEPTED) for one in history.of(Played)):
-        return "no scenario has reached its situation"
+        return "no scenario reached its target situation"
     for aim in history.of(Aim):
         if aim.missed:
-            return f"its situation was not reached, because {aim.missed}"
+            return f"its target situation was not reached, because {aim.missed}"
 
     if reason := usage.why_untested(history):
         return reason

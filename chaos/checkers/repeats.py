@@ -45,7 +45,7 @@ class Doubt:
         if not others:
             return f"{text}, but the cluster made this change at revision {self.revisions[0]}."
         again = f"call {others[0].id}" if len(others) == 1 else f"{len(others)} more calls"
-        text += f", and it repeated the call as {again}."
+        text += f", which retried it as {again}."
         if len(self.revisions) > 1:
             often = "twice" if len(self.revisions) == 2 else f"{len(self.revisions)} times"
             text += f" The cluster made this change {often}, at revisions {listed(self.revisions)}."

@@ -146,13 +146,13 @@ class _Replay:
             elif revision > self._last_judged:
                 return True
             elif not self._has_other_keys:
-                text = f"revision {revision} is missing: no watcher and no request has seen it"
+                text = f"revision {revision} is missing: no watcher or request saw it"
                 self._add("completeness", text, at=settled(self._operations, self._log.known(revision)))
                 return False
         for other in writers[1:]:
             self._add(
                 "linearizability",
-                f"{_name(writers[0])} and {_name(other)} have both created revision {revision}",
+                f"{_name(writers[0])} and {_name(other)} both created revision {revision}",
                 [writers[0], other],
             )
         self._store.move_to(revision)
@@ -168,7 +168,7 @@ class _Replay:
 
     def _make_up_for(self, revision: int, writer: Operation) -> None:
         """Report that ``writer``'s events are missing, and continue with those the model predicts."""
-        text = f"{_name(writer)} has created revision {revision}, but no watcher has received it"
+        text = f"{_name(writer)} created revision {revision}, but no watcher received it"
         self._add("completeness", text, [writer], self._log.known(revision))
         if self._can_execute(writer):
             step = self._store.run(as_txn(_key_request(writer)), revision)
@@ -192,11 +192,11 @@ class _Replay:
         self._store.undo(step.events)
         if _bare(step.events) != events:
             wanted, real = _show(step.events), _show(events)
-            differ = "have another version, revision or lease" if real == wanted else f"are {real}"
+            differ = "have a different version, revision or lease" if real == wanted else f"are {real}"
             self._add(
                 "linearizability",
-                f"{_name(writer)} should have made the changes {wanted} at revision {revision},"
-                f" but the real changes {differ}",
+                f"{_name(writer)} should have made the changes {wanted} at revision {revision}, but the"
+                f" actual changes {differ}",
                 [writer],
                 self._log.known(revision),
             )
@@ -233,8 +233,8 @@ class _Replay:
         elif answer.results != results:
             self._add(
                 "linearizability",
-                f"{_name(one)} was answered with {describe_results(answer.results)} at revision"
-                f" {answer.revision}, but the correct result is {describe_results(results)}",
+                f"{_name(one)} returned {describe_results(answer.results)} at revision {answer.revision},"
+                f" but the correct result is {describe_results(results)}",
                 [one],
                 self._log.known(answer.revision),
             )
@@ -248,7 +248,7 @@ class _Replay:
             writer = self._writers.get(kv.mod)
             suspects = self._by_put[kv.key, kv.value] if writer is None else [writer]
             if not any(_may_cause(one, Event(PUT, kv)) for one in suspects):
-                text = f"{_name(read)} found {describe_results([(kv,)])}, which no request has written there"
+                text = f"{_name(read)} found {describe_results([(kv,)])}, which no request wrote"
                 self._add("linearizability", text, [read], settled(self._operations, read.returned or 0.0))
 
     def _possible_causes(self, revision: int, events: tuple[Event, ...]) -> list[_Cause]:

@@ -73,14 +73,17 @@ def why_untested(history: History) -> str:
     if not any(history.each(Call)) and not any(one.hidden for one in history.each(Traffic)):
         if connections := sum(1 for _ in history.each(Traffic)):
             return (
-                f"the command made no call, although it opened {counted(connections, 'connection')};"
-                " it must use ETCDCTL_ENDPOINTS, with the scheme that is given there"
+                f"the command made no call, although it opened {counted(connections, 'connection')}; it must"
+                " use the URLs in ETCDCTL_ENDPOINTS, including their scheme"
             )
         return (
             "the command made no call to the cluster; it must connect to the addresses in ETCDCTL_ENDPOINTS"
         )
     if share := _hardly_answered(history):
-        return f"the command got almost no responses: {share}; let it retry, and fail if a call fails"
+        return (
+            f"the command got almost no responses: {share}; make it retry, and make it exit with an error if"
+            " a call fails"
+        )
     first, last = math.inf, -math.inf
     for begun, ended in chain(
         ((call.invoked, call.ended) for call in history.each(Call)),
@@ -93,7 +96,8 @@ def why_untested(history: History) -> str:
         return "no fault hit the command, because none was planned; see --faults, --members and --duration"
     return (
         f"no fault hit the command: it used the cluster only from {first - load.begun:.1f} s to"
-        f" {last - load.begun:.1f} s after its start, and there was none in that time; let it work for longer"
+        f" {last - load.begun:.1f} s after it started, and no fault occurred in that time; make it run for"
+        " longer"
     )
 
 

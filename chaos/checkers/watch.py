@@ -138,7 +138,7 @@ class _Chain:
             self._one(event, delivery)
         last, following = delivery.events[-1], self._next()
         if following is not None and following.kv.mod == last.kv.mod:
-            text = f"received only a part of revision {last.kv.mod}: {_show(following)} is missing"
+            text = f"received only part of revision {last.kv.mod}: {_show(following)} is missing"
             self._add(text, delivery.at, following)
         if delivery.revision < last.kv.mod:
             self._add(
@@ -155,7 +155,7 @@ class _Chain:
         place = self._place(event)
         if place is None:
             right = self._at(event.kv.mod, event.kv.key)
-            instead = f", but the change was {_show(right)}" if right else ", which it has not asked for"
+            instead = f", but the change was {_show(right)}" if right else ", which it did not ask for"
             self._add(f"received {_show(event)}{instead}", delivery.at, event)
             if right is not None and right is expected:
                 self._position += 1
@@ -230,7 +230,7 @@ class _Chain:
 def _describe(watch: Watch | None) -> str:
     """Return what a watcher watches, and where.  Its name would mean nothing to the user."""
     if watch is None:
-        return "a watcher of the tool"
+        return "one of the tool's watchers"
     keys = "all keys" if watch.key == WHOLE else f"the keys from {watch.key}" if watch.end else watch.key
     return f"the tool's watcher of {keys} (at n{watch.member}, from revision {watch.start})"
 

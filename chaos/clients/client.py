@@ -212,7 +212,7 @@ class Client:
                     self.disconnect()
                 raise outcome from error
         if payload is None:
-            raise Unclear("the call succeeded, but had no response")
+            raise Unclear("the call succeeded, but returned no response")
         try:
             return answer.FromString(payload)
         except DecodeError as error:

@@ -80,9 +80,7 @@ class ExternalTest:
 
         def interrupt() -> None:
             playing.cancel()
-            self._progress.say(
-                "  Stopping.  First, the fault is healed, and the keys of this run are removed."
-            )
+            self._progress.say("  Stopping, after healing the fault and removing this run's keys.")
 
         with interruptions(lambda *_: token.run_sync_soon(interrupt)):
             return await run(self._settings, folder, self._progress, playing)
@@ -99,10 +97,13 @@ def check_flags(given: Sequence[str]) -> None:
     flags = _flags_in(given)
     for flag in flags:
         if "--endpoints" not in flags and flag in EXTERNAL_FLAGS:
-            raise ValueError(f"{flag} is for your own cluster, so give its addresses with --endpoints")
+            raise ValueError(f"{flag} applies only to your own cluster, so it needs --endpoints")
         if "--endpoints" in flags and flag not in (*EXTERNAL_FLAGS, *_COMMON_FLAGS):
             instead = {"--tls": "; use --cacert", "--auth": "; use --user"}.get(flag, "")
-            raise ValueError(f"{flag} is for a cluster that rusd starts, and not for --endpoints{instead}")
+            raise ValueError(
+                f"{flag} applies only to a cluster that rusd starts, and can't be used with"
+                f" --endpoints{instead}"
+            )
 
 
 def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
@@ -116,7 +117,9 @@ def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
     workloads = [WORKLOADS[name] for name in choose(options.workloads or "all", WORKLOADS, "workload")]
     for one in workloads:
         if one.needs_users and one.name in named(options.workloads, WORKLOADS):
-            raise ValueError(f"the workload {one.name} needs users of its own, so it is not for --endpoints")
+            raise ValueError(
+                f"the workload {one.name} needs its own users, so it can't be used with --endpoints"
+            )
     environment = real_environment()
     urls, dialer = _connections(options, environment)
     credentials = Credentials(dialer, *_login(options), SharedLogin())
@@ -144,14 +147,14 @@ def settings_of(options: argparse.Namespace, given: Sequence[str]) -> Settings:
 def _faults(options: argparse.Namespace) -> list[Scripts]:
     count = len(options.breaks)
     if len(options.heals) != count:
-        raise ValueError(
-            "each --break needs one --heal; if the member comes back by itself, write --heal true"
-        )
+        raise ValueError("each --break needs one --heal; if the member comes back by itself, use --heal true")
     if not all(text.strip() for text in (*options.breaks, *options.heals, *options.names)):
         raise ValueError("--break, --heal and --name must not be empty")
     names = options.names or [f"script-{number + 1}" if count > 1 else "script" for number in range(count)]
     if not len(names) == len(set(names)) == count:
-        raise ValueError("give each pair of --break and --heal a --name of its own, or give no --name")
+        raise ValueError(
+            "each pair of --break and --heal needs its own --name, unless you omit --name for all of them"
+        )
     pairs = {
         name: Scripts(name, breaking, healing, options.script_timeout)
         for name, breaking, healing in zip(names, options.breaks, options.heals, strict=True)
@@ -168,7 +171,7 @@ def _etcdctl(options: argparse.Namespace, name: str) -> str:
 def _switch(options: argparse.Namespace, name: str, default: str) -> bool:
     text = (_etcdctl(options, name) or default).lower()
     if text not in ("true", "t", "1", "false", "f", "0"):
-        raise ValueError(f"--{name.replace('_', '-')} is true or false, not {text!r}")
+        raise ValueError(f"--{name.replace('_', '-')} must be true or false, not {text!r}")
     return text in ("true", "t", "1")
 
 
@@ -192,7 +195,7 @@ def _connections(options: argparse.Namespace, environment: Environment) -> tuple
 
 def _url(text: str, scheme: str) -> Url:
     if "@" in text:
-        raise ValueError("--endpoints takes no login; use --user")
+        raise ValueError("--endpoints must not contain credentials; use --user")
     with suppress(ValueError):
         url = parse_url((text if "://" in text else f"{scheme}://{text}").removesuffix("/"))
         if url.host and url.port:
@@ -212,5 +215,5 @@ def _login(options: argparse.Namespace) -> tuple[str, str]:
         return user, password
     if sys.stdin.isatty():
         with suppress(EOFError):
-            return name, getpass.getpass(f"Password of {name}: ")
-    raise ValueError(f"the user {name} needs a password; set ETCDCTL_PASSWORD, or give --password")
+            return name, getpass.getpass(f"Password for {name}: ")
+    raise ValueError(f"the user {name} needs a password; set ETCDCTL_PASSWORD, or pass --password")

@@ -22,49 +22,52 @@ from ..workloads import WORKLOADS
 EPILOG = f"""\
 Examples:
   rusd chaos                                      test rusd: scenarios, then random faults
-  rusd chaos --duration 30s                       play only random faults
-  rusd chaos --scenarios deposed-leader           play one scenario
+  rusd chaos --duration 30s                       inject only random faults
+  rusd chaos --scenarios deposed-leader           run one scenario
   rusd chaos --etcd-binary /usr/bin/etcd          test a real etcd
   rusd chaos --members 5 --faults kill,partition  choose the cluster and the faults
   rusd chaos --command ./my-tests.sh              test your own program
   rusd chaos --endpoints a:2379,b:2379,c:2379 --break './kill $MEMBER' --heal './start $MEMBER'
                                                   test your own cluster
 
-The commands of --break and --heal get these variables:
-  MEMBER                                     the member's position in --endpoints, from 1
+The --break and --heal commands get these variables:
+  MEMBER                                     the member's position in --endpoints, starting at 1
   LEADER                                     the leader's position
   MEMBER_NAME, MEMBER_ENDPOINT, MEMBER_HOST  the member's name, URL and host
 Behind a load balancer, only MEMBER is known. It counts from 1 to the number of voting members.
 
-The command of --command gets ETCDCTL_ENDPOINTS, RUSD_ENDPOINT and the variables for TLS and logins, as with \
+Your --command gets ETCDCTL_ENDPOINTS, RUSD_ENDPOINT and the TLS and authentication variables, as with \
 `rusd run`.
 
 {PARTS_HELP}
 
-The folder of --report has these files:
+The --report folder contains:
   report.html      the result
   recording.html   an animation of the run
   history.jsonl    all requests and faults, for `rusd chaos check`
   output.log       the output of --command
-  members/         each member's log; its data stays only after a failure
+  members/         each member's log; its data is kept only after a failure
   scenarios/       a folder like this one for each scenario
-  smallest/        the smallest run of --shrink that has failed
-  certificates/    the certificates and private keys of --tls
+  smallest/        the smallest failing run that --shrink found
+  certificates/    the certificates and private keys for --tls
 
-The exit status is 0 if no error was found, and 1 if the cluster or your command has failed. It is 2 if the \
+The exit status is 0 if no error was found, and 1 if the cluster or your command failed. It is 2 if the \
 run proves nothing: for example, the cluster did not start, no fault hit your command, or --break failed or \
 had no effect."""
 
 _ETCDCTL_FLAGS = {
-    "--cacert": ("FILE", "trust the certificates that this authority has signed"),
-    "--cert": ("FILE", "the certificate of the client"),
-    "--key": ("FILE", "the private key of --cert"),
-    "--user": ("NAME[:PASSWORD]", "log in as this user; a missing password is asked for at the terminal"),
-    "--password": ("PASSWORD", "the password of --user"),
-    "--insecure-skip-tls-verify": ("BOOL", "do not check the certificates of the members (default: false)"),
+    "--cacert": ("FILE", "trust certificates signed by this CA"),
+    "--cert": ("FILE", "the client certificate"),
+    "--key": ("FILE", "the private key for --cert"),
+    "--user": (
+        "NAME[:PASSWORD]",
+        "log in as this user; if there is no password, prompt for it on the terminal",
+    ),
+    "--password": ("PASSWORD", "the password for --user"),
+    "--insecure-skip-tls-verify": ("BOOL", "do not verify the members' certificates (default: false)"),
     "--insecure-transport": (
         "BOOL",
-        "if false, use TLS also without --cacert, --cert and --key (default: true)",
+        "if false, use TLS even without --cacert, --cert and --key (default: true)",
     ),
 }
 EXTERNAL_FLAGS = (
@@ -97,7 +100,7 @@ class _Parser(Parser):
 def _program(text: str) -> str:
     if not text:  # which would mean the current folder
         raise argparse.ArgumentTypeError(
-            "the path is empty; a variable or $(command) in it may have no value"
+            "the path is empty; a variable or $(command) may have expanded to nothing"
         )
     return text
 
@@ -114,13 +117,13 @@ def make_parser() -> Parser:
     commands = parser.add_subparsers(title="commands", prog=parser.prog, dest="subcommand", metavar="COMMAND")
     check = commands.add_parser(
         "check",
-        help="check the history of an earlier run again",
-        description="Check the history of an earlier run again, and write a new report next to it.",
-        epilog="The exit status is 0 if no error was found, and 1 if the history breaks a rule. It is 2 if "
-        "the file can't be read, the report can't be written, or the run has tested nothing.",
+        help="recheck the history of an earlier run",
+        description="Recheck the history of an earlier run, and write a new report next to it.",
+        epilog="The exit status is 0 if no error was found, and 1 if the history violates a rule. It is 2 if "
+        "the file can't be read, the report can't be written, or the run tested nothing.",
         allow_abbrev=True,
     )
-    check.add_argument("file", type=Path, metavar="FILE", help="the file history.jsonl of the run")
+    check.add_argument("file", type=Path, metavar="FILE", help="the run's history.jsonl file")
     _add_cluster_flags(parser)
     _add_fault_flags(parser)
     _add_external_flags(parser)
@@ -131,8 +134,8 @@ def make_parser() -> Parser:
         "--workloads",
         metavar="NAMES",
         action=CommaList,
-        help="what the clients do, written like --faults; `intruder` and `rights` run only with --auth "
-        "(default: all)",
+        help="what the clients do, in the same syntax as --faults; `intruder` and `rights` run only with "
+        "--auth (default: all)",
     )
     offer(workloads, lambda: ["all", "none", *WORKLOADS])
     add(
@@ -140,20 +143,19 @@ def make_parser() -> Parser:
         metavar="N",
         type=float,
         default=60.0,
-        help="all clients together take about N steps a second; a step has one request or a few "
-        "(default: 60)",
+        help="run about N steps per second across all clients; a step is one request or a few (default: 60)",
     )
     add(
         "--command",
         metavar="COMMAND",
-        help="run this shell command in place of the workloads; it must succeed within --duration, and "
-        "the faults end when it ends",
+        help="run this shell command instead of the workloads; it must succeed within --duration, and the "
+        "faults stop when it exits",
     )
     add(
         "--serve-clients",
         action="store_true",
-        help="run no workloads, and print the addresses of the cluster so that you can connect your "
-        "program; the run ends after --duration",
+        help="run no workloads, and print the cluster's addresses so that you can connect your program; "
+        "the run ends after --duration",
     )
     add_address_flags(requests)
 
@@ -162,8 +164,8 @@ def make_parser() -> Parser:
         "--report",
         metavar="FOLDER",
         type=Path,
-        help="where to write the report, the history and the logs; they stay, also after a run that "
-        "passes; a folder that is not empty gets a subfolder run-2, run-3 and so on (default: a new "
+        help="where to write the report, the history and the logs; they are kept even if the run passes; "
+        "if the folder is not empty, they go to a subfolder run-2, run-3 and so on (default: a new "
         "folder chaos-XXXXXXXX in $TMPDIR or /tmp)",
     )
     add("--junit", metavar="FILE", type=Path, help="write the result as JUnit XML, for a CI system")
@@ -172,8 +174,8 @@ def make_parser() -> Parser:
         metavar="NAMES",
         action=CommaList,
         default="none",
-        help="accept these known bugs of etcd, written like --faults; docs/chaos/scenarios.md explains "
-        "them (default: none)",
+        help="accept these known etcd bugs, in the same syntax as --faults; docs/chaos/scenarios.md "
+        "explains them (default: none)",
     )
     offer(allow, lambda: ["all", "none", *BUGS])
     add(
@@ -182,14 +184,14 @@ def make_parser() -> Parser:
         type=int,
         const=MAX_RUNS,
         metavar="RUNS",
-        help="after a failure under random faults, look for the smallest set of faults that still fails, "
-        f"in at most RUNS more runs; without RUNS, in {MAX_RUNS}",
+        help="after a failure under random faults, search for the smallest set of faults that still fails, "
+        f"using at most RUNS more runs ({MAX_RUNS} if omitted)",
     )
     add(
         "--stale-reads",
         action="store_true",
-        help="see the checks find an error: during the random faults, a proxy returns outdated values, so "
-        "the result must be FAIL; it can't be used with --tls or --auth",
+        help="demonstrate the checks: during the random faults, a proxy returns stale values, so the "
+        "result must be FAIL; can't be used with --tls or --auth",
     )
     return parser
 
@@ -206,29 +208,30 @@ def _add_cluster_flags(parser: Parser) -> None:
         "(default: 3)",
     )
     program = group.add_mutually_exclusive_group().add_argument
-    program("--etcd-binary", metavar="PATH", type=_program, help="test this etcd program in place of rusd")
+    program("--etcd-binary", metavar="PATH", type=_program, help="test this etcd binary instead of rusd")
     program("--e", dest="etcd_binary", type=_program, help=argparse.SUPPRESS)  # predates --env
     server = program(
         "--server",
         metavar="NAME",
         type=_program,
-        help="the server to test: rusd, etcd, or the path of an etcd program; etcd comes from the variable "
-        "ETCD_BIN, a build in a checkout, or PATH (default: rusd)",
+        help="the server to test: rusd, etcd, or the path to an etcd binary; etcd is taken from $ETCD_BIN, "
+        "a build in a checkout, or PATH (default: rusd)",
     )
     offer(server, lambda: ["rusd", "etcd"])
-    add("--tls", action="store_true", help="members and clients use TLS, and check each other's certificates")
+    add("--tls", action="store_true", help="use mutual TLS for members and clients")
     add(
         "--auth",
         action="store_true",
-        help="enable access control during the random faults; each workload has a user with few rights",
+        help="enable access control during the random faults; each workload runs as a user with limited "
+        "permissions",
     )
     add("--a", dest="auth", action="store_true", help=argparse.SUPPRESS)  # predates --allow
     add(
         "--flag",
         action="append",
         default=[],
-        help="give every member this flag, as in --flag=--snapshot-count=100; it can't change the "
-        "32 MiB that the fault `quota` sets; can be repeated",
+        help="pass this flag to every member, as in --flag=--snapshot-count=100; it can't override the 32 "
+        "MiB quota that the fault `quota` sets; can be repeated",
     )
 
 
@@ -238,9 +241,9 @@ def _add_fault_flags(parser: Parser) -> None:
         "--scenarios",
         metavar="NAMES",
         action=CommaList,
-        help="play these scenarios, written like --faults, or those in your FILE.py; FILE.py:NAME is one "
-        "of them; random faults then follow only with --faults, --only, --duration, --command or "
-        "--serve-clients (default: all, or none with one of those five flags)",
+        help="run these scenarios, in the same syntax as --faults, or those in your FILE.py; FILE.py:NAME "
+        "selects one of them; random faults are then skipped unless you also pass --faults, --only, "
+        "--duration, --command or --serve-clients (default: all, or none with one of those five flags)",
     )
     offer(scenarios, lambda: ["all", "none", *SCENARIOS])
     add(
@@ -254,8 +257,8 @@ def _add_fault_flags(parser: Parser) -> None:
         "--faults",
         metavar="NAMES",
         action=CommaList,
-        help="the random faults to play: names with commas between them, or all, or none; all,-kill is "
-        "all except kill; impossible faults are left out, and if all are, the exit status is 2 "
+        help="the random faults to inject: comma-separated names, all, or none; all,-kill means all except "
+        "kill; impossible faults are left out, and if no faults remain, the exit status is 2 "
         "(default: all)",
     )
     offer(faults, lambda: ["all", "none", *FAULTS])
@@ -265,55 +268,55 @@ def _add_fault_flags(parser: Parser) -> None:
         metavar="N",
         type=int,
         help="with the same seed and flags, the same faults are planned and the clients make the same "
-        "choices; the timing still differs (default: a random one)",
+        "choices; the timing still differs (default: random)",
     )
     add(
         "--show-schedule",
         action="store_true",
-        help="print a numbered list of the random faults, and run nothing",
+        help="print a numbered list of the random faults, without running anything",
     )
     add(
         "--only",
         metavar="NUMBERS",
         action=CommaList,
-        help="play only these faults of --show-schedule, or none; give the same --seed; write N or N@TIME "
-        "with commas between them, and each N once; 3,7@2.5 plays fault 3 as planned, and fault 7 at 2.5 "
-        "seconds after the start; TIME can have a unit, as in 1m30s",
+        help="inject only these faults from --show-schedule, or none; pass the same --seed; the value is a "
+        "comma-separated list of N or N@TIME, with each N at most once; 3,7@2.5 injects fault 3 as "
+        "planned, and fault 7 at 2.5 seconds after the start; TIME can have a unit, as in 1m30s",
     )
 
 
 def _add_external_flags(parser: Parser) -> None:
     about = (
-        "With --endpoints, etcdctl's variables for TLS and logins count too, such as ETCDCTL_CACERT. Of the "
-        "flags in the other groups, only --members, --duration, --faults, --seed, --workloads, --rate, "
-        "--report, --junit and --allow can be used. If you give --members, the cluster must have that many "
-        "voting members. --faults takes the names from --name.\n\n"
-        "Each fault hits each member once, and then the leader. With --duration, that is repeated until the "
-        "time is up. Without --break, the run lasts 60s or --duration."
+        "With --endpoints, etcdctl's TLS and authentication variables also apply, such as ETCDCTL_CACERT. "
+        "Of the flags in the other groups, only --members, --duration, --faults, --seed, --workloads, "
+        "--rate, --report, --junit and --allow can be used. If you pass --members, the cluster must have "
+        "that many voting members. --faults takes the names from --name.\n\nEach fault hits each member "
+        "once, and then the leader. With --duration, this cycle repeats until the time is up. Without "
+        "--break, the run lasts 60s or --duration."
     )
     add = parser.add_argument_group("your own cluster", about).add_argument
     add(
         "--endpoints",
         metavar="ADDRESSES",
         action="append",
-        help="start no cluster, but test the one with these members, or behind this load balancer; put "
-        "commas between the addresses",
+        help="test an existing cluster instead of starting one; takes the comma-separated addresses of its "
+        "members, or the address of its load balancer",
     )
     for flag, metavar, text in (
         (
             "break",
             "COMMAND",
-            "begin a fault with this shell command; $MEMBER is a position in --endpoints, from 1",
+            "start a fault with this shell command; $MEMBER is a position in --endpoints, starting at 1",
         ),
         (
             "heal",
             "COMMAND",
-            "end the fault of --break with this shell command; it also runs after an error or Ctrl-C",
+            "undo --break with this shell command; it also runs after an error or Ctrl-C",
         ),
         (
             "name",
             "NAME",
-            "a name for the fault of --break; repeat --name, --break and --heal for more faults "
+            "a name for the fault that --break starts; repeat --name, --break and --heal for more faults "
             "(default: script, or script-1, script-2 and so on)",
         ),
     ):
@@ -323,22 +326,22 @@ def _add_external_flags(parser: Parser) -> None:
         (
             "--script-timeout",
             60.0,
-            "how long each command of --break and --heal may take; then --break is stopped, --heal "
-            "is left running, and the run has no verdict",
+            "how long each --break or --heal command may take; on a timeout, --break is stopped, --heal is "
+            "left running, and the run has no verdict",
         ),
         (
             "--recovery-timeout",
             60.0,
-            "how long the members may take to answer after --heal; if one takes longer, the run "
-            "fails, or has no verdict behind a load balancer",
+            "how long the members may take to respond after --heal; if one takes longer, the run fails, or "
+            "has no verdict behind a load balancer",
         ),
     ):
         add(flag, metavar="TIME", type=seconds, default=default, help=f"{text} (default: {default:g}s)")
     add(
         "--prefix",
         default="rusd-chaos/",
-        help="all keys of the run begin with this and a random name; they are deleted at the end "
-        "(default: rusd-chaos/)",
+        help="the prefix for the run's keys, which is followed by a random name; the keys are deleted at "
+        "the end (default: rusd-chaos/)",
     )
     for flag, (metavar, text) in _ETCDCTL_FLAGS.items():
         if metavar == "BOOL":

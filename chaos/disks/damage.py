@@ -67,7 +67,7 @@ def damage(data_dir: Path, shape: str, rng: random.Random) -> Damage | None:
             return _flip(snapshots[-1], content, range(len(content)), rng)
         size = rng.randrange(len(content))
         snapshots[-1].write_bytes(content[:size])
-        text = f"cut {snapshots[-1].name} from {len(content)} to {size} bytes"
+        text = f"truncated {snapshots[-1].name} from {len(content)} to {size} bytes"
         return Damage(snapshots[-1], content, content[:size], text)
     for age, segment in enumerate(sorted(data_dir.glob("member/wal/*.wal"), reverse=True)):
         content = segment.read_bytes()

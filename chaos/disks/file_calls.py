@@ -63,9 +63,9 @@ def show(call: SystemCall, cache: PageCache) -> str:
     try:
         _show(call, cache)
     except _UnfollowableError as way:
-        return f"the server uses {way}, which rusd chaos can't follow"
+        return f"the server uses {way}, which rusd chaos can't track"
     except (OSError, OverflowError, struct.error) as error:
-        return f"a call of {call.name} could not be followed: {error}"
+        return f"a call to {call.name} could not be tracked: {error}"
     return ""
 
 

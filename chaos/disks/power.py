@@ -78,7 +78,10 @@ class PageCache:
         """Why a power cut can't roll anything back, or an empty string if it can."""
         if self.problem or self._has_seen_call:
             return self.problem
-        return "no write of the server was seen, as happens if it has 32 bits or runs in a container"
+        return (
+            "no writes by the server were seen, which happens if it is a 32-bit program or runs in a"
+            " container"
+        )
 
     def close(self) -> None:
         """Close all tracked files and discard their state."""

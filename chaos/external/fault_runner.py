@@ -104,7 +104,7 @@ class FaultRunner:
                 break
             place = observation.leaders_place if wanted is None else wanted
             if place is None:
-                self._note(f"left out: {fault.name} for the leader, because no member has named it")
+                self._note(f"left out: {fault.name} for the leader, because no member reported a leader")
                 continue
             self._warn(risk(observation))
             played = await self._play_fault(number, fault, place, observation)
@@ -113,7 +113,11 @@ class FaultRunner:
             await trio.sleep(CALM_SECONDS)
             self._check_quorum(observation, played.begun)
             if not played.happened:  # its effect may be delayed and overlap the next fault
-                hint = "" if self._health.is_direct else "; an address for each member would show more"
+                hint = (
+                    ""
+                    if self._health.is_direct
+                    else "; with an address for each member, the tool could see more"
+                )
                 self._note(f"left out: further faults, because this one had no visible effect{hint}")
                 break
         return bool(await self._demand(self._wait, why_not_healthy))
@@ -134,7 +138,7 @@ class FaultRunner:
                 return
             if number and settings.duration and self._now() - begun + settings.hold > settings.duration:
                 if rest := [f"{fault.name} for {_target(place)}" for place, fault in one_round[number:]]:
-                    self._note(f"left out: {listed(rest)}, because --duration was over")
+                    self._note(f"left out: {listed(rest)}, because --duration ran out")
                 return
             yield invocation
 
@@ -187,7 +191,7 @@ class FaultRunner:
         self._has_script_failed = True
         self._on_problem(f"{problem} ({name})" if self._settings.faults[1:] else problem)
         if output:
-            self._note(f"the script has printed:\n{without_password(output, self._settings.credentials)}")
+            self._note(f"the script printed:\n{without_password(output, self._settings.credentials)}")
 
     # -- waiting for proof ----------------------------------------------------------------------
 
@@ -216,7 +220,7 @@ class FaultRunner:
             if not why_not(observation) and (tried is None or self._health.outages.has_one_ended(tried)):
                 now = self._now()
                 if tried is not None and now >= deadline:
-                    return observation, "the members did not stop going down and coming back"
+                    return observation, "the members did not stop going down and coming back up"
                 observation = await self._try(observation, seconds)
                 if not why_not(observation):
                     tried = now
@@ -251,7 +255,7 @@ class FaultRunner:
         if not reason or observation.has_failed:
             self.recoveries += 1
             return observation
-        text = f"{reason} within {seconds:g} s, so no further fault was played{self._advice(observation)}"
+        text = f"{reason} within {seconds:g} s, so no further faults were injected{self._advice(observation)}"
         if self._recorder.history.was_starved(begun, self._now()):
             text = f"the tool itself got too little CPU time, and {text}"
         elif self._healed and _is_to_blame(observation):
@@ -271,7 +275,9 @@ class FaultRunner:
             for url in voters[member].clientURLs[:1]
         ]
         such_as = f", such as {listed(urls)}" if urls else ""
-        return f"; start what is down, or give --endpoints an address for each voting member{such_as}"
+        return (
+            f"; start any members that are down, or pass each voting member's address to --endpoints{such_as}"
+        )
 
     def _note(self, text: str) -> None:
         self._recorder.add(Note(text))

@@ -113,10 +113,10 @@ class Outages:
         if changes := sum(at >= since for at in self._elections):
             texts.append("a leader was elected" if changes == 1 else f"a leader was elected {changes} times")
         texts += [
-            f"{who} may have been away for {length:.1f} s, which the tool could not observe well"
+            f"{who} may have been down for {length:.1f} s, but the tool could not confirm it"
             for who, length in self._lengths(doubted, since)
         ]
-        return ", ".join(texts) or "no outage and no change of the leader"
+        return ", ".join(texts) or "no outage and no leader change"
 
     def _is_proven(self, outage: Outage) -> bool:
         period = outage.begun, min(outage.ended, self._now())

@@ -119,11 +119,11 @@ def risk(observation: Observation) -> str:
     """Return how a fault could stop the cluster even though the preconditions hold, or an empty string."""
     if len(observation.voters) < SMALLEST_TOLERANT_CLUSTER:
         voters = counted(len(observation.voters), "voting member")
-        return f"the cluster has only {voters}, so each fault takes its quorum away"
+        return f"the cluster has only {voters}, so each fault causes a loss of quorum"
     if hidden := listed(member_name(one, observation.voters) for one in observation.hidden):
         return (
-            f"the address does not prove the health of {hidden}, so the fault may take the quorum away; an"
-            " address for each member would prove it"
+            f"the health of {hidden} can't be verified through this address, so the fault may cause a loss"
+            " of quorum; to verify it, pass each member's address"
         )
     return ""
 
@@ -141,8 +141,9 @@ def why_quorum_is_in_doubt(before: Observation, down: Collection[int], *, has_el
     if not (followers := [member_name(one, before.voters) for one in before.answered if one in down]):
         return ""
     return (
-        f"the cluster may have lost its quorum: {listed(followers)} was a follower and fell silent, and then"
-        " a leader was elected; check the other members, and give --endpoints an address for each"
+        f"the cluster may have lost its quorum: {listed(followers)} was a follower and stopped responding,"
+        " and then a leader was elected; check the other members, and pass each member's address to"
+        " --endpoints"
     )
 
 
@@ -155,7 +156,7 @@ def why_not_healthy(observation: Observation) -> str:
     if observation.silent:
         return f"{listed(observation.silent)} did not answer"
     if not observation.voters:
-        return "no member sent the list of members"
+        return "no member returned the member list"
     if observation.unproven:
         return (
             f"{listed(member_name(one, observation.voters) for one in observation.unproven)} did not answer"
@@ -163,7 +164,7 @@ def why_not_healthy(observation: Observation) -> str:
     if observation.addresses and sorted(member for _, member in observation.addresses) != sorted(
         observation.voters
     ):
-        return "the addresses did not lead to one voting member each"
+        return "the addresses did not map one-to-one to the voting members"
     if observation.write_error:
         return f"no write succeeded ({observation.write_error})"
     if observation.read_error:

@@ -36,8 +36,8 @@ LATEST_LEASES = 100
 _NO_ACCESS_CONTROL = "authentication is not enabled"
 _LEARNER = "not supported for learner"
 _REFUSALS = {
-    "permission denied": "the user must be allowed to read and write all keys under {prefix}; choose their"
-    " place with --prefix",
+    "permission denied": "the user must be allowed to read and write all keys under {prefix};"
+    " use --prefix to choose a different prefix",
     "user name is empty": "log in with --user",
     "authentication failed": "check --user and the password",
 }
@@ -97,9 +97,9 @@ class Remote:
             voters = {}
         if for_faults and not voters:
             raise NotStartedError(
-                f"{self.describe(0)} is a proxy that lists itself in place of the members, as etcd's"
-                " grpc-proxy does; a fault is safe only if all members are seen to be up, so give their own"
-                " addresses"
+                f"{self.describe(0)} is a proxy that lists itself instead of the members, as etcd's"
+                " grpc-proxy does; a fault is safe only if all members are known to be up, so pass the"
+                " members' own addresses"
             )
         if self.size == 1:  # only the later health checks can tell whether this is a load balancer
             return Survey(voters, {first.member_id: 0} if len(voters) == 1 else {})
@@ -117,8 +117,8 @@ class Remote:
         for place, (member,) in enumerate(members):
             if (other := places.setdefault(member, place)) != place:
                 raise NotStartedError(
-                    f"{self.describe(other)} and {self.describe(place)} lead to the same member; give each"
-                    " member once, or start the member from which an address has failed over"
+                    f"{self.describe(other)} and {self.describe(place)} reach the same member; list each"
+                    " member only once, or if an address has failed over, start its original member"
                 )
         return Survey(voters, places)
 
@@ -146,13 +146,13 @@ class Remote:
             for sign, advice in _REFUSALS.items():
                 if sign in reason:
                     wanted = advice.format(prefix=self.confinement.prefix)
-                    raise NotStartedError(f"{self.describe(place)} says {sign!r}: {wanted}")
+                    raise NotStartedError(f"{self.describe(place)} returned {sign!r}: {wanted}")
             if _NO_ACCESS_CONTROL in reason and self.credentials.user:  # etcdctl also ignores this
                 self.credentials = Credentials(self.credentials.dialer)
             elif trio.current_time() > deadline and _LEARNER in reason:
                 raise NotStartedError(
-                    f"{self.describe(place)} is a learner, which serves no clients; leave its address out,"
-                    " and remember that $MEMBER counts only the other addresses"
+                    f"{self.describe(place)} is a learner, which does not serve clients; omit its address,"
+                    " and note that $MEMBER counts only the other addresses"
                 )
             elif trio.current_time() > deadline:
                 need = "a client certificate (--cert, --key)" if self.credentials.dialer else "TLS (--cacert)"

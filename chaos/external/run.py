@@ -71,7 +71,7 @@ async def run(settings: Settings, folder: Path, progress: Progress, playing: tri
         survey = await remote.survey(for_faults=bool(settings.faults))
         _check_settings(settings, survey)
         recorder.add(_head(settings, remote, len(survey.voters)))
-        progress.say(f"  all keys of this run are under {confinement.prefix}")
+        progress.say(f"  this run's keys are all under {confinement.prefix}")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch_self, recorder, name="notice stalls")
             nursery.start_soon(forget_old, recorder, name="forget old records")
@@ -91,15 +91,15 @@ def _check_settings(settings: Settings, survey: Survey) -> None:
         raise NotStartedError(f"--members is {settings.members}, but the cluster has {voters}")
     if settings.faults and 0 < len(survey.places) < len(survey.voters):
         raise NotStartedError(
-            f"the cluster has {voters}, so give the address of each, or that of one load balancer; a fault is"
-            " safe only if all members are seen to be up"
+            f"the cluster has {voters}, so pass each member's address, or a single load balancer address; a"
+            " fault is safe only if all members are known to be up"
         )
     needs = {name for fault in settings.faults for name in fault.needs}
     if not survey.places and (empty := [name for name in NEED_ADDRESSES if name in needs]):
         raise NotStartedError(
             f"the scripts use {listed(f'${name}' for name in empty)}, which would be empty, because"
-            f" --endpoints doesn't have an address for each of the {voters}; give these, or use only"
-            f" $MEMBER (if an empty value does no harm, write ${{{empty[0]}:-}})"
+            f" --endpoints doesn't have an address for each of the {voters}; pass those addresses, or use"
+            f" only $MEMBER (if an empty value is harmless, write ${{{empty[0]}:-}})"
         )
 
 
@@ -174,16 +174,16 @@ class _Running:
         # When a paused member resumes, it executes the writes that are queued in its sockets.
         away = await self._wait_for_members(FRESH_SECONDS)
         if not await self._remote.clean_up() or away:
-            when = f", or come back with {away}" if away else ""
+            when = f", or may reappear when you bring back {away}" if away else ""
             command = shell_line(["etcdctl", "del", "--prefix", self._remote.confinement.prefix])
-            self._warn(f"keys of this run may be left{when}: {command}")
+            self._warn(f"some of this run's keys may be left{when}: {command}")
 
     async def _play(self) -> None:
         health = self._health
         if not health.is_direct:
             self._note(
-                "left out: faults for the leader and checks of single members, because the members have no"
-                " addresses of their own"
+                "left out: faults for the leader and checks of individual members, because the members"
+                " don't have their own addresses"
             )
         if health.space.doubt:
             self._note(health.space.doubt)
@@ -192,7 +192,7 @@ class _Running:
             watchers = [await nursery.start(self._watch, place) for place in range(self._remote.size)]
             await trio.sleep(CALM_SECONDS / 2)  # a watcher that has caught up loses nothing to a compaction
             if not await self._marks.write(REACH_SECONDS):
-                self._problems.append(f"the cluster takes no write: {self._marks.error}")
+                self._problems.append(f"the cluster does not accept writes: {self._marks.error}")
             elif await self._turns.may_begin() and await self._load():
                 await self._finish(watchers)
             nursery.cancel_scope.cancel()
@@ -301,7 +301,7 @@ class _Running:
         due = [watchers[place].name for place in places if is_calm or watchers[place].next > revision]
         has_new_gap = sum(watcher.skips for watcher in watchers) > skips
         if not due:
-            self._problems.append("the cluster stopped answering before the watchers had all events")
+            self._problems.append("the cluster stopped answering before the watchers received all events")
         elif has_new_gap and not await self._marks.read_all(FAREWELL_SECONDS, self._health.best_place):
             self._problems.append(f"the keys could not be read after a compaction: {self._marks.error}")
         else:

@@ -125,7 +125,9 @@ class Scripts:
                         await self._outcome(process, "")
                     assert process.stdin is not None
                     await process.stdin.aclose()
-                    problem = await self._outcome(process, "keeps running, because it may start the member")
+                    problem = await self._outcome(
+                        process, "was left running, because it may still start the member"
+                    )
                     await _close(process)
                     _report("--heal", problem, invocation, heal_output)
 
@@ -157,10 +159,10 @@ class Scripts:
             return _LOST
         pid, status = json.loads(line)
         if status is None:
-            return f"did not end within the {self.seconds:g} s of --script-timeout; process {pid} {if_slow}"
+            return f"did not exit within {self.seconds:g} s (--script-timeout); process {pid} {if_slow}"
         if status < 0:
-            return f"was ended by signal {-status}"
-        return f"ended with exit status {status}" if status else ""
+            return f"was killed by signal {-status}"
+        return f"exited with status {status}" if status else ""
 
 
 async def _close(process: trio.Process) -> None:

@@ -33,7 +33,7 @@ class Space:
             return ""
         whose = "its" if self.quota else "the default"
         return (
-            f"the database has {self.size / _MIB:.2f} MiB, too near to {whose} quota of"
+            f"the database is {self.size / _MIB:.2f} MiB, which is too close to {whose} quota of"
             f" {quota / _MIB:.2f} MiB; compact and defragment it, or raise --quota-backend-bytes"
         )
 
@@ -41,9 +41,9 @@ class Space:
     def doubt(self) -> str:
         """A warning if no member reported its database size or its quota, or an empty string."""
         if not self.size:
-            return "no member reports the size of its database, so the run can't stop before the quota"
+            return "no member reports its database size, so the run can't stop before it reaches the quota"
         if self._is_over_default:
-            return "no member reports its quota, which is not the default, so the run can't stop before it"
+            return "no member reports its quota, which is not the default, so the run can't stop in time"
         return "" if self.quota else "no member reports its quota, so the run assumes the default of 2 GiB"
 
     @property

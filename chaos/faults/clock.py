@@ -23,7 +23,7 @@ class Clock:
     """Makes a member's clocks jump, or run fast or slow."""
 
     name: str = "clock"
-    summary: str = "the clocks of a rusd member jump, or run fast or slow"
+    summary: str = "a rusd member's clocks jump, or run fast or slow"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -47,10 +47,10 @@ class Clock:
         if not clocks.has_obeyed:
             return missed(f"n{member} did not read its clocks")
         if plan.shape == WALL:
-            return f"the wall clock of n{member} was off by {plan.amount:+g} s"
+            return f"n{member}'s wall clock was off by {plan.amount:+g} s"
         if plan.shape == JUMP:
-            return f"the clocks of n{member} jumped ahead by {jump:g} s"
-        return f"the clocks of n{member} ran at {rate:.0%} of their speed"
+            return f"n{member}'s clocks jumped ahead by {jump:g} s"
+        return f"n{member}'s clocks ran at {rate:.0%} of normal speed"
 
 
 FAULTS: tuple[Fault, ...] = (Clock(),)

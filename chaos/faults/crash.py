@@ -29,9 +29,7 @@ class Crash:
     """Kills a member shortly after it starts maintenance work."""
 
     name: str = "crash"
-    summary: str = (
-        "a member is killed in the middle of a compaction, defragmentation or snapshot, again and again"
-    )
+    summary: str = "a member is repeatedly killed in the middle of a compaction, defragmentation or snapshot"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -47,7 +45,7 @@ class Crash:
             while True:
                 await self._once(stage, plan, rng, kills)
                 await trio.sleep(UP_SECONDS)
-        text = f"kills during {plan.shape}: {len(kills)}, each up to {plan.amount} s after its start"
+        text = f"kills during {plan.shape}: {len(kills)}, each up to {plan.amount} s after it started"
         return missed_unless(len(kills), text)
 
     async def _once(self, stage: Stage, plan: Plan, rng: random.Random, kills: list[int]) -> None:

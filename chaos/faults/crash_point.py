@@ -110,7 +110,7 @@ class CrashPoint:
                 await trio.sleep(POLL_SECONDS)
         if events:
             return "; ".join(events)
-        text = f"no member reached its point of a {plan.shape} in time"
+        text = f"no member reached the chosen {plan.shape} crash point in time"
         done = [f", after {counted(count, noun)}" for noun, count in upkeep.items() if count]
         return missed_unless(len(done), text + "".join(done))
 
@@ -235,7 +235,7 @@ class _Attempt:
             await cluster.ends(index, 0)
             cluster.launch(index)
         elif self._member.running and not is_removed:  # It is paused or starting, and must not die later.
-            event = f"n{index} was killed, because it did not answer the request to remove {self._point}"
+            event = f"n{index} was killed, because it did not answer the request to disable {self._point}"
             await cluster.kill(index)
             cluster.launch(index)
         return event

@@ -35,7 +35,7 @@ class SlowDisk:
     """Makes syncs slow."""
 
     name: str = "slow-disk"
-    summary: str = "each disk sync of one member takes 20 ms to 1 s longer"
+    summary: str = "each disk sync on one member takes 20 ms to 1 s longer"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -92,7 +92,7 @@ class BadDisk:
         failed, what = gate.held - before, errno.errorcode[self.number]
         if not failed:
             return missed(f"n{member} did not sync")
-        return f"n{member}: {counted(failed, 'sync')} failed with {what}, {'ended' if ended else 'survived'}"
+        return f"n{member}: {counted(failed, 'sync')} failed with {what}, {'exited' if ended else 'survived'}"
 
 
 @attrs.frozen
@@ -172,10 +172,8 @@ async def _disarm(stage: Stage, member: int) -> None:
 
 FAULTS: tuple[Fault, ...] = (
     SlowDisk(),
-    BadDisk(
-        "full-disk", "disk syncs of one member fail with ENOSPC; it is started again later", errno.ENOSPC
-    ),
-    BadDisk("bad-disk", "disk syncs of one member fail with EIO; it is started again later", errno.EIO),
+    BadDisk("full-disk", "one member's disk syncs fail with ENOSPC; it is restarted later", errno.ENOSPC),
+    BadDisk("bad-disk", "one member's disk syncs fail with EIO; it is restarted later", errno.EIO),
     Quota(),
 )
 

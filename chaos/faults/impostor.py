@@ -27,7 +27,7 @@ class Impostor:
     """Restarts a member with an invalid certificate while the cluster needs its vote for a majority."""
 
     name: str = "impostor"
-    summary: str = "a member is started with a wrong certificate, and its vote must not count; needs --tls"
+    summary: str = "a member is started with an invalid certificate, and its vote must not count; needs --tls"
     nodes: int = 3
     alone: bool = True
     flags: tuple[str, ...] = ()
@@ -48,7 +48,7 @@ class Impostor:
             cluster.launch(impostor)
             written = await self._write(stage, honest[0], max(plan.seconds, SHORTEST_SECONDS))
             if written and not any(cluster.members[member].running for member in stopped):
-                text = f"n{impostor} took part, although it has a wrong certificate ({plan.shape})"
+                text = f"n{impostor} took part, although it had an invalid certificate ({plan.shape})"
                 stage.recorder.add(Trouble(stage.recorder.now(), text, fatal=True, rule="certificate"))
         finally:
             cluster.members[impostor].certificate = MEMBER
@@ -56,7 +56,10 @@ class Impostor:
                 await cluster.kill(impostor)
             for member in (impostor, *stopped):
                 cluster.launch(member)
-        return f"n{impostor} had a wrong certificate ({plan.shape}) while {named(stopped)} did not run"
+        return (
+            f"n{impostor} had an invalid certificate ({plan.shape}) while the fault kept {named(stopped)}"
+            " down"
+        )
 
     async def _write(self, stage: Stage, first: int, seconds: float) -> bool:
         """Try to write through any member for up to ``seconds``.  Return whether a write succeeded."""

@@ -129,7 +129,7 @@ class Delay:
     """Delays all data to and from a member, or between all members."""
 
     name: str = "delay"
-    summary: str = "data to and from one member, or between all, takes 20 ms to 1 s longer"
+    summary: str = "data to and from one member, or between all members, takes 20 ms to 1 s longer"
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -150,7 +150,7 @@ class Rate:
     """Limits the network bandwidth of one member, or of all members."""
 
     name: str = "rate"
-    summary: str = "the network of one member, or of all, transfers only 1 to 50 kB/s"
+    summary: str = "the bandwidth of one member, or of all members, is limited to between 1 and 50 kB/s"
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -171,7 +171,7 @@ class Reset:
     """Repeatedly resets connections."""
 
     name: str = "reset"
-    summary: str = "the connections of one member, or of all, are reset again and again"
+    summary: str = "the connections of one member, or of all members, are repeatedly reset"
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -195,7 +195,7 @@ class HalfOpen:
     """Closes one end of each connection without notifying the other end."""
 
     name: str = "half-open"
-    summary: str = "one end of a connection disappears, and the other end learns it only later"
+    summary: str = "one end of a connection disappears, and the other end finds out only later"
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()

@@ -31,7 +31,7 @@ class Kill:
     """Kills members and starts them again later."""
 
     name: str = "kill"
-    summary: str = "one, several or all members are killed with SIGKILL, and started again later"
+    summary: str = "one, several or all members are killed with SIGKILL, and restarted later"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -79,7 +79,7 @@ class Pause:
     """Pauses members for a few seconds."""
 
     name: str = "pause"
-    summary: str = "one, several or all members are paused for some seconds"
+    summary: str = "one, several or all members are paused for a few seconds"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -104,7 +104,7 @@ class Stutter:
     """Repeatedly pauses a member for a short time."""
 
     name: str = "stutter"
-    summary: str = "a member is paused again and again, for up to half a second each time"
+    summary: str = "a member is repeatedly paused, for up to half a second each time"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -124,7 +124,7 @@ class Stutter:
                     await trio.sleep(plan.amount)
         finally:
             stage.cluster.resume(members[0])
-        return f"paused {named(members)} again and again for {plan.amount} s"
+        return f"paused {named(members)} repeatedly, for {plan.amount} s each time"
 
 
 FAULTS: tuple[Fault, ...] = (Kill(), Restart(), Pause(), Stutter())

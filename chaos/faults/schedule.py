@@ -72,13 +72,15 @@ def select(
     chosen = {}
     for number, moved in only:
         if number > len(plans):
-            raise ValueError(f"there is no fault {number}, because --faults leaves none for this cluster")
+            raise ValueError(
+                f"there is no fault {number}, because --faults selects no fault that this cluster supports"
+            )
         plan = plans[number - 1]
         at = plan.at if moved is None else moved
         chosen[number] = _cut(attrs.evolve(plan, at=at), duration)
         if chosen[number].seconds <= 0:
             raise ValueError(
-                f"fault {number} begins at {at:g} s, which is too late for --duration={duration:g}"
+                f"fault {number} starts at {at:g} s, which is too late for --duration={duration:g}"
             )
     return dict(sorted(chosen.items(), key=lambda item: item[1].at))
 
@@ -94,7 +96,7 @@ def parse_selection(text: str) -> Selection:
         )
         if found is None or not 1 <= int(found[1]) <= _MAX_NUMBER or int(found[1]) in chosen:
             raise ValueError(
-                f"--only takes different numbers from --show-schedule, such as 3,7@2.5, or none; not {text!r}"
+                f"--only takes none, or distinct numbers from --show-schedule such as 3,7@2.5, not {text!r}"
             )
         chosen[int(found[1])] = None if found[2] is None else parse_seconds(found[2])
     return tuple(chosen.items())

@@ -32,7 +32,7 @@ class PowerLoss:
     """Cuts power to the chosen members simultaneously, and restarts them later."""
 
     name: str = "power-loss"
-    summary: str = "one, several or all members are killed, and what they had not synced is dropped or torn"
+    summary: str = "one, several or all members are killed, and their unsynced data is dropped or torn"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -81,7 +81,7 @@ class BitFlip:
     """
 
     name: str = "bit-flip"
-    summary: str = "a stopped member's log or snapshot gets a flipped bit, or a snapshot loses its end"
+    summary: str = "a stopped member's log or snapshot gets a flipped bit, or a snapshot is truncated"
     nodes: int = 1
     alone: bool = True
     flags: tuple[str, ...] = (FREQUENT_SNAPSHOTS,)
@@ -100,7 +100,7 @@ class BitFlip:
                 break
             await trio.sleep(UP_SECONDS)
         else:
-            events.append("killed and started again, because it had no log to damage yet")
+            events.append("killed and restarted, because it had no log to damage yet")
             return Description(f"n{index}: {'; '.join(events)}", Effect.IN_PART)
         return f"n{index}: {'; '.join(events)}"
 
@@ -131,16 +131,16 @@ class BitFlip:
                     else:
                         return "recovered"
         if waiting.cancelled_caught:
-            return f"neither answered nor ended within {START_SECONDS:g} s"
+            return f"neither answered nor exited within {START_SECONDS:g} s"
         replace = Replace()
         with cluster.changing_files(index):
             if done.is_unchanged() or cluster.size < replace.nodes:
                 if done.mend():
                     return "refused to run until the file was fixed"
-                return "ended after removing the damaged part, so there was nothing to fix"
+                return "exited after removing the damaged part, so there was nothing to fix"
         members = (index, *stage.others([index]))
         await replace.play(stage, Plan(plan.at, 0.0, replace.name, members, shape="voter"))
-        return "ended after changing the file, so it was replaced"
+        return "exited after changing the file, so it was replaced"
 
 
 FAULTS: tuple[Fault, ...] = (PowerLoss(), BitFlip())

@@ -30,7 +30,7 @@ class Leader:
     """Transfers leadership to another member."""
 
     name: str = "leader"
-    summary: str = "leadership is transferred to another member again and again"
+    summary: str = "leadership is repeatedly transferred to another member"
     nodes: int = 2
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -62,7 +62,7 @@ class CompactFault:
     """Compacts the history up to a recent revision."""
 
     name: str = "compact"
-    summary: str = "the history is compacted up to a recent revision again and again"
+    summary: str = "the history is repeatedly compacted up to a recent revision"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -83,7 +83,7 @@ class Snapshot:
     """Downloads snapshots."""
 
     name: str = "snapshot"
-    summary: str = "snapshots are downloaded from a member again and again"
+    summary: str = "snapshots are repeatedly downloaded from a member"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()
@@ -155,7 +155,7 @@ class ProgressFault:
     """Continuously requests watch progress notifications."""
 
     name: str = "progress"
-    summary: str = "progress notifications are requested all the time, also from new watch streams"
+    summary: str = "progress notifications are requested continuously, including on new watch streams"
     nodes: int = 1
     alone: bool = False
     flags: tuple[str, ...] = ()

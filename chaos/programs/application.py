@@ -21,7 +21,7 @@ DRAIN_SECONDS = 1.0
 POLL_SECONDS = 0.05
 LINE_BYTES = 64 * 1024
 """Output lines longer than this are split."""
-TERMINATED = "still ran at the end of the time"
+TERMINATED = "was still running when the time ran out"
 
 OnLine = Callable[[str, bool], None]
 """A callback that receives each line of the command's output, and whether it came from stderr."""
@@ -71,8 +71,8 @@ async def _play(
     if status is None:
         return TERMINATED
     if status < 0:
-        return f"was ended by signal {-status}"
-    return f"ended with exit status {status}" if status else ""
+        return f"was killed by signal {-status}"
+    return f"exited with status {status}" if status else ""
 
 
 async def _read_lines(stream: trio.abc.ReceiveStream, is_error: bool, on_line: OnLine) -> None:

@@ -132,7 +132,7 @@ class CallTap:
 
     def _hide(self, reason: str) -> None:
         self._hidden = reason
-        self._stop_reading(UNKNOWN, f"its end is not recorded ({reason})")
+        self._stop_reading(UNKNOWN, f"its outcome is not recorded ({reason})")
 
     def _stop_reading(self, outcome: str, answer: str) -> None:
         self._is_reading = False

@@ -116,16 +116,16 @@ rect:target { outline: 3px solid #0b57d0; outline-offset: 3px; }
 _LEGEND = {
     "ok": "answered request",
     "failed": "failed request",
-    "unknown": "unknown whether executed",
+    "unknown": "unknown outcome",
     "wrong": "violation",
     "marked": "unanswered write, and what followed",
     "fault": "fault",
-    "running": "member runs",
+    "running": "member running",
     "leader": "leader",
     "paused": "paused",
     "stopped": "not running",
 }
-_EXTERNAL_LEGEND = {**_LEGEND, "running": "member answers", "paused": "", "stopped": "does not answer"}
+_EXTERNAL_LEGEND = {**_LEGEND, "running": "member responding", "paused": "", "stopped": "not responding"}
 """The legend for the user's own cluster, where the tool can't see the processes."""
 _MEANINGS = {
     "linearizability": "A response was outdated or wrong",
@@ -137,11 +137,11 @@ _MEANINGS = {
     "lease": "A lease or its keys ended too early or too late",
     "lock": "A lock did not keep other clients out",
     "totals": "A counter, a list or the sum of the accounts was wrong",
-    "access": "A request was executed or refused against the rights of its user",
-    "certificate": "A member with a wrong certificate was accepted",
+    "access": "A request was executed or refused contrary to its user's permissions",
+    "certificate": "A member with an invalid certificate was accepted",
     "state": "A member did not have the state that the cluster had acknowledged",
     "hash": "Members have different data",
-    "election": "Members named different leaders for the same term",
+    "election": "Members reported different leaders for the same term",
     "exit": "A member exited without a fault",
 }
 """The headline for each rule's violations.  Violations of other rules are self-explanatory."""
@@ -166,7 +166,7 @@ def headline(history: History, verdict: Verdict) -> str:
     if first.rule not in _MEANINGS:
         return _capital(cut(first.text.partition("\n")[0], LONGEST_TEXT))
     text = first.headline or _MEANINGS[first.rule]
-    return text if first.at is None else f"{text}, as seen at {first.at:.1f}\xa0s"
+    return text if first.at is None else f"{text}, detected at {first.at:.1f}\xa0s"
 
 
 class _Page:
@@ -211,7 +211,7 @@ class _Page:
     def _run(self, end: float) -> list[str]:
         """Return the parts that show the run itself, up to the time ``end``."""
         history, verdict = self._window, self._verdict
-        unplayed = f"<p>Not played: {escape(', '.join(verdict.unplayed))}.</p>" if verdict.unplayed else ""
+        unplayed = f"<p>Not injected: {escape(', '.join(verdict.unplayed))}.</p>" if verdict.unplayed else ""
         return [
             '<h2 id="random">Random faults</h2>' if verdict.scenarios else "",
             self._part(end),
@@ -246,7 +246,7 @@ class _Page:
             reached = f" ({escape(verdict.reached)})" if verdict.reached else ""
             yield f"<p>Scenario: <b>{escape(verdict.run.scenario)}</b>{reached}</p>"
         if verdict.untested:
-            yield f"<p>Its success proves nothing, because {escape(verdict.untested)}.</p>"
+            yield f"<p>This run proves nothing, because {escape(verdict.untested)}.</p>"
         if not self._history.is_external:  # otherwise the notes get their own section
             yield from (f"<p>{escape(_capital(note))}.</p>" for note in verdict.notes)
         if not self._violations:
@@ -254,7 +254,7 @@ class _Page:
         first, findings, noticed = self._violations[0], [], ""
         if first.rule == COMMAND:
             lines = [one.text for one in self._history.of(Output) if one.text.strip()]
-            yield _excerpt(lines[-LAST_LINES:]) if lines else "<p>It has printed nothing.</p>"
+            yield _excerpt(lines[-LAST_LINES:]) if lines else "<p>It printed nothing.</p>"
             findings += [self._doubt(doubt, most=3) for doubt in self._doubts[:1]]
         elif first.rule in _MEANINGS:
             text = escape(_capital(cut(first.text, LONGEST_TEXT)))
@@ -274,25 +274,27 @@ class _Page:
             yield "The checks of the cluster itself found no violation."
             usage = self._verdict.usage
             if usage is not None and not usage.outcomes and not usage.hidden:
-                yield "The command made no call to it."
+                yield "The command made no call to the cluster."
         elif len(self._violations) > 1:
-            counts = listed(f"{count} of {escape(rule)}" for rule, count in rules.most_common())
+            counts = listed(f"{count} {escape(rule)}" for rule, count in rules.most_common())
             yield f"There are {len(self._violations)} violations: {counts}."
         first, run = self._violations[0].at, self._verdict.run
         if run is not None and run.flags:
             yield f"The members ran with <code>{escape(cut(shlex.join(run.flags), LONGEST_TEXT))}</code>."
         if any(one.outcome == VIOLATED for one in self._verdict.scenarios):
-            yield "Each scenario has a report of its own."
+            yield "Each scenario has its own report."
         elif run is not None and run.scenario:
-            yield 'The steps of the scenario are in the table <a href="#faults">Faults</a>.'
+            yield 'The <a href="#faults">Faults</a> table lists the steps of the scenario.'
         elif run is not None and run.stale_reads:
-            yield "With --stale-reads, a proxy in front of n0 returns outdated values on purpose."
+            yield "With --stale-reads, a proxy in front of n0 returns stale values on purpose."
         elif not any(first is None or fault.begun <= first for fault in self._faults):
             tried = self._history.is_external or any(
                 one.number and (first is None or one.begun <= first) for one in self._no_faults
             )
             yield (
-                "No fault is known to have had an effect by then." if tried else "No fault had begun by then."
+                "No fault is known to have had an effect by then."
+                if tried
+                else "No fault had started by then."
             )
         elif not (self._history.of(Shrunk) or self._history.is_external):
             yield 'One run cannot show which fault matters, if any. <code class="flag">--shrink</code> can.'
@@ -460,7 +462,7 @@ def _connections(connections: Sequence[Traffic]) -> str:
         sums = (sum(getattr(one, field) for one in own) for field in ("refused", "sent", "received"))
         rows.append((f"n{member}", len(own), *sums))
     reasons = sorted({one.hidden for one in connections if one.hidden})
-    note = f"<p>The calls of some are not recorded: {escape(listed(reasons))}.</p>" if reasons else ""
+    note = f"<p>Calls on some connections are not recorded: {escape(listed(reasons))}.</p>" if reasons else ""
     return _table(("to", "connections", "refused", "bytes sent", "bytes received"), rows, "numbers") + note
 
 

@@ -62,9 +62,9 @@ def tell_result(happened: history.History, verdict: Verdict, folder: Path, progr
     for note in verdict.notes:
         progress.say(f"  {indented(note)}")
     if verdict.unplayed:
-        text = f"not played{', or without effect' * happened.is_external}: {', '.join(verdict.unplayed)}"
+        text = f"not injected{', or had no effect' * happened.is_external}: {', '.join(verdict.unplayed)}"
         progress.say(
-            textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 14, break_on_hyphens=False)
+            textwrap.fill(text, 100, initial_indent="  ", subsequent_indent=" " * 16, break_on_hyphens=False)
         )
     for shrunk in happened.of(history.Shrunk):
         progress.say(f"  shrunk:  {describe(shrunk)}")

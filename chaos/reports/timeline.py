@@ -91,7 +91,7 @@ def note_on_left_out(requests: Sequence[Shown], chosen: Sequence[Shown]) -> str:
     )
     noun = "call" if isinstance(requests[0].record, Call) else "operation"
     what = counted(left_out, noun if others else f"successful {noun}")
-    return f"<p>{what} {'is' if left_out == 1 else 'are'} not shown. history.jsonl has all.</p>"
+    return f"<p>{what} {'is' if left_out == 1 else 'are'} not shown. history.jsonl has the full list.</p>"
 
 
 def _by_client(requests: Sequence[Shown]) -> dict[str, list[Shown]]:
@@ -110,7 +110,7 @@ def _connections(drawing: Drawing, connections: Sequence[Traffic]) -> list[tuple
     chosen = chosen[:: 1 + len(chosen) // SHOWN_CONNECTIONS]
     names: list[tuple[float, str]] = []
     for member in sorted({one.member for one in chosen}):
-        names.append((drawing.y, f"connects to n{member}"))
+        names.append((drawing.y, f"connections to n{member}"))
         for one in (one for one in chosen if one.member == member):
             title = "refused" if one.refused else f"{counted(one.sent, 'byte')} sent, {one.received} received"
             drawing.bar((one.opened, one.closed), FAILED if one.refused else OK, title)

@@ -150,7 +150,7 @@ class ScenarioRunner:
                 if f"{UNKNOWN_FLAG}: {flag[1:]}" in str(error):
                     if scenario.file and is_rusd(settings.server):  # rusd supports all of etcd's flags
                         raise ScenarioError(f"{scenario.file}: {name} has the unknown flag {flag}") from error
-                    raise LeftOut(f"{settings.server.name} has no flag {flag}") from error
+                    raise LeftOut(f"{settings.server.name} does not support the flag {flag}") from error
             if not is_last:
                 return None  # another program may have taken a port
             if not self._started_sizes:

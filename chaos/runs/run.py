@@ -182,8 +182,8 @@ class Settings:
         """A warning for each of the user's flags that a fault overrides."""
         given = {_name_of(flag) for flag in self.flags}
         return [
-            f"the fault {fault.name} replaces your flag with {flag} for the whole run; to keep yours, leave"
-            f" the fault out, as with --faults all,-{fault.name}"
+            f"the fault {fault.name} overrides your flag with {flag} for the whole run; to keep yours,"
+            f" exclude the fault with --faults all,-{fault.name}"
             for fault in self.faults
             for flag in fault.flags
             if _name_of(flag) in given and flag not in self.flags and not _is_default(flag)
@@ -538,7 +538,7 @@ class Running:
                     rng=rng,
                     user_flags=settings.flags,
                 )
-                with self._playing, scene.within("the scenario did not end", SCENARIO_SECONDS):
+                with self._playing, scene.within("the scenario did not finish", SCENARIO_SECONDS):
                     await scene.elect(scene.members[0])
                     await scene.write(scene.members[0], 2)
                     await scene.read(*scene.members)
@@ -548,7 +548,7 @@ class Running:
                         )
                         nursery.start_soon(readers, name="probes")
                     await scenario.play(scene)
-                    missed = "it ended without a call of reached()"
+                    missed = "it finished without calling reached()"
                 nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
             error = _first(group)
@@ -625,7 +625,7 @@ class Running:
             self._cluster.launch(index)
         if not await self._serving(RECOVERY_SECONDS):
             silent = listed(f"n{member}" for member in sorted(self._silent))
-            text = f"{silent} did not answer within {RECOVERY_SECONDS:g} s after the end of the faults"
+            text = f"{silent} did not answer within {RECOVERY_SECONDS:g} s after the faults ended"
             self._trouble(text, fatal=True)
             return
         revision = 0

@@ -151,7 +151,7 @@ class Search:
         details = {fault.number: fault.detail for fault in self.failure.played}
         return Shrunk(
             faults=tuple(
-                f"{self._plans[number].fault} ({details.get(number, 'did not begin')})"
+                f"{self._plans[number].fault} ({details.get(number, 'did not start')})"
                 for number in self.best.numbers
             ),
             failed=self._failed[self.best],
@@ -245,16 +245,16 @@ def describe(shrunk: Shrunk) -> str:
     """Summarize a search's result in a few sentences."""
     often = f"failed in {shrunk.failed} of {counted(shrunk.runs, 'run')}"
     if not shrunk.faults:
-        text = f"No fault is needed: without any, it {often}."
+        text = f"No fault is needed: it {often} without faults."
     else:
         text = (
             f"The smallest set that still fails has {counted(len(shrunk.faults), 'fault')}:"
             f" {listed(shrunk.faults)}. It {often}"
         )
         if shrunk.calm_runs:
-            text += f", and without faults in 0 of {shrunk.calm_runs}."
+            text += f", and in 0 of {shrunk.calm_runs} without faults."
         else:
-            text += ". A run without faults was not tried, so it may fail with none."
+            text += ". A run without faults was not tried, so it may fail without them too."
     if shrunk.cut_short:
         text += f" The search is incomplete: {shrunk.cut_short}."
     return text

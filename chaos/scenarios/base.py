@@ -96,15 +96,15 @@ def scenario(
     if not isinstance(title, str):
         raise TypeError('a scenario needs a title, as in @scenario("the leader is killed")')
     if isinstance(needs, str) or isinstance(flags, str):
-        raise TypeError('needs and flags are lists, as in needs=["power-loss"]')
+        raise TypeError('needs and flags must be lists, as in needs=["power-loss"]')
     if unknown := [name for name in needs if name not in FAULTS]:
         raise ValueError(f"there is no fault {unknown[0]!r}; choose from {', '.join(FAULTS)}")
     if not set(patient) < set(range(members)):
-        raise ValueError(f"patient takes indexes from 0 to {members - 1}, and must leave one out")
+        raise ValueError(f"patient takes indexes from 0 to {members - 1}, and must omit at least one")
 
     def make(play: Play) -> Scenario:
         if not inspect.iscoroutinefunction(play) or len(inspect.signature(play).parameters) != 1:
-            raise TypeError("a scenario is an async function of one argument: async def name(scene)")
+            raise TypeError("a scenario must be an async function with one argument: async def name(scene)")
         name = play.__name__.replace("_", "-")
         return Scenario(name, title, play, members, tuple(patient), tuple(needs), tuple(flags), readers)
 

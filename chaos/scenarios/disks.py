@@ -63,7 +63,7 @@ async def unsynced_leader(scene: Scene) -> None:
     await _majority_without_sync(scene, leader, follower, scene.hang_disk)
 
 
-@scenario("a sync fails, and then the power", needs=POWER)
+@scenario("a sync fails, and then the power fails", needs=POWER)
 async def failed_sync(scene: Scene) -> None:
     """A member must not treat a failed sync as successful."""
     leader, follower, _ = scene.members

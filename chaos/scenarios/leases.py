@@ -85,7 +85,7 @@ async def _still_renewed(scene: Scene, count: int) -> None:
     scene.reached(count, "lease")
 
 
-@scenario("leases are renewed under changing leaders")
+@scenario("leases are renewed across leader changes")
 async def changing_leaders(scene: Scene) -> None:
     """A new leader must give each lease its full TTL, and then expire it, deleting exactly its keys."""
     first, second, third = scene.members
@@ -107,7 +107,7 @@ async def changing_leaders(scene: Scene) -> None:
     scene.reached(3, "leader")
 
 
-@scenario("a member restarts while a lease runs", members=1)
+@scenario("a member restarts while a lease is active", members=1)
 async def restarted_lease(scene: Scene) -> None:
     """A lease must survive a restart and then expire with its keys.  A revoked one must stay revoked."""
     (member,) = scene.members
@@ -123,12 +123,12 @@ async def restarted_lease(scene: Scene) -> None:
     scene.reached()
 
 
-@scenario("the date jumps while a lease runs", members=1, needs=["clock"])
+@scenario("the wall clock jumps while a lease is active", members=1, needs=["clock"])
 async def wall_clock(scene: Scene) -> None:
     """Leases must be timed with a monotonic clock."""
     await scene.grant(scene.members[0], 30, "leased/kept")
     scene.require(
-        await scene.play("clock", scene.members, 1.5, shape=WALL, amount=3600.0), "the clock was right"
+        await scene.play("clock", scene.members, 1.5, shape=WALL, amount=3600.0), "the clock did not jump"
     )
     scene.reached()
 
@@ -165,7 +165,7 @@ async def lock_without_lease(scene: Scene) -> None:
 
 async def queued(scene: Scene, member: int, count: int, name: str = "lock") -> None:
     """Wait until ``count`` clients hold or are waiting for the lock ``name``."""
-    with scene.within("a client did not enter the queue of the lock", 5.0):
+    with scene.within("a client did not join the lock's queue", 5.0):
         while True:
             answer = await scene.insist(member, lambda: Range(f"{name}/", prefix_end(f"{name}/")))
             if isinstance(keys := answer.results[0], tuple) and len(keys) >= count:

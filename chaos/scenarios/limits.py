@@ -32,4 +32,4 @@ def require_flags(needed: Sequence[str], given: Sequence[str]) -> None:
     for flag in needed:
         name, _, value = flag.partition("=")
         if values.get(name.lstrip("-"), value) != value:
-            raise LeftOut(f"it needs {flag}, and --flag gives another value")
+            raise LeftOut(f"it needs {flag}, but --flag sets a different value")

@@ -39,7 +39,7 @@ async def diverged_log(scene: Scene) -> None:
     await scene.read(old)
 
 
-@scenario("an entry of an old term reaches a majority")
+@scenario("an entry from an old term reaches a majority")
 async def figure_8(scene: Scene) -> None:
     """A leader must not commit an entry from an old term by counting replicas (Raft paper, figure 8)."""
     old, one, other = scene.members
@@ -53,14 +53,14 @@ async def figure_8(scene: Scene) -> None:
     network.heal(*between([old], [voter]))
     network.throttle(4 * LARGE_BYTES, (old, voter))
     copied = lambda: network.passed((old, voter)) - before > 2.2 * LARGE_BYTES  # noqa: E731
-    await scene.until(copied, f"n{old} did not copy its entries")
+    await scene.until(copied, f"n{old} did not replicate its entries")
     network.cut((old, voter))
     scene.require(logged("became leader"), f"n{old} did not win again")
     await trio.sleep(2 * MESSAGE_SECONDS)
     network.isolate(old)
     network.heal(*between([rival], [voter]))
     winner = await scene.leader(rival, voter)
-    scene.require(winner == rival, f"n{voter} got all entries of n{old}")
+    scene.require(winner == rival, f"n{voter} received all of n{old}'s entries")
     await scene.write(rival, 2)
     scene.reached()
 
@@ -90,7 +90,7 @@ async def forwarded_writes(scene: Scene) -> None:
     revision = await scene.write(leader)
     scene.network.cut((leader, follower))
     scene.soon(scene.ask, follower, [scene.put() for _ in range(4)], 8.0)
-    with scene.within(f"n{leader} did not commit the writes of n{follower}"):
+    with scene.within(f"n{leader} did not commit n{follower}'s writes"):
         while (status := await scene.status(leader)) is None or status.revision == revision:
             await trio.sleep(STEP_SECONDS)
     await scene.kill(leader)

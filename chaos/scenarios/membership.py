@@ -23,7 +23,7 @@ async def learner_majority(scene: Scene) -> None:
             await trio.sleep(0.1)
     scene.network.isolate(old)
     asked = await scene.ask(old, [scene.put(), scene.put()])
-    scene.require(asked and await scene.leads(old), f"n{old} stepped down before it took the writes")
+    scene.require(asked and await scene.leads(old), f"n{old} stepped down before it received the writes")
     await scene.write(await scene.leader(*others), 2)
     await scene.ask(old, READS)  # unless the learner has told it of the new term by now
     scene.reached()

@@ -80,7 +80,7 @@ async def shared_key(scene: Scene) -> None:
     scene.reached()
 
 
-@scenario("a permission is lowered beside a similar one", members=1, flags=access.FLAGS, readers=False)
+@scenario("a permission is lowered next to a similar one", members=1, flags=access.FLAGS, readers=False)
 async def lowered_permission(scene: Scene) -> None:
     """A grant must replace the permission for its range, even if another range starts at the same key."""
     admin = Admin(scene, scene.members[0])
@@ -99,7 +99,7 @@ async def lowered_permission(scene: Scene) -> None:
     for key, bug in ((b"d", ""), (b"b", known.LOWERED_PERMISSION)):
         outcome = await admin.outcome("DeleteRange", token, key=key)
         scene.expect(
-            f"a write of {key.decode()} by a user who may only read",
+            f"a write to {key.decode()} by a read-only user",
             outcome,
             DENIED,
             rule="access",
@@ -149,7 +149,7 @@ async def late_progress(scene: Scene) -> None:
                         and (notified := answer.header.revision) < newest
                     ):
                         subject = (
-                            f"the revision of a progress notification after an event of revision {newest}"
+                            f"the revision of a progress notification after an event at revision {newest}"
                         )
                         scene.expect(subject, notified, f"at least {newest}", rule="watch")
     except (CallError, StatusError) as error:

@@ -90,7 +90,7 @@ async def new_leader(scene: Scene) -> None:
     scene.reached(asked[0], "read")
 
 
-@scenario("a follower that lags is asked to read and watch", patient=[2])
+@scenario("a lagging follower is asked to read and watch", patient=[2])
 async def lagging_follower(scene: Scene) -> None:
     """A follower must ask the leader before it answers a read, and let a watcher wait for its revision."""
     leader, _, lagging = scene.members

@@ -150,7 +150,7 @@ class Scene:
         if found != right:
             recorder, text = self._stage.recorder, f"{subject}: found {found!r}, expected {right!r}"
             recorder.add(Trouble(recorder.now(), text, True, rule, etcd_bug=etcd_bug))
-            self.require(etcd_bug and not self.is_rusd, "a rule was broken")
+            self.require(etcd_bug and not self.is_rusd, "a rule was violated")
 
     def others(self, *members: int) -> list[int]:
         """Return the members other than the given ones, in the order of :attr:`members`."""
@@ -733,7 +733,7 @@ class Scene:
         for member in members:
             cache = self._cluster.members[member].cache
             if cache is None:
-                raise ValueError('this scenario must say needs=["power-loss"]')
+                raise ValueError('this scenario must declare needs=["power-loss"]')
             if cache.obstacle:
                 raise LeftOut(f"power-loss is {IMPOSSIBLE}: {cache.obstacle}")
         loss = self._cluster.cut_power(members, self.rng, survival)
@@ -751,7 +751,7 @@ class Scene:
             ValueError: The scenario has no disk fault in ``needs``.
         """
         self._gate(member).is_stuck = True
-        self._begin("free", member, "slow-disk", f"the disk of n{member} hung")
+        self._begin("free", member, "slow-disk", f"n{member}'s disk hung")
 
     def break_disk(self, member: int) -> None:
         """Make ``member``'s disk syncs fail with EIO, until :meth:`free_disk` or the member's next start.
@@ -764,7 +764,7 @@ class Scene:
         """
         self._gate(member).error = errno.EIO
         self._cluster.let_end(member)
-        self._begin("free", member, "bad-disk", f"the syncs of n{member} failed with EIO")
+        self._begin("free", member, "bad-disk", f"n{member}'s syncs failed with EIO")
 
     def free_disk(self, member: int) -> None:
         """Make ``member``'s disk work again after :meth:`hang_disk` or :meth:`break_disk`.
@@ -788,7 +788,7 @@ class Scene:
 
     def _gate(self, member: int) -> SyncInterceptor:
         if member not in self._stage.gates:
-            raise ValueError('this scenario must say needs=["slow-disk"] or needs=["bad-disk"]')
+            raise ValueError('this scenario must declare needs=["slow-disk"] or needs=["bad-disk"]')
         return self._stage.gates[member]
 
     # -- the record of faults -----------------------------------------------------------------------

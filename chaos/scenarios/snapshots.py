@@ -12,7 +12,7 @@ from .scene import KEYS, Scene
 SHORT_LOG = ["--snapshot-count=20", "--snapshot-catchup-entries=5"]
 
 
-@scenario("a watched member catches up by a snapshot", flags=SHORT_LOG)
+@scenario("a watched member catches up from a snapshot", flags=SHORT_LOG)
 async def received_snapshot(scene: Scene) -> None:
     """A snapshot must include keys and leases, and watchers must still get the events that it skips."""
     leader, _, lagging = scene.members
@@ -29,7 +29,7 @@ async def received_snapshot(scene: Scene) -> None:
     scene.reached()
 
 
-@scenario("the power fails after a snapshot has arrived", flags=SHORT_LOG, needs=["power-loss"])
+@scenario("the power fails after a snapshot arrives", flags=SHORT_LOG, needs=["power-loss"])
 async def unsynced_snapshot(scene: Scene) -> None:
     """A member must sync a snapshot and its directory entry before it drops its log."""
     leader, _, lagging = scene.members

@@ -56,11 +56,11 @@ async def state_by_log(scene: Scene) -> None:
         for contents in filter(None, (missed, further)):
             await state.change(leader, contents)
         scene.network.heal()
-        await state.examine(lagging, "after it has caught up")
+        await state.examine(lagging, "after catching up")
         if missed in (CHANGED, EMPTY):
             await _restart(scene, lagging)
             await state.examine(lagging, BY_RESTART)
-        await state.examine_as_leader(lagging, "after it has caught up")
+        await state.examine_as_leader(lagging, "after catching up")
     scene.reached(len(STEPS))
 
 
@@ -108,7 +108,7 @@ async def missed_promotion(scene: Scene) -> None:
 
 
 @scenario(
-    "a member misses how others come, move and go",
+    "a member misses others joining, moving and leaving",
     flags=[*AT_ONCE, *SHORT_LOG, "--max-learners=2"],
     readers=False,
 )
@@ -181,7 +181,7 @@ async def _expect_refused(admin: Admin, removed: int) -> None:
 
 
 @scenario(
-    "a member restarts after a checkpoint of a lease",
+    "a member restarts after a lease checkpoint",
     members=1,
     needs=["clock"],
     flags=["--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true"],
@@ -194,7 +194,7 @@ async def lease_checkpoint(scene: Scene) -> None:
     aged, renewed = [await scene.grant(member, ttl) for _ in range(2)]
     index = (await admin.get("Status")).raftAppliedIndex
     jumped = await scene.play("clock", scene.members, 1.0, shape=JUMP, amount=2.0 * CHECKPOINT_SECONDS)
-    scene.require(jumped, "the clock was right")
+    scene.require(jumped, "the clock did not jump")
     with scene.within("the member made no checkpoint"):
         while (await admin.get("Status")).raftAppliedIndex == index:
             await trio.sleep(ASK_SECONDS)
@@ -205,7 +205,7 @@ async def lease_checkpoint(scene: Scene) -> None:
             answer = await admin.get("LeaseTimeToLive", ID=lease)
             admin.expect(f"the TTL of lease {lease}", answer.grantedTTL, ttl)
             if abs(answer.TTL - right) > CHECKPOINT_SECONDS:
-                admin.expect(f"the seconds left of lease {lease}", answer.TTL, f"about {right}")
+                admin.expect(f"the remaining TTL of lease {lease}", answer.TTL, f"about {right}")
         await scene.defragment(member)
     scene.reached(2, "lease")
 

@@ -16,7 +16,7 @@ CONNECTED = "peer became active"
 CANDIDATE = r"became candidate at term (\d+)"
 
 
-@scenario("a member that lags runs for leader first")
+@scenario("a lagging member runs for leader first")
 async def lagging_candidate(scene: Scene) -> None:
     """A voter must refuse a candidate whose log is shorter than its own."""
     leader, voter, lagging = scene.members
@@ -53,7 +53,7 @@ async def outdated_candidate(scene: Scene) -> None:
     old, *others = scene.members
     scene.network.isolate(old)
     await scene.ask(old, [scene.put() for _ in range(12)])
-    scene.require(await scene.leads(old), f"n{old} stepped down before it took the writes")
+    scene.require(await scene.leads(old), f"n{old} stepped down before it received the writes")
     await scene.write(await scene.leader(*others), scene.rng.randint(1, 3))
     await scene.kill(*scene.members)
     scene.network.heal()
@@ -78,7 +78,7 @@ async def _runs_first(scene: Scene, candidate: int, voter: int) -> None:
         await scene.write(candidate)
 
 
-@scenario("two candidates ask in the same term", patient=[1, 2])
+@scenario("two candidates request votes in the same term", patient=[1, 2])
 async def two_candidates(scene: Scene) -> None:
     """A voter must vote only once per term."""
     voter, *candidates = scene.members
@@ -104,7 +104,7 @@ async def two_candidates(scene: Scene) -> None:
     scene.reached()
 
 
-@scenario("a voter restarts between two requests of a term", patient=[1, 2])
+@scenario("a voter restarts between a term's two vote requests", patient=[1, 2])
 async def forgotten_vote(scene: Scene) -> None:
     """A voter must remember its term and its vote."""
     second, first, voter = scene.members

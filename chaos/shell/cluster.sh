@@ -1,12 +1,12 @@
 #!/bin/sh
-# Start a local cluster, and kill, pause or restart its members.  `rusd chaos` also checks the answers.
+# Start a local cluster, and kill, pause or restart its members.  `rusd chaos` also checks the responses.
 #
 #   cluster.sh start [N]     start a cluster of N members (default 3), or all members that are down
 #   cluster.sh kill I        kill member I (0, 1, ...) with SIGKILL
 #   cluster.sh stop I        stop member I with SIGTERM
 #   cluster.sh restart I     start member I again
 #   cluster.sh pause I       pause member I with SIGSTOP
-#   cluster.sh resume I      continue member I with SIGCONT
+#   cluster.sh resume I      resume member I with SIGCONT
 #   cluster.sh status        show which members are running
 #   cluster.sh endpoints     print the client URLs for etcdctl --endpoints
 #   cluster.sh down          kill all members, but keep their data
@@ -70,7 +70,7 @@ wait_until_gone() {
     tries=0
     while up "$1"; do
         tries=$((tries + 1))
-        [ "$tries" -lt 300 ] || fail "member $1 does not exit"
+        [ "$tries" -lt 300 ] || fail "member $1 did not exit"
         sleep 0.1
     done
 }

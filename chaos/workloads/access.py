@@ -69,7 +69,7 @@ async def _use(session: Session, rng: random.Random, key: str, note: str) -> Non
 WORKLOADS = (
     Workload(
         "intruder",
-        "requests for the keys of others, which must be refused; needs --auth",
+        "requests for other users' keys, which must be refused; needs --auth",
         1,
         play_intruders,
         (Right(INTRUDER_PREFIX), Right("register/", write=False)),
@@ -77,7 +77,7 @@ WORKLOADS = (
     ),
     Workload(
         RIGHTS,
-        "requests while the rights to a key are given and taken; needs --auth",
+        "requests while permissions for a key are granted and revoked; needs --auth",
         2,
         play_rights,
         (),

@@ -143,7 +143,7 @@ WORKLOADS = (
     ),
     Workload("cas", "compare-and-set of a value that was read before", 2, play_swaps, (Right("swap/"),)),
     Workload(
-        "append", "lists that grow, and are deleted when they are long", 2, play_lists, (Right("list/"),)
+        "append", "lists that grow, and are deleted when they get long", 2, play_lists, (Right("list/"),)
     ),
     Workload("counter", "counters that are incremented", 2, play_counters, (Right("count/"),)),
     Workload(

@@ -48,7 +48,7 @@ async def play_watches(session: Session, rng: random.Random) -> None:
 WORKLOADS = (
     Workload(
         "watch",
-        "watchers that change to another member and continue there",
+        "watchers that switch to another member and resume there",
         2,
         play_watches,
         (Right(write=False),),

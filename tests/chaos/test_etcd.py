@@ -54,7 +54,7 @@ def test_an_etcd_binary_may_have_any_name(tmp_path: Path, monkeypatch: pytest.Mo
     binary = program(tmp_path / "etcd-next")
     monkeypatch.setenv("ETCD_BIN", str(binary))
     assert find_etcd() == binary
-    with pytest.raises(NoEtcdError, match=f"{tmp_path}/etcdctl is not a program"):
+    with pytest.raises(NoEtcdError, match=f"{tmp_path}/etcdctl is not an executable file"):
         find_etcd("etcdctl")
 
 

@@ -61,7 +61,7 @@ async def test_who_takes_its_time_to_die_of_a_bad_disk_is_started_again_all_the_
             fault, said = BadDisk("bad-disk", "", errno.EIO, death_seconds=PATIENCE), MISSED
             while said.startswith(MISSED):  # it has to come as far as that
                 said = await fault.play(stage, Plan(0, 0.1, fault.name, (0,)))
-            assert said == "n0: 1 sync failed with EIO, ended"
+            assert said == "n0: 1 sync failed with EIO, exited"
             assert cluster.pids()[0] != old
 
 

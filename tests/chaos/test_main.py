@@ -160,14 +160,14 @@ def test_a_named_workload_is_not_left_out_silently(flags: str, is_said: bool, ca
 )
 def test_a_flag_is_not_replaced_silently(flags: str, is_said: bool, capsys) -> None:
     assert main([*flags.split(), "--show-schedule"]) == PASSED
-    assert ("replaces your flag" in capsys.readouterr().err) == is_said
+    assert ("overrides your flag" in capsys.readouterr().err) == is_said
 
 
 def test_the_schedule_has_only_faults_that_the_run_would_play(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--scenarios=deposed-leader", "--show-schedule"]) == PASSED
     said = capsys.readouterr()
     assert not said.out
-    assert said.err.startswith("no random faults follow --scenarios")
+    assert said.err.startswith("--scenarios skips the random faults")
     assert main(["--scenarios=deposed-leader", "--faults=kill", "--show-schedule"]) == PASSED
     assert "kill" in capsys.readouterr().out
 
@@ -275,7 +275,7 @@ def test_a_report_folder_that_is_a_file_is_refused(
     with pytest.raises(SystemExit) as end:
         main([f"--report={tmp_path / 'file'}"])
     assert end.value.code == NOTHING
-    assert "--report needs a folder" in capsys.readouterr().err
+    assert "--report needs a writable folder" in capsys.readouterr().err
 
 
 def test_single_faults_of_a_seed_can_be_chosen_and_moved(capsys: pytest.CaptureFixture[str]) -> None:

@@ -22,7 +22,7 @@ async def log_in(admin: Admin) -> bool:
     """
     answer = await admin.ask("Authenticate", "", name=ROOT, password=PASSWORD)
     if isinstance(answer, str) and answer != NOT_ENABLED:
-        admin.expect("a login of root", answer, SERVED)
+        admin.expect("a login as root", answer, SERVED)
     admin.scene.use_token(admin.member, "" if isinstance(answer, str) else answer.token)
     return not isinstance(answer, str)
 
@@ -93,17 +93,17 @@ class Access:
     async def _try_former_logins(self, admin: Admin) -> None:
         for name, password in self._former_passwords:
             outcome = await admin.outcome("Authenticate", "", name=name, password=password)
-            admin.expect(f"a login with a former password of {name}", outcome, BAD_LOGIN)
+            admin.expect(f"a login with {name}'s old password", outcome, BAD_LOGIN)
         for (member, name), token in self._ended_tokens.items():
             if member == admin.member:
                 outcome = await admin.outcome("Range", token, key=b"b")
-                admin.expect(f"a read with a withdrawn token of {name}", outcome, BAD_TOKEN, self._token_bug)
+                admin.expect(f"a read with {name}'s revoked token", outcome, BAD_TOKEN, self._token_bug)
 
     async def _try_user(self, admin: Admin, contents: Contents, name: str) -> None:
         user = contents.users[name]
         answer = await admin.ask("Authenticate", "", name=name, password=user.password)
         outcome = answer if isinstance(answer, str) else SERVED
-        admin.expect(f"a login of {name}", outcome, SERVED if user.password else NO_PASSWORD)
+        admin.expect(f"a login as {name}", outcome, SERVED if user.password else NO_PASSWORD)
         if not user.password:
             return
         token = self._tokens[admin.member, name] = answer.token
@@ -128,7 +128,7 @@ async def _intrude(admin: Admin, contents: Contents) -> None:
     scene.use_token(admin.member, login.token)
     await admin.refuses(DENIED, "RoleAdd", name="forbidden")
     answer = await scene.do(admin.member, scene.put(key="Forbidden"))
-    admin.expect("whether a put without a permission succeeds", answer is not None, False)
+    admin.expect("whether a put without permission succeeds", answer is not None, False)
     await log_in(admin)
 
 

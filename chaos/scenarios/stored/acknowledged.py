@@ -130,7 +130,7 @@ class Acknowledged:
             admin.expect(f"the TTL of lease {number}", answer.grantedTTL, lease.ttl)
             admin.expect(f"the keys of lease {number}", keys, sorted(lease.keys))
             if abs(answer.TTL - lease.ttl) > lease.ttl / 2:
-                admin.expect(f"the seconds left of lease {number}", answer.TTL, f"about {lease.ttl}")
+                admin.expect(f"the remaining TTL of lease {number}", answer.TTL, f"about {lease.ttl}")
 
     async def _examine_alarms(self, admin: Admin) -> None:
         found = [
@@ -144,7 +144,7 @@ class Acknowledged:
 
     async def _examine_status(self, admin: Admin) -> None:
         status, is_downgrading = await admin.get("Status"), self._contents.is_downgrading
-        admin.expect("the id of the cluster", status.header.cluster_id, self._cluster_id)
+        admin.expect("the cluster id", status.header.cluster_id, self._cluster_id)
         target = status.downgradeInfo.targetVersion if status.downgradeInfo.enabled else "none"
         admin.expect("the downgrade", target, self._older_version if is_downgrading else "none")
         # This shows the cluster version, which a downgrade may have lowered.

@@ -26,7 +26,7 @@ async def examine_members(admin: Admin, added: Iterable[rpc_pb2.Member]) -> None
     right = {one.ID: _shown(one) for one in (*(entry_of(scene, each) for each in scene.members), *added)}
     for number in sorted(found | right):
         admin.expect(f"the member {number:x}", found.get(number, "none"), right.get(number, "none"))
-    admin.expect("the own id", listed.header.member_id, scene.id_of(admin.member))
+    admin.expect("the member's own id", listed.header.member_id, scene.id_of(admin.member))
 
 
 def _shown(member: rpc_pb2.Member) -> str:

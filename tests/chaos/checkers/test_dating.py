@@ -40,7 +40,7 @@ def test_the_first_screen_says_how_much_was_lost_and_with_which_flags() -> None:
     run, *rest = forgetful().records
     history = History([attrs.evolve(run, flags=("--unsafe-no-fsync",)), *rest])
     screen = render(history, judge(history)).partition("</header>")[0]
-    assert "The cluster went back by at least 1 revision:" in screen
+    assert "The cluster rolled back by at least 1 revision:" in screen
     assert "--unsafe-no-fsync" in screen
 
 
@@ -57,7 +57,7 @@ def test_a_wrong_revision_or_a_stale_read_is_no_lost_write() -> None:
 @pytest.mark.parametrize(
     ("fault", "said"),
     [
-        (Fault(STALL, 2.0, 4.0, "the tool stalled"), "No fault had begun"),
+        (Fault(STALL, 2.0, 4.0, "the tool stalled"), "No fault had started"),
         (Fault("compact", 2.0, 4.0, f"{MISSED}: 0 compactions", 1), "No fault is known"),
         (Fault("clock", 2.0, 2.0, IMPOSSIBLE, 1), "No fault is known"),
     ],

@@ -84,7 +84,7 @@ def history_with(read: KeyValue, *, delivered: bool, compacted: int) -> History:
 def test_gaps_are_no_violation_and_hide_no_stale_read(delivered: bool, compacted: int) -> None:
     verdict = judge(history_with(VERSIONS[1], delivered=delivered, compacted=compacted))
     assert verdict.passed
-    assert any("the revisions 11 to 24" in note for note in verdict.notes) != delivered
+    assert any("in revisions 11 to 24" in note for note in verdict.notes) != delivered
     stale = judge(history_with(VERSIONS[0], delivered=delivered, compacted=compacted))
     assert rules(stale.violations) == {"linearizability" if delivered else "durability"}
 
@@ -168,7 +168,7 @@ def test_gaps_may_lie_on_any_edge_of_a_window(tmp_path: Path) -> None:
         gaps = range(first, first + 4), range(first + 5, first + 17)
         for verdict in whole_and_in_windows(with_gaps(history, *gaps), tmp_path):
             assert verdict.violations == ()
-            assert f"the revisions {first} to {first + 3} and of 1 later gap," in verdict.notes[1]
+            assert f"in revisions {first} to {first + 3} and in 1 later gap," in verdict.notes[1]
 
 
 @pytest.mark.parametrize(
@@ -313,7 +313,7 @@ def test_a_refused_write_must_not_take_effect_in_a_gap() -> None:
     play.do(Put("a", "refused"), outcome=FAILED)
     play.do(ALL_KEYS)
     (violation,) = judge(with_gaps(play.history(), range(4, 6))).violations[:1]
-    assert "which no request has written" in violation.text
+    assert "which no request wrote" in violation.text
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_a_lease_that_ends_too_early_is_caught() -> None:
     play.expire(LEASE, after=5)
     verdict = judge(play.history())
     assert rules(verdict.violations) == {"lease"}
-    assert "before the end of its 10 s" in verdict.violations[0].text
+    assert "before its TTL of 10 s ran out" in verdict.violations[0].text
     first_screen = render(play.history(), verdict).partition("</header>")[0]
     assert "A lease ended too early" in first_screen
     assert "grant lease 17 with a TTL of 10 s" in first_screen

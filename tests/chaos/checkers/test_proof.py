@@ -91,7 +91,7 @@ IDLE = Fault("kill", 3.0, 4.0, "MEMBER=2: no outage", 2, effect=Effect.MISSED)
 @pytest.mark.parametrize(
     ("faults", "said"),
     [
-        ([], "no script was played"),
+        ([], "no script was run"),
         ([IDLE], "no script had a visible effect: kill (MEMBER=2"),
         ([HIT, IDLE], "a script had no visible effect: kill (MEMBER=2: no outage); check that --break"),
         (

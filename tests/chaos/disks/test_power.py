@@ -191,7 +191,7 @@ async def test_unknown_ways_do_no_harm_outside_the_data_directory(machine: Machi
 
 def test_nothing_is_taken_from_a_server_that_the_filter_does_not_see(machine: Machine) -> None:
     (machine.root / "a").write_bytes(NEW)
-    assert "no write" in machine.cache.obstacle
+    assert "no writes" in machine.cache.obstacle
     assert machine.cut() == {"a": NEW}
 
 

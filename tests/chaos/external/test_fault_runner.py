@@ -38,7 +38,7 @@ async def problems_before_a_fault(*, write_seconds: float, is_read: bool) -> lis
 
 async def test_no_fault_follows_a_look_from_before_a_slow_write(autojump_clock) -> None:
     (problem,) = await problems_before_a_fault(write_seconds=61, is_read=True)
-    assert problem.startswith("the members did not stop going down and coming back within 60 s")
+    assert problem.startswith("the members did not stop going down and coming back up within 60 s")
 
 
 async def test_a_second_write_is_followed_by_another_look(autojump_clock) -> None:

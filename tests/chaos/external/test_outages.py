@@ -23,7 +23,7 @@ def test_one_error_is_no_outage_unless_the_process_is_new(outages) -> None:
     outages.end(1)
     assert (outages.prove_effect(19.0), outages.describe(19.0)) == (
         False,
-        "no outage and no change of the leader",
+        "no outage and no leader change",
     )
     outages.note_restart(1)
     assert (outages.prove_effect(19.0), outages.describe(19.0)) == (True, "n1 did not answer for 0.2 s")
@@ -42,4 +42,4 @@ def test_timeouts_while_the_tool_stood_still_are_reported_but_prove_nothing(
     recorder.add(Fault(STALL, 15.0, 19.0))
     outages.confirm(outages.begin(1, 0, 15.0), by_timeout=by_timeout)
     assert outages.prove_effect(15.0) != by_timeout
-    assert ("may have been away for 5.0 s" in outages.describe(15.0)) == by_timeout
+    assert ("may have been down for 5.0 s" in outages.describe(15.0)) == by_timeout

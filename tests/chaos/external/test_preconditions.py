@@ -27,14 +27,14 @@ MIB = 1 << 20
         (BALANCED, {"answered": {1}, "heard": {2, 3}}, ""),
         (BALANCED, {"answered": {1}, "heard": {2}}, "member c did not answer"),
         (BALANCED, {"answered": {1, 2, 9}}, "member c did not answer"),
-        (BALANCED, {"voters": {}}, "no member sent the list of members"),
+        (BALANCED, {"voters": {}}, "no member returned the member list"),
         (BALANCED, {"voters": {1: "a", 2: "b"}}, "the cluster did not get back to 3 voting members"),
         (DIRECT, {"voters": {**DIRECT.voters, 0xD: ""}}, "member d did not answer"),
         (DIRECT, {"addresses": [(A, 1), (B, 0), (C, 3)]}, "n2 (b:2379) did not answer"),
         (
             DIRECT,
             {"addresses": [(A, 1), (B, 3), (C, 3)]},
-            "the addresses did not lead to one voting member each",
+            "the addresses did not map one-to-one to the voting members",
         ),
         (
             DIRECT,
@@ -57,8 +57,8 @@ def test_a_fault_needs_proof_for_each_voter(observation, changes, objection) -> 
 def test_a_fault_that_may_take_the_quorum_has_a_warning() -> None:
     assert not risk(DIRECT)
     assert not risk(BALANCED)
-    assert "only 2 voting members, so each fault takes its quorum away" in risk(TWO)
-    assert "does not prove the health of member b and member c" in risk(HIDDEN)
+    assert "only 2 voting members, so each fault causes a loss of quorum" in risk(TWO)
+    assert "the health of member b and member c can't be verified" in risk(HIDDEN)
 
 
 @pytest.mark.parametrize(

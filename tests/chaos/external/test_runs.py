@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from functools import partial
 from unittest.mock import AsyncMock
@@ -104,7 +105,7 @@ async def test_each_member_and_the_leader_get_a_fault_beside_another_client(tmp_
 
 async def test_addresses_must_be_those_of_all_members_and_each_once(tmp_path, autojump_clock) -> None:
     async with running_slowly(*"abc") as cluster:
-        for names, advice in (("ab", "give the address of each"), ("aab", "the same member")):
+        for names, advice in (("ab", "pass each member's address"), ("aab", "the same member")):
             with pytest.raises(NotStartedError, match=advice):
                 await played(settings_for(cluster, Restarts(cluster), names=names), tmp_path)
 
@@ -137,7 +138,7 @@ async def test_two_voters_get_a_warning_before_their_fault(tmp_path, autojump_cl
     async with running_slowly(*"ab") as cluster:
         verdict, said = await with_one_fault(cluster, "ab", tmp_path)
     assert verdict.passed
-    assert "each fault takes its quorum away" in said
+    assert "each fault causes a loss of quorum" in said
 
 
 @pytest.mark.full
@@ -148,7 +149,7 @@ async def test_one_address_proves_no_health(is_cut_off, tmp_path, autojump_clock
         if is_cut_off:
             cluster.cut(cluster["b"], cluster["c"])
         verdict, said = await with_one_fault(cluster, "a", tmp_path)
-    assert "the address does not prove the health of member " in said
+    assert re.search("the health of member .* can't be verified through this address", said)
     assert verdict.passed != is_cut_off
     assert verdict.untested.startswith("the cluster may have lost its quorum: member a ") == is_cut_off
 
@@ -271,7 +272,9 @@ async def test_an_interrupted_run_cleans_up_and_says_who_is_down(tmp_path, autoj
             await played(settings, tmp_path)
     assert verdict.untested == "the run was interrupted"
     assert verdict.notes[-2] == "still down: n1"
-    assert verdict.notes[-1].startswith("keys of this run may be left, or come back with n1: etcdctl del")
+    assert verdict.notes[-1].startswith(
+        "some of this run's keys may be left, or may reappear when you bring back n1: etcdctl del"
+    )
 
 
 async def test_a_member_that_closes_a_tls_connection_may_need_a_certificate(

@@ -40,7 +40,7 @@ async def play(breaking: str, healing: str, seconds=PATIENCE, hold=trio.lowlevel
 
 async def test_values_are_variables_and_a_failed_break_is_healed() -> None:
     said = await play('echo "$MEMBER_NAME"; exit 3', "cat; echo healed", hold=trio.sleep_forever)
-    assert said == ["$(echo x); '", "--break with MEMBER=2 ended with exit status 3", "healed"]
+    assert said == ["$(echo x); '", "--break with MEMBER=2 exited with status 3", "healed"]
 
 
 async def test_a_cancelled_fault_is_healed() -> None:
@@ -97,7 +97,7 @@ def test_the_heal_waits_for_the_break_when_the_tool_is_gone(job, tmp_path) -> No
 
 async def test_a_slow_break_is_stopped_and_a_slow_heal_is_not() -> None:
     said = await play("exec sleep 600", "exec sleep 600", seconds=0.01)
-    breaking, healing = (int(re.search(r"did not end .* process (\d+)", one)[1]) for one in said)
+    breaking, healing = (int(re.search(r"did not exit .* process (\d+)", one)[1]) for one in said)
     is_healing = psutil.pid_exists(healing)
     os.kill(healing, signal.SIGKILL)
     assert is_healing
@@ -201,14 +201,14 @@ def test_the_new_flags_make_no_abbreviation_ambiguous() -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        ("--break=a --heal=b", "give its addresses with --endpoints"),
+        ("--break=a --heal=b", "so it needs --endpoints"),
         ("--endpoints=", "takes addresses"),
         ("--endpoints=:1", "takes addresses"),
-        ("--endpoints=me:x@", "takes no login"),
+        ("--endpoints=me:x@", "must not contain credentials"),
         ("--endpoints= --break=a", "needs one --heal"),
-        ("--endpoints= --name=a", "a --name of its own"),
-        ("--endpoints= --shr", "--shrink is for a cluster that rusd starts"),
-        ("--endpoints= --workloads=intruder", "needs users of its own"),
+        ("--endpoints= --name=a", "needs its own --name"),
+        ("--endpoints= --shr", "--shrink applies only to a cluster that rusd starts"),
+        ("--endpoints= --workloads=intruder", "needs its own users"),
         ("--endpoints= --hold=0", "positive"),
     ],
 )

@@ -22,7 +22,7 @@ async def test_lines_of_both_outputs_are_passed_on() -> None:
     lines: list[tuple[str, bool]] = []
     command = r"echo $WORD; printf 'no \377 end' >&2; exit 3"
     problem = await play_application(command, {"WORD": "hello"}, 120, lambda *line: lines.append(line))
-    assert problem == "ended with exit status 3"
+    assert problem == "exited with status 3"
     assert sorted(lines) == [("hello", False), ("no � end", True)]
 
 

@@ -127,8 +127,8 @@ def test_the_first_screen_says_what_broke_and_blames_no_fault() -> None:
     history = with_answer(play.history(), read, results=((),))
     history.records.append(Fault("slow-disk", 0.5, 3.0, "n1"))
     text = first_screen(history)
-    assert "FAIL A response was outdated or wrong, as seen at 2.4\xa0s" in text
-    assert "answered with no such key" in text
+    assert "FAIL A response was outdated or wrong, detected at 2.4\xa0s" in text
+    assert "returned no such key" in text
     assert "slow-disk" not in text
     assert "--shrink" in text
     history.records.append(Shrunk(("slow-disk (n1)",), 3, 4, 2, 9, "rusd chaos", "smallest/report.html"))
@@ -151,12 +151,12 @@ def test_a_stale_read_links_to_both_operations() -> None:
 
 def test_a_failed_command_is_shown_with_its_output_and_its_repeated_call() -> None:
     calls = put_call(1, 0.5, UNKNOWN), attrs.evolve(put_call(2, 1.5, revision=3), text=EVIL, method=EVIL)
-    failed = Trouble(9.0, "'app' ended with exit status 1", True, COMMAND)
+    failed = Trouble(9.0, "'app' exited with status 1", True, COMMAND)
     history = application_run(*calls, Output(8.0, EVIL), failed, changes=2)
     text = first_screen(history)
-    assert "The command ended with exit status 1, after 8.0\xa0s" in text
+    assert "The command exited with status 1, after 8.0\xa0s" in text
     assert text.count(EVIL) == 2
-    assert "repeated the call as call 2. The cluster made this change twice" in text
+    assert "retried it as call 2. The cluster made this change twice" in text
     assert "script" not in parsed(render(history, judge(history))).seen
 
 
@@ -196,7 +196,7 @@ def test_the_page_explains_the_rule_and_says_that_stale_reads_were_intended() ->
     history = with_answer(history, play.operations[-1], results=((),))
     page = render(history, judge(history))
     assert "A response was outdated or wrong" in page
-    assert "outdated values on purpose" in page
+    assert "stale values on purpose" in page
     assert " stale-reads faults=" in page
 
 

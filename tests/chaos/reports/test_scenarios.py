@@ -52,7 +52,7 @@ def test_the_faults_that_were_not_played_are_named() -> None:
     history.records[history.records.index(run)] = attrs.evolve(run, faults=("compact", "kill", "pause"))
     verdict = judge(history)
     assert verdict.unplayed == ["compact", "pause"]
-    assert "Not played: compact, pause" in render(history, verdict)
+    assert "Not injected: compact, pause" in render(history, verdict)
 
 
 def test_junit_has_a_test_for_each_result_and_is_always_xml(tmp_path: Path) -> None:

@@ -195,7 +195,7 @@ def test_shrinking_finds_that_a_command_fails_without_faults(
     assert (shrunk.faults, shrunk.total) == ((), 1)
     assert shrunk.command.endswith("--seed=1 '--command=exit 3' --duration=600 --only=none")
     assert "--shrink" not in shlex.split(shrunk.command)
-    assert "ended with exit status 3" in capsys.readouterr().out
+    assert "exited with status 3" in capsys.readouterr().out
     assert "No fault is needed" in (tmp_path / "report.html").read_text()
 
 

@@ -94,7 +94,7 @@ def test_a_search_that_runs_out_says_so() -> None:
     best, shrunk = shrink(lambda _: False, max_runs=3)
     assert (best.numbers, shrunk.total) == (tuple(PLANS), 3)
     assert describe(shrunk).endswith(
-        "1 of 1 run, and without faults in 0 of 2. The search is incomplete: no more runs."
+        "1 of 1 run, and in 0 of 2 without faults. The search is incomplete: no more runs."
     )
 
 
@@ -109,7 +109,9 @@ def test_suspects_began_before_the_failure_and_the_one_at_a_repeated_write_is_fi
 
 
 def test_a_search_that_is_interrupted_at_once_blames_no_fault() -> None:
-    assert "it may fail with none" in describe(Shrunk(("kill (n0)",), 1, 1, 0, 0, "", "", "interrupted"))
+    assert "it may fail without them too" in describe(
+        Shrunk(("kill (n0)",), 1, 1, 0, 0, "", "", "interrupted")
+    )
 
 
 def test_a_run_counts_only_for_the_faults_that_it_has_played() -> None:

@@ -74,7 +74,10 @@ def test_a_file_gives_all_its_scenarios_or_one(tmp_path: Path) -> None:
         (HEAD + "\nimport nothing_at_all", "mine.py:3: ModuleNotFoundError"),
         (HEAD + "raise SystemExit(1)", "mine.py:2: SystemExit"),
         (HEAD + "@scenario\nasync def a(scene): ...", "mine.py:2: TypeError: a scenario needs a title"),
-        (HEAD + "@scenario('t')\ndef a(scene): ...", "mine.py:2: TypeError: a scenario is an async function"),
+        (
+            HEAD + "@scenario('t')\ndef a(scene): ...",
+            "mine.py:2: TypeError: a scenario must be an async function",
+        ),
         (HEAD + "@scenario('t')\nasync def a(s):\n s.kill(0)", "mine.py:4: s.kill() needs an await"),
         (HEAD + "scenario('t', needs=['power'])", "mine.py:2: ValueError: there is no fault 'power'"),
         (HEAD + "scenario('t', patient=[3])", "mine.py:2: ValueError: patient takes indexes from 0 to 2"),

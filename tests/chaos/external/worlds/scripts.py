@@ -77,7 +77,7 @@ class Scripts:
 
     def _fail(self, flag: str, use: Break, invocation: Invocation) -> None:
         use.has_failed = True
-        invocation.on_problem(f"{flag} ended with exit status 1", "")
+        invocation.on_problem(f"{flag} exited with status 1", "")
 
     def _member(self, use: Break) -> str | None:
         """Return the voter that the scripts hit, or None if their variable names none."""
