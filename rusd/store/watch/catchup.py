@@ -171,7 +171,7 @@ class CatchUp:
         self._sub = 0
         self._open: dict[Watcher, None] = {}  # watchers with events from the revision at the cursor
         self._newcomers: dict[Watcher, _Batch] = {}  # added while a revision was half read
-        self._grown = 0  # bytes that the walk has collected since the last _tidy call
+        self._grown = 0  # bytes that the walk has collected since the last _flush_or_join call
         self._room = 0  # the limit on `held` in the current slice
 
     def __len__(self) -> int:
@@ -262,7 +262,7 @@ class CatchUp:
                 self._join_walk(watcher, batch)
                 self._grown += batch.size
                 if self._grown >= self._sizes.held_bytes:
-                    self._tidy(current, messages)
+                    self._flush_or_join(current, messages)
                     break
             elif watcher.next > current or self._is_full(watcher, batch):
                 budget -= batch.size
@@ -396,7 +396,7 @@ class CatchUp:
         self._open.clear()
         self._begin_revision(next_revision)
         if self._grown >= self._sizes.held_bytes:
-            self._tidy(current, messages)
+            self._flush_or_join(current, messages)
 
     def _begin_revision(self, revision: int) -> None:
         self._cursor, self._sub = revision, 0
@@ -404,7 +404,7 @@ class CatchUp:
         for watcher, batch in newcomers.items():
             self._join_walk(watcher, batch)
 
-    def _tidy(self, current: int, messages: list[Message]) -> None:
+    def _flush_or_join(self, current: int, messages: list[Message]) -> None:
         """Flush or join buffered responses, so that they fit the limit and can be sent in one slice."""
         self._grown = 0
         batches = [*self._batches.values(), *self._newcomers.values()]

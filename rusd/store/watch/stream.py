@@ -55,7 +55,7 @@ class WatchStream:
     """One client's watch stream, created by :meth:`rusd.store.watch.hub.WatchHub.open_stream`."""
 
     __slots__ = (
-        "_answers",
+        "_awaiting_tick",
         "_batch",
         "_catch_up",
         "_fallen_behind",
@@ -65,8 +65,8 @@ class WatchStream:
         "_next_id",
         "_offset",
         "_pending",
+        "_queued",
         "_responder",
-        "_unticked",
         "_wake",
         "has_stalled",
         "held_bytes",
@@ -92,12 +92,12 @@ class WatchStream:
         self.history_steps = 0
         """The history or batching work done by the last :meth:`pull`.  See ``Sizes.catch_up_steps``."""
         self._next_id = 0
-        self._answers: list[bytes] = []
+        self._queued: list[bytes] = []  # responses to requests, which are sent first
         self._catch_up: CatchUp | None = None
         # Unsent revisions, oldest first.  _offset counts the deliveries already sent from the first one.
         self._pending: list[Publication | ProgressMark] = []
         self._offset = 0
-        self._unticked: list[Watcher] = []  # not yet asked for periodic progress; the next one is last
+        self._awaiting_tick: list[Watcher] = []  # periodic progress is due; the next watcher is last
         self._marks = 0  # the number of progress marks in _pending
         self._batch: Batch | None = None  # covers the first publications in _pending
         self.has_stalled = False
@@ -143,14 +143,14 @@ class WatchStream:
         self.held_bytes += watcher_bytes(key, range_end)
         current, was_idle = self._hub.current_revision, not self.woken
         header = self._header(current)
-        self._answer(control_response(header, watcher.id, created=True))
-        if watcher.next > current or (was_idle and self._answer_from_excerpt(watcher, header)):
+        self._queue_response(control_response(header, watcher.id, created=True))
+        if watcher.next > current or (was_idle and self._queue_backlog_from_excerpt(watcher, header)):
             self._hub.go_live(watcher)
         else:
             self._catch_up_with(watcher)
         return watcher.id
 
-    def _answer_from_excerpt(self, watcher: Watcher, header: bytes) -> bool:
+    def _queue_backlog_from_excerpt(self, watcher: Watcher, header: bytes) -> bool:
         """Queue the watcher's entire backlog if it is short and in one excerpt.  Return True on success.
 
         Skipping the catch-up saves about a tenth of the CPU time for such a watch (benchmark
@@ -164,14 +164,16 @@ class WatchStream:
         if end <= hub.current_revision or size > hub.sizes.pull_bytes:
             return False
         if fields:
-            self._answers += self._responder.encoded(watcher, header, fields)
+            self._queued += self._responder.encoded(watcher, header, fields)
         watcher.next = end
         return True
 
     def reject(self, reason: str) -> int:
         """Refuse a create request with ``reason``, and return -1."""
         header = self._header(self._hub.current_revision)
-        self._answer(control_response(header, NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason))
+        self._queue_response(
+            control_response(header, NO_WATCH_ID, created=True, canceled=True, cancel_reason=reason)
+        )
         return NO_WATCH_ID
 
     def cancel(self, watch_id: int, reason: str = "") -> bool:
@@ -184,7 +186,7 @@ class WatchStream:
             return False
         self._forget(watcher)
         header = self._header(self._hub.current_revision)
-        self._answer(control_response(header, watch_id, canceled=True, cancel_reason=reason))
+        self._queue_response(control_response(header, watch_id, canceled=True, cancel_reason=reason))
         return True
 
     def lose_history(self) -> int:
@@ -194,7 +196,7 @@ class WatchStream:
         self.watchers.clear()
         for watcher in watchers:
             self._forget(watcher)
-            self._answer(
+            self._queue_response(
                 control_response(self._header(0), watcher.id, canceled=True, compact_revision=compacted)
             )
         return len(watchers)
@@ -214,16 +216,16 @@ class WatchStream:
         The owner calls this periodically.  It does nothing while earlier control or progress responses are
         still unsent.
         """
-        if self._answers or self._marks or self._unticked:
+        if self._queued or self._marks or self._awaiting_tick:
             return
-        self._unticked = list(reversed(self.watchers.values()))
+        self._awaiting_tick = list(reversed(self.watchers.values()))
         self._tick_some()
-        if self._unticked:
+        if self._awaiting_tick:
             self._notify()
 
     def _tick_some(self) -> None:
-        for _ in range(min(self._hub.sizes.leaving_at_once, len(self._unticked))):
-            watcher = self._unticked.pop()
+        for _ in range(min(self._hub.sizes.leaving_at_once, len(self._awaiting_tick))):
+            watcher = self._awaiting_tick.pop()
             if watcher.notify is Notify.DUE and self._is_synced(watcher):
                 self._mark_progress(watcher)
             elif watcher.notify is Notify.SKIP_ONE:
@@ -232,7 +234,7 @@ class WatchStream:
     @property
     def congested(self) -> bool:
         """Whether the owner should stop reading requests because too many responses are unsent."""
-        return len(self._answers) > CONGESTED_ANSWERS
+        return len(self._queued) > CONGESTED_ANSWERS
 
     def close_some(self, most: int) -> bool:
         """Silently cancel up to ``most`` watches.  If none remain, close the stream and return True.
@@ -252,8 +254,8 @@ class WatchStream:
         for watcher in self.watchers.values():
             self._forget(watcher)
         self.watchers.clear()
-        self._answers.clear()
-        self._unticked.clear()
+        self._queued.clear()
+        self._awaiting_tick.clear()
         self._release_pending()
         self._fallen_behind = False
         self._hub.streams.pop(self, None)
@@ -264,7 +266,9 @@ class WatchStream:
     @property
     def has_output(self) -> bool:
         """Whether :meth:`pull` should be called."""
-        return bool(self._answers or self._pending or self._catch_up or self._fallen_behind or self._unticked)
+        return bool(
+            self._queued or self._pending or self._catch_up or self._fallen_behind or self._awaiting_tick
+        )
 
     @property
     def reads_history(self) -> bool:
@@ -290,11 +294,11 @@ class WatchStream:
         """
         messages: list[Message] = []
         self.history_steps = 0
-        if self._unticked:
+        if self._awaiting_tick:
             self._tick_some()
-        if self._answers:
-            messages += self._answers
-            self._answers.clear()
+        if self._queued:
+            messages += self._queued
+            self._queued.clear()
         if self._fallen_behind:
             self._read_history_instead()
             self.history_steps = self._hub.sizes.catch_up_steps
@@ -399,8 +403,8 @@ class WatchStream:
         watcher.buffered = self._hub.sizes.buffered_revisions
         self._catch_up_with(watcher)
 
-    def _answer(self, message: bytes) -> None:
-        self._answers.append(message)
+    def _queue_response(self, message: bytes) -> None:
+        self._queued.append(message)
         self._notify()
 
     def _notify(self) -> None:
@@ -419,7 +423,7 @@ class WatchStream:
     def _mark_progress(self, watcher: Watcher | None) -> None:
         mark = ProgressMark(self._hub.current_revision, watcher)
         if not self._pending:
-            self._answers.append(self._progress(mark))
+            self._queued.append(self._progress(mark))
         elif self._marks < MAX_PROGRESS_MARKS:
             self._pending.append(mark)
             self._marks += 1

@@ -1,4 +1,4 @@
-"""A store, a hub and clients that read what they are sent with protobuf."""
+"""A store with a watch hub, and clients that decode their responses with protobuf."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def header_field(revision: int) -> bytes:
 
 
 class Client:
-    """One stream's owner: counts wake-ups, pulls, decodes, and checks that each message is protobuf's own."""
+    """A stream's owner.  It counts wake-ups, and checks that each response is encoded as protobuf would."""
 
     def __init__(self, hub: WatchHub, **options: int) -> None:
         self.wakes = 0
@@ -37,7 +37,7 @@ class Client:
         self.wakes += 1
 
     def pull(self, budget: int = 1 << 20) -> list[Response]:
-        """One pull."""
+        """Pull once, and return the decoded responses."""
         responses = []
         for pulled in self.stream.pull(budget, self.room):
             message = pulled if isinstance(pulled, bytes) else b"".join(pulled)
@@ -47,19 +47,19 @@ class Client:
         return responses
 
     def drain(self, budget: int = 1 << 20) -> list[Response]:
-        """Pulls until there is nothing more."""
+        """Pull until the stream has no more output."""
         responses = []
         while self.stream.has_output:
             responses += self.pull(budget)
         return responses
 
     def watch(self, key: bytes, range_end: bytes = b"", start_revision: int = 0, **options: object) -> int:
-        """Create a watch and read nothing."""
+        """Create a watch without pulling its response."""
         return self.stream.create(key, range_end, start_revision, **options)  # type: ignore[arg-type]
 
 
 class World:
-    """A store whose changes reach a hub, as the state machine makes them."""
+    """A store that publishes its changes to a hub, as the state machine does."""
 
     def __init__(self, sizes: Sizes = SIZES, **limits: int) -> None:
         self.store = Store(sizes)
@@ -79,9 +79,9 @@ class World:
         changes: Sequence[tuple[bytes, bytes | None, int]],
         at_pause: Callable[[], object] | None = None,
     ) -> int:
-        """One transaction: puts, and deletes where the value is None.  Returns the current revision.
+        """Apply one transaction, and return the current revision.  A value of None deletes its key.
 
-        With ``at_pause`` the hub is told in steps, and that is called between them.
+        If ``at_pause`` is given, the revision is published in steps, with a call to it between them.
         """
         transaction = self.store.begin()
         for key, value, lease in changes:

@@ -1,4 +1,4 @@
-"""What is in the responses that a client was sent."""
+"""Helpers for inspecting watch responses."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ from etcdpb import rpc_pb2
 
 
 def mod_revisions(responses: Iterable[rpc_pb2.WatchResponse]) -> list[int]:
-    """The revisions of all events, in order."""
+    """Return the revisions of all events, in order."""
     return [event.kv.mod_revision for response in responses for event in response.events]

@@ -29,7 +29,7 @@ def test_many_watchers_of_one_stream_get_a_burst_in_one_response_each(world):
     assert world.hub.pending_count == 0
 
 
-def test_one_revision_is_no_backlog_however_many_watchers_it_has(world):
+def test_one_revision_is_not_a_backlog_however_many_watchers_it_has(world):
     client = watching(world, 1000)
     client.watch(b"other")
     client.watch(b"", b"\0")
@@ -98,7 +98,7 @@ def test_large_previous_values_in_a_batch_are_read_from_the_history(make_world):
     world.hub.check()
 
 
-def test_nothing_is_joined_while_a_test_counts_the_responses(world):
+def test_nothing_is_batched_while_a_test_counts_the_responses(world):
     client = watching(world, 100)
     for _ in range(10):
         world.put(b"k")

@@ -1,4 +1,4 @@
-"""The limit on the memory of all watchers: who is refused, and who is evicted."""
+"""The limit on the memory of all watchers: which stream is refused, and which is evicted."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from rusd.store.watch.budget import Share, WatchBudget, watcher_bytes
 
 
 class Streams:
-    """A budget of 100 bytes.  The name of a stream begins with the letter of its client."""
+    """A budget of 100 bytes.  The first letter of a stream's name identifies its client."""
 
     def __init__(self, **held: int) -> None:
         self.budget = WatchBudget(100)
@@ -45,6 +45,6 @@ def test_zero_means_no_limit() -> None:
     assert WatchBudget(0).make_room(Share("a", lambda: None), 1 << 40)
 
 
-def test_the_default_has_room_for_half_a_million_watchers_of_kubernetes() -> None:
+def test_the_default_has_room_for_half_a_million_kubernetes_watchers() -> None:
     prefix = b"/registry/configmaps/" + b"n" * 63
     assert WatchBudget().make_room(Share("a", lambda: None), 500_000 * watcher_bytes(prefix, prefix))

@@ -1,4 +1,4 @@
-"""Creating and cancelling watches: what a client of one stream is told, and from which revision on."""
+"""Creating and cancelling watches: the responses, and the revision at which the events start."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
 # -- creating -------------------------------------------------------------------
 
 
-def test_the_created_answer_carries_the_id_and_the_current_revision(world) -> None:
+def test_the_created_response_carries_the_id_and_the_current_revision(world) -> None:
     world.put(b"a")
     client = world.client()
     assert client.watch(b"k") == 0
@@ -24,7 +24,7 @@ def test_the_created_answer_carries_the_id_and_the_current_revision(world) -> No
     assert not created.events
 
 
-def test_the_created_answer_comes_before_all_events(world) -> None:
+def test_the_created_response_comes_before_all_events(world) -> None:
     world.put(b"k")
     client = world.client()
     client.watch(b"k", start_revision=1)
@@ -44,7 +44,7 @@ def test_ids_count_up_skip_those_in_use_and_never_go_back(world) -> None:
     client.stream.cancel(2)
     assert client.watch(b"k") == 3
     assert client.watch(b"k", watch_id=-7) == -7
-    assert client.watch(b"k", watch_id=2) == 2  # a cancel frees the id for those who name it
+    assert client.watch(b"k", watch_id=2) == 2  # a cancelled id can be requested explicitly
 
 
 def test_ids_are_per_stream(world) -> None:
@@ -62,7 +62,7 @@ def test_a_duplicate_id_is_refused(world) -> None:
     assert refused.header.revision == 1
     assert refused.compact_revision == 0
     world.put(b"k")
-    assert mod_revisions(client.drain()) == [2]  # the first one lives
+    assert mod_revisions(client.drain()) == [2]  # the first watch still works
 
 
 def test_a_negative_start_revision_is_refused_as_compacted(world) -> None:
@@ -81,17 +81,17 @@ def test_an_empty_range_is_refused(world, range_end: bytes) -> None:
     assert client.watch(b"b", range_end, watch_id=3) == -1
     refused = client.drain()[-1]
     assert (refused.created, refused.canceled, refused.watch_id) == (True, True, -1)
-    assert refused.cancel_reason == "mvcc: watcher range is empty"  # looked at before the id
+    assert refused.cancel_reason == "mvcc: watcher range is empty"  # checked before the id
 
 
-def test_a_refusal_for_other_reasons_has_their_text(world) -> None:
+def test_a_rejection_carries_the_given_reason(world) -> None:
     client = world.client()
     reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     assert client.stream.reject(reason) == -1
     (refused,) = client.drain()
     assert (refused.created, refused.canceled, refused.watch_id) == (True, True, -1)
     assert refused.cancel_reason == reason
-    assert client.watch(b"k") == 0  # the stream lives on, and no id was used
+    assert client.watch(b"k") == 0  # the stream stays open, and no id was used
 
 
 # -- ranges and filters -----------------------------------------------------------
@@ -110,7 +110,9 @@ def test_a_refusal_for_other_reasons_has_their_text(world) -> None:
     ],
 )
 @pytest.mark.parametrize("start_revision", [0, 1])
-def test_ranges_are_those_of_range_requests(world, key, range_end, expected, start_revision: int) -> None:
+def test_ranges_mean_the_same_as_in_range_requests(
+    world, key, range_end, expected, start_revision: int
+) -> None:
     client = world.client()
     if start_revision == 0:
         client.watch(key, range_end)
@@ -154,7 +156,7 @@ def test_filters_drop_puts_or_deletes_and_leave_no_empty_response(
 # -- start revisions ----------------------------------------------------------------
 
 
-def test_start_revision_zero_hears_what_comes_after_creation(world) -> None:
+def test_start_revision_zero_gets_the_events_after_creation(world) -> None:
     world.put(b"k")
     client = world.client()
     client.watch(b"k")
@@ -162,7 +164,7 @@ def test_start_revision_zero_hears_what_comes_after_creation(world) -> None:
     assert mod_revisions(client.drain()) == [3]
 
 
-def test_a_past_start_revision_is_inclusive_and_history_goes_over_into_the_present(world) -> None:
+def test_a_past_start_revision_is_inclusive_and_new_events_follow_the_history(world) -> None:
     for _ in range(4):
         world.put(b"k")
     client = world.client()
@@ -172,7 +174,7 @@ def test_a_past_start_revision_is_inclusive_and_history_goes_over_into_the_prese
     assert mod_revisions(client.drain()) == [6]
 
 
-def test_a_start_at_the_current_revision_is_history(world) -> None:
+def test_a_start_at_the_current_revision_reads_the_history(world) -> None:
     world.put(b"k")
     client = world.client()
     client.watch(b"k", start_revision=2)
@@ -187,7 +189,7 @@ def test_a_future_start_revision_waits_for_it(world) -> None:
     assert mod_revisions(client.drain()) == [4, 5]
 
 
-def test_who_comes_while_a_large_revision_is_published_waits_for_a_future_start_too(world) -> None:
+def test_a_watch_created_during_a_large_publication_waits_for_its_future_start(world) -> None:
     client = world.client()
     client.watch(b"k", b"l")
 
@@ -255,7 +257,7 @@ def test_a_start_at_the_compacted_revision_is_fine_for_puts_and_tombstones(world
     client.watch(b"k", start_revision=3, prev_kv=True)
     (event,) = client.drain()[1].events
     assert (event.type, event.kv.mod_revision) == (DELETE, 3)
-    assert not event.HasField("prev_kv")  # it stood at a compacted revision
+    assert not event.HasField("prev_kv")  # the previous value is at a compacted revision
 
 
 # -- cancelling ------------------------------------------------------------------------------
@@ -276,7 +278,7 @@ def test_cancel_is_answered_and_nothing_follows(world) -> None:
     assert world.hub.pending_count == 0
 
 
-def test_cancel_of_an_unknown_id_has_no_answer(world) -> None:
+def test_cancel_of_an_unknown_id_has_no_response(world) -> None:
     client = world.client()
     assert not client.stream.cancel(4)
     assert not client.stream.has_output
@@ -297,7 +299,7 @@ def test_cancel_while_catching_up_leaves_the_others_alone(world) -> None:
     assert mod_revisions(rest)[-1] == 1501
 
 
-def test_a_new_watch_under_a_freed_id_hears_nothing_of_the_old_one(world) -> None:
+def test_a_new_watch_under_a_freed_id_gets_no_events_of_the_old_one(world) -> None:
     client = world.client()
     client.watch(b"a", watch_id=5)
     client.drain()

@@ -1,4 +1,4 @@
-"""Hand-made responses against their plain twin, made with protobuf."""
+"""Compare the hand-encoded responses with protobuf's encoding."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_control_response_is_what_protobuf_writes(
 
 
 def twin_event(store: Store, record: object, prev_kv: bool) -> kv_pb2.Event:
-    """An event from the meaning of the record, not from its bytes."""
+    """Build an event from the record's fields, without using its encoded bytes."""
     event = kv_pb2.Event()
     if record.tombstone:  # type: ignore[attr-defined]
         event.type = kv_pb2.Event.DELETE
@@ -86,7 +86,7 @@ def test_event_responses_are_what_protobuf_writes(seed: int, watch_id: int) -> N
 
 
 def plain_fragments(response: rpc_pb2.WatchResponse, limit: int) -> list[bytes]:
-    """How etcd splits: one event more until the message would be as long as the limit."""
+    """Split as etcd does, by adding events until the message would reach the limit."""
     if response.ByteSize() < limit or len(response.events) < 2:
         return [response.SerializeToString()]
     parts: list[rpc_pb2.WatchResponse] = []
@@ -119,7 +119,7 @@ def test_fragments_are_cut_where_etcd_cuts_them(sizes: list[int], limit: int) ->
     assert event_responses(field + watch_id_field(4), fields, limit) == plain_fragments(response, limit)
 
 
-def test_an_event_is_encoded_once_for_all() -> None:
+def test_an_event_is_encoded_once_for_all_watchers() -> None:
     store = Store()
     transaction = store.begin()
     transaction.put(b"k", b"v", 0)

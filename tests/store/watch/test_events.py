@@ -1,4 +1,4 @@
-"""The events of a watch stream: in which responses they come, with ``prev_kv``, in fragments."""
+"""The events of a watch stream: how they are grouped into responses, ``prev_kv``, and fragments."""
 
 from __future__ import annotations
 
@@ -55,14 +55,14 @@ def test_live_responses_are_one_per_revision_with_that_revision_however_late(wor
 
 
 @pytest.mark.parametrize("in_steps", [False, True])
-def test_a_revision_too_large_for_one_turn_still_has_its_own_header(world, in_steps: bool) -> None:
+def test_a_revision_too_large_for_one_step_still_has_its_own_header(world, in_steps: bool) -> None:
     client = world.client()
     client.watch(b"k", b"l", prev_kv=True)
     client.drain()
     many = [(b"k%03d" % number, b"x" * (2 << 10), 0) for number in range(600)]
     if in_steps:  # too many events to be kept for the watcher
         world.write(many, lambda: None)
-    else:  # too many former values to be looked up at once
+    else:  # too many previous values to be looked up at once
         world.write(many)
         client.drain()
         world.write(many)
@@ -142,13 +142,13 @@ def test_sparse_history_is_one_response_although_it_takes_many_slices(world) -> 
         world.put(b"k" if number % 500 == 0 else b"other")
     client = world.client()
     client.watch(b"k", start_revision=1)
-    assert len(client.pull()) == 1  # the created answer; the first slice has found too little
+    assert len(client.pull()) == 1  # "created"; the first slice found too few events
     assert client.stream.has_output
     (batch,) = client.drain()
     assert len(batch.events) == 10
 
 
-def test_nothing_is_told_twice_to_who_reads_a_large_revision_from_history(world) -> None:
+def test_a_watcher_that_reads_a_large_revision_from_history_gets_no_duplicates(world) -> None:
     keys = [b"k%d" % number for number in range(4)]
     for key in keys:
         world.put(key, b"v" * 200_000)
@@ -158,7 +158,7 @@ def test_nothing_is_told_twice_to_who_reads_a_large_revision_from_history(world)
     client.drain()
     large = world.write([(key, b"v" * 100, 0) for key in keys])
     last = world.put(b"k")
-    responses = client.drain(budget=100)  # the second watcher's share of the large one is all of a pull
+    responses = client.drain(budget=100)  # the second watcher's part of the large revision fills a pull
     for watch_id in (0, 1):
         told = [response for response in responses if response.watch_id == watch_id]
         assert mod_revisions(told) == [large] * 4 + [last]
@@ -173,7 +173,7 @@ def test_a_huge_value_ends_a_batch_of_history(world) -> None:
     assert [len(batch.events) for batch in batches] == [2, 2, 2]
 
 
-def test_watchers_of_one_stream_share_a_walk_and_each_hears_its_own_part(world) -> None:
+def test_watchers_of_one_stream_share_a_walk_and_each_gets_its_own_events(world) -> None:
     for number in range(100):
         world.put(b"k%d" % (number % 2))
     client = world.client()
@@ -190,12 +190,12 @@ def test_watchers_of_one_stream_share_a_walk_and_each_hears_its_own_part(world) 
     }
 
 
-def test_a_late_joiner_with_an_older_start_makes_nobody_hear_twice(world) -> None:
+def test_a_late_joiner_with_an_older_start_causes_no_duplicates(world) -> None:
     for _ in range(3000):
         world.put(b"k")
     client = world.client()
     client.watch(b"k", start_revision=500)
-    client.pull()  # the first is on its way
+    client.pull()  # the first watcher is catching up
     client.watch(b"k", start_revision=2)
     heard: dict[int, list[int]] = {0: [], 1: []}
     for response in client.drain():
@@ -204,7 +204,7 @@ def test_a_late_joiner_with_an_older_start_makes_nobody_hear_twice(world) -> Non
     assert heard[1] == list(range(2, 3002))
 
 
-def test_a_watcher_is_live_in_the_turn_in_which_it_has_caught_up(world) -> None:
+def test_a_watcher_is_live_after_the_pull_in_which_it_catches_up(world) -> None:
     world.put(b"k")
     client = world.client()
     client.watch(b"k", start_revision=2)
@@ -215,7 +215,7 @@ def test_a_watcher_is_live_in_the_turn_in_which_it_has_caught_up(world) -> None:
     assert mod_revisions(client.pull()) == [3]
 
 
-def test_writes_during_catching_up_are_neither_lost_nor_doubled(world) -> None:
+def test_writes_during_catching_up_are_neither_lost_nor_duplicated(world) -> None:
     for _ in range(2500):
         world.put(b"k")
     client = world.client()
@@ -248,7 +248,7 @@ def test_prev_kv_is_the_key_one_revision_before(world, start_revision: int) -> N
     assert events[1].prev_kv.mod_revision == 2
 
 
-def test_prev_kv_is_for_those_who_asked(world) -> None:
+def test_prev_kv_is_sent_only_if_requested(world) -> None:
     client = world.client()
     client.watch(b"k")
     client.watch(b"k", prev_kv=True)
@@ -258,8 +258,8 @@ def test_prev_kv_is_for_those_who_asked(world) -> None:
     assert with_previous == [1]
 
 
-def test_watchers_of_one_key_hear_of_it_under_their_own_ids_and_as_they_asked(world) -> None:
-    """Responses are shared where they are the same, and only there."""
+def test_watchers_of_one_key_get_responses_with_their_own_ids_and_options(world) -> None:
+    """Watchers share a response only if it is identical for them."""
     world.put(b"k", b"1")
     clients = [world.client() for _ in range(6)]
     asked = [(0, False), (0, True), (7, True), (7, False), (0, False), (7, False)]
@@ -292,7 +292,7 @@ def test_prev_kv_at_a_compacted_revision_is_left_out(world) -> None:
 
 
 @pytest.mark.parametrize("start_revision", [0, 2])
-def test_a_large_response_is_split_for_those_who_asked(world, start_revision: int) -> None:
+def test_a_large_response_is_split_only_if_requested(world, start_revision: int) -> None:
     client = world.client(max_response_bytes=1000)
     changes = [(b"k%d" % number, b"x" * 300, 0) for number in range(10)]
     if start_revision:

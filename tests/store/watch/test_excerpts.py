@@ -1,4 +1,4 @@
-"""Watchers that begin in the past share what they read, and get the same responses as a lone one."""
+"""Watchers that start in the past share their reads, and get the same responses as a lone watcher."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_a_later_watcher_also_gets_the_later_changes(world: World, read: list[ob
     assert len(read) == 3
 
 
-def test_what_is_compacted_is_not_sent_from_an_excerpt(world: World) -> None:
+def test_compacted_events_are_not_sent_from_an_excerpt(world: World) -> None:
     first, second, _ = (world.put(b"a") for _ in range(3))
     assert answers(world, b"a", b"", first, prev_kv=True)[0].events[1].HasField("prev_kv")
     world.compact(second)
@@ -166,7 +166,7 @@ def test_copied_events_do_not_pile_up_before_a_large_revision(make_world: Callab
     assert max(map(len, pulls)) < 10
 
 
-def test_a_short_past_needs_no_catch_up_unless_answers_are_unread(world: World) -> None:
+def test_a_short_backlog_needs_no_catch_up_unless_responses_are_unread(world: World) -> None:
     written = [world.put(b"a") for _ in range(3)]
     answers(world, b"a", b"", 1)
     client = world.client()

@@ -1,8 +1,8 @@
 """Random writers, compactions and slow clients against a model.
 
-The model knows nothing of slices, publications or positions: for each watch it has the list of
-events that it must hear, in order.  Every response is held against it: the next events, whole
-revisions, nothing twice, nothing left out; or an end by compaction, if there was one to blame.
+The model knows nothing about slices, publications or positions.  It only lists the events that each watch
+must receive, in order.  A response must contain the next events of that list, in whole revisions and without
+duplicates or gaps.  A watch may end early only if a compaction removed events that it needed.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ ENDS = st.sampled_from([b"", b"", b"\x00", b"ab", b"b", b"d"])
 DELETE = kv_pb2.Event.DELETE
 
 
-class Heard:
-    """What the model knows of one watch."""
+class ModelWatch:
+    """The model's state for one watch."""
 
     def __init__(self, key: bytes, end: bytes, floor: int, filters: list[int], prev_kv: bool) -> None:
         self.key = key
@@ -58,13 +58,13 @@ class Heard:
 
 
 class Client:
-    """One stream, its model, and the running commentary on its output."""
+    """A stream that checks each of its responses against the model."""
 
     def __init__(self, machine: WatchMachine) -> None:
         self.machine = machine
         self.woken = False
-        self.watches: dict[int, Heard] = {}
-        self.cancelling: dict[int, Heard] = {}
+        self.watches: dict[int, ModelWatch] = {}
+        self.cancelling: dict[int, ModelWatch] = {}
         self.expected_progress = 0
         self.end = machine.world.client(max_response_bytes=120)
 
@@ -74,13 +74,13 @@ class Client:
             self._take(response)
         if not self.end.stream.has_output:
             assert not self.cancelling
-            for heard in self.watches.values():
-                if heard.over:
+            for watch in self.watches.values():
+                if watch.over:
                     continue
-                assert heard.created
-                assert self.machine.expected(heard) == {}
-                heard.floor = max(heard.floor, self.machine.world.store.current_revision + 1)
-                heard.was_synced = True
+                assert watch.created
+                assert self.machine.expected(watch) == {}
+                watch.floor = max(watch.floor, self.machine.world.store.current_revision + 1)
+                watch.was_synced = True
         self.machine.world.hub.check()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
@@ -92,63 +92,63 @@ class Client:
             self.cancelling.pop(response.watch_id)
             return
         if response.watch_id in self.cancelling:
-            assert not response.events  # answers that were queued before may precede it
+            assert not response.events  # responses that were queued before may precede it
             return
-        heard = self.watches[response.watch_id]
+        watch = self.watches[response.watch_id]
         if response.created:
-            assert not heard.created
-            heard.created = True
+            assert not watch.created
+            watch.created = True
             return
-        assert heard.created
-        assert not heard.over
+        assert watch.created
+        assert not watch.over
         if response.canceled:
-            self._take_overtaken(response, heard)
+            self._take_overtaken(response, watch)
         elif not response.events:
-            self._take_progress(response, [heard])
+            self._take_progress(response, [watch])
         else:
-            self._take_events(response, heard)
+            self._take_events(response, watch)
 
-    def _take_overtaken(self, response: rpc_pb2.WatchResponse, heard: Heard) -> None:
+    def _take_overtaken(self, response: rpc_pb2.WatchResponse, watch: ModelWatch) -> None:
         assert response.compact_revision == self.machine.world.store.compact_revision
         assert response.header.revision == 0
-        assert heard.floor < response.compact_revision
-        if heard.was_synced:  # and has heard nothing since, so it can only have been hit
-            assert min(self.machine.all_expected(heard)) < response.compact_revision
-        heard.over = True
+        assert watch.floor < response.compact_revision
+        if watch.was_synced:  # it got no event since, so it must have had an unsent one
+            assert min(self.machine.all_expected(watch)) < response.compact_revision
+        watch.over = True
 
-    def _take_progress(self, response: rpc_pb2.WatchResponse, watches: list[Heard]) -> None:
-        for heard in watches:
-            if not heard.created:  # asked for progress first, and created then
+    def _take_progress(self, response: rpc_pb2.WatchResponse, watches: list[ModelWatch]) -> None:
+        for watch in watches:
+            if not watch.created:  # the watch was created after the progress request
                 continue
-            assert not heard.over
-            assert response.header.revision >= heard.last_header  # or the client would resume too early
-            unsent = self.machine.all_expected(heard)
+            assert not watch.over
+            assert response.header.revision >= watch.last_header  # or the client would resume too early
+            unsent = self.machine.all_expected(watch)
             assert not unsent or min(unsent) > response.header.revision
 
-    def _take_events(self, response: rpc_pb2.WatchResponse, heard: Heard) -> None:
-        assert heard.last_header <= response.header.revision <= self.machine.world.store.current_revision
-        heard.last_header = response.header.revision
-        heard.was_synced = False
-        expected = self.machine.expected(heard)
+    def _take_events(self, response: rpc_pb2.WatchResponse, watch: ModelWatch) -> None:
+        assert watch.last_header <= response.header.revision <= self.machine.world.store.current_revision
+        watch.last_header = response.header.revision
+        watch.was_synced = False
+        expected = self.machine.expected(watch)
         by_revision: dict[int, list[kv_pb2.Event]] = {}
         for event in response.events:
             by_revision.setdefault(event.kv.mod_revision, []).append(event)
         assert list(by_revision) == sorted(by_revision)
         assert list(by_revision) == list(expected)[: len(by_revision)]
         for revision, events in by_revision.items():
-            told = [(e.kv.key, None if e.type == DELETE else e.kv.value) for e in events]
-            assert told == expected[revision]
+            received = [(e.kv.key, None if e.type == DELETE else e.kv.value) for e in events]
+            assert received == expected[revision]
             for event in events:
-                self._check_previous(heard, event)
-            heard.floor = revision + 1
-        assert response.header.revision >= heard.floor - 1
+                self._check_previous(watch, event)
+            watch.floor = revision + 1
+        assert response.header.revision >= watch.floor - 1
 
-    def _check_previous(self, heard: Heard, event: kv_pb2.Event) -> None:
+    def _check_previous(self, watch: ModelWatch, event: kv_pb2.Event) -> None:
         before = self.machine.states[event.kv.mod_revision - 1].get(event.kv.key)
         if event.HasField("prev_kv"):
-            assert heard.prev_kv
+            assert watch.prev_kv
             assert event.prev_kv.value == before
-        elif heard.prev_kv and before is not None:
+        elif watch.prev_kv and before is not None:
             assert event.kv.mod_revision - 1 < self.machine.world.store.compact_revision
 
 
@@ -167,14 +167,14 @@ class WatchMachine(RuleBasedStateMachine):
 
     # -- the model
 
-    def all_expected(self, heard: Heard) -> dict[int, list[tuple[bytes, bytes | None]]]:
-        """What ``heard`` has still to be told, by revision, compactions disregarded."""
+    def all_expected(self, watch: ModelWatch) -> dict[int, list[tuple[bytes, bytes | None]]]:
+        """Return the events that ``watch`` has yet to receive, by revision, ignoring compactions."""
         found = {}
-        for revision in range(max(heard.floor, 2), self.world.store.current_revision + 1):
+        for revision in range(max(watch.floor, 2), self.world.store.current_revision + 1):
             events = [
                 (key, value)
                 for key, value in self.changes.get(revision, [])
-                if heard.wants(key, deleted=value is None)
+                if watch.wants(key, deleted=value is None)
             ]
             if events:
                 found[revision] = events
@@ -201,7 +201,7 @@ class WatchMachine(RuleBasedStateMachine):
     def write_in_steps(
         self, changes: dict[bytes, bool], client: Client, meanwhile: str, key: bytes, end: bytes
     ) -> None:
-        """A revision that many hear of, and what a client does while it is being published."""
+        """Write a revision that matches many watchers, and let a client act while it is published."""
         behind = [
             client.watches[number]
             for number, watcher in client.end.stream.watchers.items()
@@ -213,8 +213,8 @@ class WatchMachine(RuleBasedStateMachine):
                 case "pull":
                     client.pull(1)
                     # A watcher that catches up now reads this revision from the history, whatever its keys.
-                    for heard in behind:
-                        heard.was_synced = False
+                    for watch in behind:
+                        watch.was_synced = False
                 case "watch":
                     self.watch(client, key, end, 0, 0, [], True, False)
                 case "watch the past":
@@ -288,7 +288,7 @@ class WatchMachine(RuleBasedStateMachine):
         assert (made == -1) == (empty or duplicate)
         if made == -1:
             return multiple()
-        client.watches[made] = Heard(key, end, start or current + 1, filters, prev_kv)
+        client.watches[made] = ModelWatch(key, end, start or current + 1, filters, prev_kv)
         if 0 < start <= current and client.end.stream.watchers[made].state is WatcherState.LIVE:
             client.pull(1)  # its past is encoded already, and the model judges events when they are pulled
         return (client, made)
@@ -301,7 +301,7 @@ class WatchMachine(RuleBasedStateMachine):
             return
         assert client.end.stream.cancel(watch_id)
         client.cancelling[watch_id] = client.watches.pop(watch_id)
-        # Until the answer is out the model can't tell an old id's output from a new one's.
+        # Until the response is sent, the model can't tell an old id's output from a new one's.
         client.pull(1)
 
     @rule(client=clients, budget=st.sampled_from([1, 100, 1000]), times=st.integers(min_value=1, max_value=4))
@@ -366,7 +366,7 @@ LONGER_SLICES = attrs.evolve(
 """Several watchers copy from excerpts in one slice, and find those of the others."""
 
 
-def test_every_watcher_hears_everything_once_or_is_told_that_it_can_not(make_world: Callable) -> None:
+def test_every_watcher_gets_each_event_once_or_is_cancelled(make_world: Callable) -> None:
     run_state_machine_as_test(
         lambda: WatchMachine(partial(make_world, TINY)),
         settings=settings(

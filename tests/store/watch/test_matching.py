@@ -39,7 +39,7 @@ def test_a_matcher_finds_exactly_the_ranges_that_hold_the_key(
         assert sorted(found) == [number for number, where in members.items() if holds(*where, key)]
 
 
-def test_removing_who_is_not_there_is_an_error() -> None:
+def test_removing_an_unknown_member_is_an_error() -> None:
     matcher: Matcher[int] = Matcher()
     matcher.add(b"a", b"c", 1)
     for where in ((b"a", b"c"), (b"a", b"d"), (b"a", b""), (b"a", FROM_KEY)):

@@ -58,7 +58,7 @@ def test_ten_thousand_idle_streams_with_a_watcher_each_take_some_megabytes(world
     assert bytes_each(make) < 1600
 
 
-def test_a_write_that_concerns_nobody_leaves_nothing_behind(world) -> None:
+def test_a_write_that_matches_no_watcher_keeps_no_memory(world) -> None:
     client = world.client()
     for number in range(100):
         client.watch(b"key-%d" % number)

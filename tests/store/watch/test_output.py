@@ -47,7 +47,7 @@ def test_a_pull_stops_soon_after_its_budget_within_a_revision_too(world) -> None
     assert ids == [*range(50), *range(50)]
 
 
-def test_a_client_that_only_asks_is_congested_before_it_costs_much(world) -> None:
+def test_a_client_that_never_reads_is_congested_before_it_uses_much_memory(world) -> None:
     client = world.client()
     for _ in range(CONGESTED_ANSWERS + 1):
         assert not client.stream.congested
@@ -73,7 +73,7 @@ def test_a_slice_of_history_is_bounded(world) -> None:
 # -- falling behind and being overtaken ---------------------------------------------------------
 
 
-def test_a_stream_that_takes_nothing_falls_back_to_history(make_world: Callable) -> None:
+def test_a_stream_that_is_not_pulled_falls_back_to_history(make_world: Callable) -> None:
     world = make_world(max_deliveries=10)
     slow, quick = world.client(), world.client()
     slow.watch(b"k")
@@ -95,7 +95,7 @@ def test_a_stream_that_takes_nothing_falls_back_to_history(make_world: Callable)
     assert [response.watch_id for response in slow.drain()] == [1, 0]
 
 
-def test_a_stream_stuck_within_a_revision_hears_the_rest_of_it_from_history(make_world: Callable) -> None:
+def test_a_stream_stuck_within_a_revision_gets_the_rest_of_it_from_history(make_world: Callable) -> None:
     world = make_world(max_deliveries=30)
     client = world.client()
     for _ in range(10):
@@ -122,7 +122,7 @@ def test_the_newest_publication_is_kept_however_large(make_world: Callable) -> N
         assert response.header.revision == revision
 
 
-def test_a_watcher_overtaken_on_its_way_hears_what_was_read_and_is_then_canceled(world) -> None:
+def test_a_watcher_overtaken_while_catching_up_gets_what_was_read_and_is_then_canceled(world) -> None:
     for _ in range(3000):
         world.put(b"k")
     client = world.client()
@@ -183,12 +183,12 @@ def test_progress_of_a_stream_that_fell_behind_is_not_answered(make_world: Calla
 # -- the hub ---------------------------------------------------------------------------------------
 
 
-def test_leaving_out_a_revision_is_an_error(world) -> None:
+def test_skipping_a_revision_is_an_error(world) -> None:
     with pytest.raises(ValueError, match="published after"):
         world.hub.publish(3, ())
 
 
-def test_what_everybody_has_taken_is_not_kept(world) -> None:
+def test_a_publication_is_freed_once_all_streams_have_sent_it(world) -> None:
     clients = [world.client() for _ in range(3)]
     for client in clients:
         client.watch(b"k")
@@ -203,7 +203,7 @@ def test_what_everybody_has_taken_is_not_kept(world) -> None:
     assert world.hub.pending_count == 0
 
 
-def test_after_an_installed_snapshot_everybody_reads_what_was_not_published(world, make_world) -> None:
+def test_after_an_installed_snapshot_all_watchers_read_the_unpublished_revisions(world, make_world) -> None:
     client = world.client()
     client.watch(b"k")
     client.watch(b"idle")
@@ -231,7 +231,7 @@ def test_after_an_installed_snapshot_everybody_reads_what_was_not_published(worl
     assert [revision for watch_id, revision in heard if watch_id == 2] == [9]
 
 
-def test_a_publication_that_a_replaced_history_ends_leaves_nothing_behind(world, make_world) -> None:
+def test_a_publication_interrupted_by_a_snapshot_keeps_no_memory(world, make_world) -> None:
     client = world.client()
     client.watch(b"k")
     transaction = world.store.begin()
@@ -248,7 +248,7 @@ def test_a_publication_that_a_replaced_history_ends_leaves_nothing_behind(world,
     assert mod_revisions(client.drain()) == [2]
 
 
-def test_a_replaced_history_that_is_compacted_beyond_cancels(world, make_world) -> None:
+def test_a_snapshot_that_is_compacted_past_a_watcher_cancels_it(world, make_world) -> None:
     client = world.client()
     client.watch(b"k")
     client.drain()

@@ -1,4 +1,4 @@
-"""Watches of a compacted revision that has changed a key twice, and so has lost an event."""
+"""Watches of a compacted revision that changed a key twice, and so lost an event."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def restart(world) -> None:
 
 
 def outcome(watch_id: int, responses) -> int | str:
-    """Return the number of events of a watch, or why it has ended."""
+    """Return the number of events of a watch, or why it ended."""
     own = [response for response in responses if response.watch_id == watch_id]
     if own[-1].canceled:
         return f"compacted at {own[-1].compact_revision}"

@@ -1,4 +1,4 @@
-"""Progress notifications: on request and periodic, never ahead of what they speak of."""
+"""Progress notifications: requested or periodic, and never ahead of the events that they cover."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import pytest
 from rusd.store.watch.stream import MAX_PROGRESS_MARKS
 
 
-def test_a_progress_request_has_one_answer_for_the_whole_stream(world) -> None:
+def test_a_progress_request_gets_one_response_for_the_whole_stream(world) -> None:
     client = world.client()
     client.watch(b"a")
     client.watch(b"b")
@@ -19,13 +19,13 @@ def test_a_progress_request_has_one_answer_for_the_whole_stream(world) -> None:
     assert not (progress.created or progress.canceled or progress.events)
 
 
-def test_a_progress_request_without_watchers_has_no_answer(world) -> None:
+def test_a_progress_request_without_watchers_gets_no_response(world) -> None:
     client = world.client()
     client.stream.request_progress()
     assert not client.stream.has_output
 
 
-def test_a_progress_request_while_a_watcher_reads_history_has_no_answer_now_or_later(world) -> None:
+def test_a_progress_request_while_a_watcher_reads_history_gets_no_response_now_or_later(world) -> None:
     world.put(b"k")
     client = world.client()
     client.watch(b"k")
@@ -34,7 +34,7 @@ def test_a_progress_request_while_a_watcher_reads_history_has_no_answer_now_or_l
     assert all(response.watch_id != -1 for response in client.drain())
 
 
-def test_a_progress_request_before_a_start_revision_has_no_answer(world) -> None:
+def test_a_progress_request_before_a_start_revision_gets_no_response(world) -> None:
     client = world.client()
     client.watch(b"k", start_revision=2)  # the next revision
     client.drain()
@@ -84,7 +84,7 @@ def test_progress_that_a_newer_watcher_has_passed_is_renewed(world, start: int, 
     assert [each.header.revision for each in client.drain(budget=budget) if each.watch_id == -1] == [3]
 
 
-def test_unread_progress_answers_are_bounded(world) -> None:
+def test_unread_progress_responses_are_bounded(world) -> None:
     client = world.client()
     client.watch(b"k")
     world.put(b"k")
@@ -130,13 +130,13 @@ def test_periodic_progress_skips_watchers_that_read_history_or_wait_for_a_revisi
 
 
 @pytest.mark.parametrize("events_pending", [False, True])
-def test_a_client_that_takes_nothing_is_told_of_its_progress_once(world, events_pending: bool) -> None:
+def test_a_client_that_does_not_read_gets_only_one_periodic_notification(world, events_pending: bool) -> None:
     client = world.client()
     client.watch(b"k")
     for _ in range(3):
         client.watch(b"idle", progress_notify=True)
     client.drain()
-    for _ in range(2):  # it is told again once it has taken that
+    for _ in range(2):  # it gets another after reading the first
         if events_pending:
             world.put(b"k")
         for _ in range(50):
@@ -148,7 +148,7 @@ def test_a_client_that_takes_nothing_is_told_of_its_progress_once(world, events_
 
 
 @pytest.mark.parametrize("ask", ["tick_progress", "request_progress"])
-def test_progress_costs_no_look_at_what_is_pending(world, ask: str) -> None:
+def test_progress_does_not_scan_the_pending_publications(world, ask: str) -> None:
     class Unseen(list):
         def __iter__(self):
             raise AssertionError("looked through")
