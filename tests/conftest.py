@@ -17,16 +17,16 @@ FULL_FOLDERS = tuple(
 """All tests in these folders have the mark ``full``."""
 
 YOUNG_OBJECTS = 30_000
-"""The garbage collector waits for so many new objects.  With the usual 700, it takes a tenth of the time."""
+"""The number of new objects between collections.  With the default of 700, they take 10% of the time."""
 
-# A shell starts background jobs with SIGINT ignored, and so would be all programs that the tests start and
-# interrupt.
+# A shell starts background jobs with SIGINT ignored.  The programs that the tests start would inherit that,
+# and could not be interrupted.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children would inherit that
     signal.signal(signal.SIGHUP, lambda *_: None)
 
-# Otherwise, a program that a test starts beside an open channel of grpcio sometimes crashes before it runs:
+# Without this, a program that a test starts while a grpcio channel is open sometimes crashes before it runs:
 # https://github.com/grpc/grpc/issues/43055
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "false"
 

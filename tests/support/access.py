@@ -11,7 +11,7 @@ READ, WRITE, READWRITE = auth_pb2.Permission.READ, auth_pb2.Permission.WRITE, au
 
 
 async def add_user(etcd: Calls, name: str, password: str = "p", roles: tuple[str, ...] = ()) -> None:
-    """Add a user with ``roles``, which must exist.  An empty ``password`` means that there is none."""
+    """Add a user with ``roles``, which must exist.  If ``password`` is empty, the user has no password."""
     options = auth_pb2.UserAddOptions(no_password=not password)
     await etcd.call("Auth/UserAdd", rpc_pb2.AuthUserAddRequest(name=name, password=password, options=options))
     for role in roles:
@@ -19,7 +19,7 @@ async def add_user(etcd: Calls, name: str, password: str = "p", roles: tuple[str
 
 
 async def add_role(etcd: Calls, name: str, *permissions: tuple[Any, bytes, bytes]) -> None:
-    """Add a role with permissions: type, key and range end."""
+    """Add a role.  Each permission is a tuple of type, key and range end."""
     await etcd.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
     for kind, key, range_end in permissions:
         permission = auth_pb2.Permission(permType=kind, key=key, range_end=range_end)
@@ -34,6 +34,6 @@ async def enable(etcd: Calls) -> None:
 
 
 async def log_in(etcd: Calls, name: str, password: str = "p") -> dict[str, Any]:
-    """Return the options for calls of a user."""
+    """Log in, and return the keyword arguments that make a call run as this user."""
     answer = await etcd.call("Auth/Authenticate", rpc_pb2.AuthenticateRequest(name=name, password=password))
     return {"metadata": [("token", answer.token.encode())]}

@@ -1,4 +1,7 @@
-"""The client of servers that run in the test's own event loop: every call by its name, in messages."""
+"""A gRPC client for servers that run in the test's own event loop.
+
+Methods are called by name, such as ``"KV/Put"``.  Requests and responses are protobuf messages.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ SILENCE_SECONDS = 120.0
 
 
 class Stream:
-    """A streaming call: requests and answers as messages."""
+    """A streaming call that sends and receives protobuf messages."""
 
     def __init__(self, stream: Any, answer: type[Message]) -> None:
         self._stream = stream
@@ -32,16 +35,19 @@ class Stream:
         await self._stream.send(request.SerializeToString())
 
     def end(self) -> None:
-        """Tell the server that no more requests come."""
+        """Half-close the stream, which tells the server that there are no more requests."""
         self._stream.end()
 
     async def receive(self) -> Any:
-        """Return the next answer; None at the end of a stream that ended well."""
+        """Return the next response, or None if the stream ended with the status OK."""
         payload = await self._stream.receive()
         return None if payload is None else self._answer.FromString(payload)
 
     async def is_silent(self) -> bool:
-        """Return whether no answer is under way: all tasks are blocked, and nothing has come."""
+        """Return True if all tasks become blocked before a response arrives.
+
+        Otherwise, the response is lost.
+        """
         with trio.move_on_after(SILENCE_SECONDS) as scope:
             async with trio.open_nursery() as nursery:
 
@@ -56,7 +62,7 @@ class Stream:
 
 
 class Calls:
-    """Calls to one server, over ``client``.  It is None while the server does not run."""
+    """Makes calls to one server through ``client``, which is None while the server is not running."""
 
     client: Client | None
 
@@ -69,7 +75,7 @@ class Calls:
         )
 
     async def refused(self, name: str, request: Message, **options: Any) -> tuple[str, str]:
-        """Return code and text of a call that must fail."""
+        """Make a call that must fail, and return its status code and message."""
         try:
             answer = await self.call(name, request, **options)
         except StatusError as error:
@@ -78,7 +84,7 @@ class Calls:
 
     @asynccontextmanager
     async def open(self, name: str, request: Message | None = None, **options: Any) -> AsyncIterator[Stream]:
-        """Open a stream.  With a ``request``, that is the only one the client sends."""
+        """Open a stream.  If ``request`` is passed, send it and half-close the stream."""
         assert self.client is not None, "the server does not run"
         method = METHODS[name]
         async with self.client.stream(method.path, **options) as raw:
@@ -91,7 +97,7 @@ class Calls:
     # -- calls that nearly every test makes
 
     async def put(self, key: bytes, value: bytes = b"", **fields: Any) -> int:
-        """Return the revision."""
+        """Put a key, and return the new revision."""
         answer = await self.call("KV/Put", rpc_pb2.PutRequest(key=key, value=value, **fields))
         return int(answer.header.revision)
 
@@ -99,7 +105,7 @@ class Calls:
         return await self.call("KV/Range", rpc_pb2.RangeRequest(key=key, range_end=range_end, **fields))
 
     async def value(self, key: bytes, **fields: Any) -> bytes | None:
-        """Return the value of one key; None if there is no such key."""
+        """Return the value of one key, or None if the key does not exist."""
         kvs = (await self.get(key, **fields)).kvs
         return kvs[0].value if kvs else None
 
@@ -108,7 +114,7 @@ class Calls:
         return await self.call("KV/DeleteRange", request)
 
     async def grant(self, ttl: int, lease: int = 0) -> int:
-        """Return the lease's id.  ``ttl`` is in seconds."""
+        """Grant a lease of ``ttl`` seconds, and return its id."""
         answer = await self.call("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=ttl, ID=lease))
         return int(answer.ID)
 
@@ -126,7 +132,7 @@ class Calls:
 
 
 class ConnectedCalls(Calls):
-    """Calls to one server, over a connection of their own."""
+    """Makes calls to one server over a dedicated connection."""
 
     client: Client
 
@@ -136,7 +142,7 @@ class ConnectedCalls(Calls):
 
 @asynccontextmanager
 async def connected(server: rusd.Server, environment: Environment) -> AsyncIterator[ConnectedCalls]:
-    """Connect to ``server`` for the length of the ``async with``."""
+    """Connect to ``server`` for the duration of the ``async with`` block."""
     host, _, port = server.client_urls[0].removeprefix("http://").rpartition(":")
     log = make_logger(environment.log_sink, environment.clock)
     async with connect(environment, host, int(port), log) as client:

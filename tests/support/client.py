@@ -1,8 +1,8 @@
-"""A small gRPC client over grpcio, with every answer as a value.
+"""A small blocking gRPC client, built on grpcio, that returns errors instead of raising them.
 
-Requests go out as bytes and answers come in as bytes, so that a test can send what no generated stub
-would let it send, and compare what really arrived.  ``Client.call("KV/Put", request)`` covers all unary
-methods; :class:`WatchStream` and :class:`Duplex` the streams.
+It passes raw bytes to and from grpcio, so a test can send requests that a generated stub would reject, and
+can compare what really arrived.  Use ``Client.call("KV/Put", request)`` for unary methods, and
+:class:`WatchStream` or :class:`Duplex` for streams.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ CALL_SECONDS = 120.0
 OPTIONS = [
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
-    # Every client has connections of its own: a test that kills one must not touch its neighbour.
+    # Clients don't share connections, so that a test can kill one without affecting the others.
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.enable_http_proxy", 0),
     ("grpc.enable_retries", 0),
-    # After a kill the server is back within a second; don't sleep through it.
+    # A killed server is back within a second, so reconnect quickly.
     ("grpc.initial_reconnect_backoff_ms", 50),
     ("grpc.min_reconnect_backoff_ms", 50),
     ("grpc.max_reconnect_backoff_ms", 200),
@@ -41,7 +41,7 @@ _M = TypeVar("_M", bound=Message)
 
 @attrs.frozen
 class Answer:
-    """What a unary call ended with: a status, and the message when the status is OK."""
+    """The result of a unary call: its status and, if that is OK, the response message."""
 
     code: str
     details: str
@@ -59,10 +59,11 @@ class Answer:
 
 
 class Client:
-    """One channel to one server, and a unary call for each method.
+    """A channel to one server.
 
-    ``wait=True``: a call made while there is no connection waits for one, as after a restart.  Without it
-    such a call fails at once with UNAVAILABLE, which is what a writer that expects a kill wants.
+    With ``wait=True``, a call waits until there is a connection, for example after a restart.  With
+    ``wait=False``, it fails immediately with UNAVAILABLE, which suits a writer that expects the server to be
+    killed.
     """
 
     def __init__(self, target: str, *, wait: bool = True) -> None:
@@ -73,14 +74,14 @@ class Client:
     def call(
         self, name: str, request: Message, *, timeout: float = CALL_SECONDS, metadata: Metadata = ()
     ) -> Answer:
-        """Send ``request`` to method ``name`` (``"KV/Put"``) and return how it ended."""
+        """Call the method ``name``, such as ``"KV/Put"``, and return the result."""
         method = METHODS[name]
         return self.call_bytes(
             method.path, request.SerializeToString(), method.response, timeout=timeout, metadata=metadata
         )
 
     def start(self, name: str, request: Message, *, timeout: float = CALL_SECONDS) -> Callable[[], Answer]:
-        """As :meth:`call`, without waiting: calling the result waits."""
+        """Start a call, and return a function that waits for its result."""
         method = METHODS[name]
         future = self.channel.unary_unary(method.path).future(
             request.SerializeToString(), timeout=timeout, wait_for_ready=self._wait
@@ -96,14 +97,14 @@ class Client:
         timeout: float = CALL_SECONDS,
         metadata: Metadata = (),
     ) -> Answer:
-        """Send any bytes to any path."""
+        """Send arbitrary bytes to an arbitrary path."""
         call = self.channel.unary_unary(path)
         return _settle(
             lambda: call(request, timeout=timeout, metadata=metadata, wait_for_ready=self._wait), response
         )
 
     def ok(self, name: str, request: Message, *, timeout: float = CALL_SECONDS) -> Any:
-        """As :meth:`call`, for a call that must succeed: returns its message."""
+        """Make a call that must succeed, and return the response."""
         answer = self.call(name, request, timeout=timeout)
         assert answer.ok, f"{name} {{{_one_line(request)}}} ended with {answer}"
         return answer.message
@@ -111,27 +112,27 @@ class Client:
     # -- the calls that nearly every test makes -------------------------------
 
     def put(self, key: bytes, value: bytes, **fields: Any) -> Any:
-        """Put that must succeed."""
+        """Call Put, which must succeed."""
         return self.ok("KV/Put", rpc_pb2.PutRequest(key=key, value=value, **fields))
 
     def get(self, key: bytes, range_end: bytes = b"", **fields: Any) -> Any:
-        """Range that must succeed."""
+        """Call Range, which must succeed."""
         return self.ok("KV/Range", rpc_pb2.RangeRequest(key=key, range_end=range_end, **fields))
 
     def delete(self, key: bytes, range_end: bytes = b"", **fields: Any) -> Any:
-        """DeleteRange that must succeed."""
+        """Call DeleteRange, which must succeed."""
         return self.ok("KV/DeleteRange", rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end, **fields))
 
     def grant(self, lease: int, ttl: int) -> Any:
-        """LeaseGrant that must succeed."""
+        """Call LeaseGrant, which must succeed."""
         return self.ok("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl))
 
     def watch(self) -> WatchStream:
-        """A new Watch stream."""
+        """Open a Watch stream."""
         return WatchStream(self)
 
     def close(self) -> None:
-        """Close the channel; open calls end."""
+        """Close the channel, which cancels all open calls."""
         self.channel.close()
 
     def __enter__(self) -> Self:
@@ -144,7 +145,7 @@ class Client:
 
 
 class Duplex(Generic[_M]):
-    """A bidirectional stream: :meth:`send` what you like; a thread hands each answer to ``on_message``."""
+    """A bidirectional stream.  A background thread passes each response to ``on_message``."""
 
     def __init__(
         self, client: Client, name: str, on_message: Callable[[_M], None], metadata: Metadata = ()
@@ -166,11 +167,14 @@ class Duplex(Generic[_M]):
         self._outgoing.put(request.SerializeToString())
 
     def half_close(self) -> None:
-        """Say that no more requests come."""
+        """Tell the server that there are no more requests."""
         self._outgoing.put(None)
 
     def wait(self, condition: Callable[[], bool], what: str, seconds: float = CALL_SECONDS) -> None:
-        """Wait until ``condition`` holds, looking after each answer; TimeoutError after ``seconds``."""
+        """Wait until ``condition``, which is checked after each response, is true.
+
+        Raises TimeoutError after ``seconds``, or if the stream ends first.
+        """
         with self._changed:
             self._changed.wait_for(lambda: condition() or self.ended_with is not None, seconds)
             if not condition():
@@ -200,18 +204,18 @@ class Duplex(Generic[_M]):
 
 
 class WatchStream:
-    """One Watch stream and every response it ever got, in order."""
+    """A Watch stream that records all its responses in order."""
 
     def __init__(self, client: Client, metadata: Metadata = ()) -> None:
         self.responses: list[rpc_pb2.WatchResponse] = []
         self._duplex: Duplex[rpc_pb2.WatchResponse] = Duplex(client, "Watch/Watch", self._take, metadata)
 
     def create(self, key: bytes, range_end: bytes = b"", **fields: Any) -> rpc_pb2.WatchResponse:
-        """Create a watcher and return the answer to that."""
+        """Create a watcher, and return the server's confirmation."""
         return self.create_raw(rpc_pb2.WatchCreateRequest(key=key, range_end=range_end, **fields))
 
     def create_raw(self, request: rpc_pb2.WatchCreateRequest) -> rpc_pb2.WatchResponse:
-        """Create a watcher from a whole request and return the answer to that."""
+        """Like :meth:`create`, but take a complete request."""
         seen = self._count_created()
         self.send(rpc_pb2.WatchRequest(create_request=request))
         self.wait(lambda: self._count_created() > seen, "a created response")
@@ -222,15 +226,15 @@ class WatchStream:
         self._duplex.send(request)
 
     def cancel(self, watch_id: int) -> None:
-        """Ask for the end of one watcher."""
+        """Ask the server to cancel one watcher."""
         self.send(rpc_pb2.WatchRequest(cancel_request=rpc_pb2.WatchCancelRequest(watch_id=watch_id)))
 
     def progress(self) -> None:
-        """Ask how far the stream is."""
+        """Request a progress notification."""
         self.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
     def events(self, watch_id: int | None = None) -> list[Any]:
-        """All events so far, of one watcher or of all."""
+        """Return the events received so far by one watcher, or by all of them."""
         return [
             event
             for response in list(self.responses)
@@ -239,17 +243,17 @@ class WatchStream:
         ]
 
     def wait(self, condition: Callable[[], bool], what: str, seconds: float = CALL_SECONDS) -> None:
-        """Wait until ``condition`` holds, looking after each response; TimeoutError after ``seconds``."""
+        """See :meth:`Duplex.wait`."""
         self._duplex.wait(condition, what, seconds)
 
     def wait_for_events(self, count: int, seconds: float = CALL_SECONDS) -> list[Any]:
-        """Wait until ``count`` events have come, and return all that came."""
+        """Wait until at least ``count`` events have arrived, and return all events."""
         self.wait(lambda: len(self.events()) >= count, f"{count} events", seconds)
         return self.events()
 
     @property
     def ended_with(self) -> Answer | None:
-        """How the stream ended; None while it is open."""
+        """The stream's final status, or None while it is open."""
         return self._duplex.ended_with
 
     def close(self) -> None:
@@ -272,7 +276,10 @@ class WatchStream:
 
 
 def eventually(condition: Callable[[], bool], what: str, seconds: float = CALL_SECONDS) -> None:
-    """Wait for something that no message announces (a lease running out, say); AssertionError after that."""
+    """Poll until ``condition`` is true, and raise AssertionError after ``seconds``.
+
+    Use it for changes that no message announces, such as the expiry of a lease.
+    """
     deadline = time.monotonic() + seconds
     while not condition():
         assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
@@ -282,7 +289,7 @@ def eventually(condition: Callable[[], bool], what: str, seconds: float = CALL_S
 def server_stream(
     client: Client, name: str, request: Message, metadata: Metadata = ()
 ) -> Generator[Any, None, None]:
-    """The messages of a server-streaming method; closing the iterator cancels the call."""
+    """Yield the responses of a server-streaming method.  Closing the iterator cancels the call."""
     method = METHODS[name]
     call = client.channel.unary_stream(method.path)(
         request.SerializeToString(), timeout=CALL_SECONDS, metadata=metadata

@@ -1,4 +1,4 @@
-"""Clocks for Trio, with which a test does not notice that its machine has stalled."""
+"""Trio clocks that hide stalls of the machine from a test."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 LONGEST_STEP_SECONDS = 0.05
-"""An event loop that is later than this has stalled."""
+"""If the event loop is late by more than this, it counts as stalled."""
 
 
 def require_mock_clock() -> None:
@@ -19,14 +19,14 @@ def require_mock_clock() -> None:
 
 
 class StallFreeClock(trio.abc.Clock):
-    """Real time, less the time in which the event loop should have run and did not.
+    """Real time, minus the time during which the event loop was stalled.
 
     It is for tests that can't use a mock clock, because they work with real threads or processes.
     """
 
     def __init__(self) -> None:
         self._now = self._read_at = time.monotonic()
-        self._sleep_seconds = 0.0  # for which the loop has planned to sleep since the last reading
+        self._sleep_seconds = 0.0  # how long the loop planned to sleep after the last reading
 
     def start_clock(self) -> None:
         pass

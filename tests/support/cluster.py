@@ -1,7 +1,8 @@
-"""A cluster of whole servers inside the test's own event loop, under Trio's mock clock.
+"""A cluster of complete servers inside the test's own event loop, under Trio's mock clock.
 
-``async with running_cluster("a", "b", "c") as cluster`` starts three servers, each on its own machine.  Its
-body begins once all of them serve.  Network and disks are in memory, so an election takes no real time.
+``async with running_cluster("a", "b", "c") as cluster`` starts three servers, each on its own machine.  The
+block is entered once all of them are serving.  The network and the disks are in memory, so an election takes
+no real time.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from tests.support.calls import Calls, connected
 from tests.support.clocks import require_mock_clock
 
 NEVER = 300.0
-"""Mock seconds after which a test that hangs gives up."""
+"""A test fails as hanging after this many simulated seconds."""
 
 
 class _MachineClock(TrioClock):
-    """Trio's time and the length of all pauses."""
+    """Trio's time, plus the total duration of the machine's pauses."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,7 +63,7 @@ class _MachineClock(TrioClock):
 
 
 class _BusyDisk(Hooks):
-    """Makes a server leave each sync to a thread, as it does while other work uses the disk."""
+    """Makes a server run each sync in a thread, as it does while other work is using the disk."""
 
     def __init__(self) -> None:
         self._busy = ExitStack()
@@ -72,16 +73,16 @@ class _BusyDisk(Hooks):
 
 
 class Machine(BareMachine, Calls):
-    """A machine with a disk and a port, on which one server after the other runs.
+    """A simulated machine with a disk and a port.  It runs one server at a time, and can restart it.
 
-    ``server`` and ``client`` are those of the last server that got as far as serving; ``client`` is None
-    while none does.  ``failure`` says why the last server ended, if that was its own decision.
+    ``server`` and ``client`` belong to the last server that started serving.  ``client`` is None while no
+    server is serving.  If the last server exited on its own, ``failure`` is the reason.
 
-    Faults that a test plans on ``disk`` hit the server that runs, or the next one.  A server syncs its log in
-    the event loop, which takes no time; with ``syncs_in_thread``, set before its start, it does so in a
-    thread.  Each call in a thread takes ``thread_seconds()``.
+    Faults that a test schedules on ``disk`` hit the running server, or else the next one.  By default, a
+    server syncs its log in the event loop, which takes no time.  If ``syncs_in_thread`` is set before the
+    start, it syncs in a thread.  Each call in a thread takes ``thread_seconds()``.
 
-    With ``frozen_time``, time passes for leases only when the test moves ``lease_clock``.
+    With ``frozen_time``, time passes for leases only when the test advances ``lease_clock``.
     """
 
     def __init__(
@@ -121,7 +122,7 @@ class Machine(BareMachine, Calls):
 
     @property
     def components(self) -> Components:
-        """What the server consists of."""
+        """The server's internal components."""
         assert self.server is not None, "this machine has not served yet"
         return self.server.components
 
@@ -134,7 +135,7 @@ class Machine(BareMachine, Calls):
         return self.components.context.machine
 
     def boot(self, nursery: trio.Nursery, settings: dict[str, Any]) -> None:
-        """Start a server, and return at once."""
+        """Start a server without waiting for it."""
         self._clock, self.lease_clock, self.environment = self._make_environment()
         defaults = member_settings(self.name, f"http://127.0.0.1:{self.port}", self.peer_url)
         defaults |= {"data_dir": "/data", "log_level": "info"}
@@ -155,7 +156,7 @@ class Machine(BareMachine, Calls):
             self._replace_disk(self._memory.copy())
 
     async def crash(self, survival: float = 1.0) -> None:
-        """Cut the power.  Each change that was not synced survives with this probability."""
+        """Cut the power.  Each unsynced change survives with the probability ``survival``."""
         self.disk.is_stopped = True
         kept = [change for change in self._memory.unsynced() if self._random.random() < survival]
         disk = self._memory.crash(kept)
@@ -164,7 +165,7 @@ class Machine(BareMachine, Calls):
         self._replace_disk(disk)
 
     def pause(self, seconds: float) -> None:
-        """Behave as if the machine had slept for so long: its clock has moved, and nothing else."""
+        """Simulate a suspended machine: its clock jumps ahead by ``seconds``, and nothing else happens."""
         self._clock.pause(seconds)
 
     def _replace_disk(self, disk: MemoryDisk) -> None:
@@ -200,10 +201,10 @@ def _comes_from_disk(error: Exception) -> bool:
 
 
 class Cluster(Machines[Machine]):
-    """Machines by name, on one network.
+    """The machines of a cluster, by name, on one network.
 
-    ``settings`` are fields of :class:`~rusd.Config` for all servers.  With ``peer_cert_file``, they use TLS
-    among themselves.  ``frozen_time`` is explained at :class:`Machine`.
+    ``settings`` are :class:`~rusd.Config` fields for all servers.  With ``peer_cert_file``, the servers use
+    peer TLS.  See :class:`Machine` for ``frozen_time``.
     """
 
     def __init__(
@@ -238,7 +239,7 @@ class Cluster(Machines[Machine]):
         return machine
 
     async def found(self, *names: str) -> None:
-        """Start these members of a new cluster together, and return once all of them serve."""
+        """Bootstrap a new cluster with these members, and wait until all of them are serving."""
         for name in names:
             self.add_machine(name)
         self._settings = {"initial_cluster": self.initial_cluster(*names)} | self._settings
@@ -247,30 +248,30 @@ class Cluster(Machines[Machine]):
                 nursery.start_soon(self.start, name)
 
     def initial_cluster(self, *names: str) -> str:
-        """Return ``--initial-cluster`` of these members."""
+        """Return the value of ``--initial-cluster`` for these members."""
         return ",".join(f"{name}={self.machines[name].peer_url}" for name in names)
 
     async def launch(self, name: str, **settings: Any) -> Machine:
-        """Start a server, and return at once.  ``settings`` replace those of the cluster."""
+        """Start a server without waiting for it.  ``settings`` override the cluster's."""
         machine = self.machines[name]
         machine.boot(self._nursery, self._settings | settings)
         await trio.lowlevel.checkpoint()
         return machine
 
     async def start(self, name: str, **settings: Any) -> Machine:
-        """Start a server, and return once it serves.  Raises the reason if it fails before."""
+        """Start a server, and wait until it is serving.  If the start fails, raise the server's error."""
         machine = await self.launch(name, **settings)
         await machine.wait_serving()
         return machine
 
     async def join(self, name: str) -> Machine:
-        """Start a member that was added to the cluster of all these machines."""
+        """Start a member that was added to the existing cluster, which consists of all machines."""
         return await self.start(
             name, initial_cluster=self.initial_cluster(*self.machines), initial_cluster_state="existing"
         )
 
     async def failure_to_start(self, name: str, **settings: Any) -> Exception:
-        """Start a server that must fail before it serves, and return the reason."""
+        """Start a server that must fail before it is serving, and return the error."""
         try:
             await self.start(name, **settings)
         except Exception as error:
@@ -280,15 +281,15 @@ class Cluster(Machines[Machine]):
         raise AssertionError(f"{name} has started")
 
     async def stop(self, name: str) -> None:
-        """End a server without a goodbye.  Its disk keeps everything."""
+        """Stop a server abruptly, without notifying its peers.  Its disk keeps all data."""
         await self.machines[name].stop()
 
     async def crash(self, name: str, survival: float = 1.0) -> None:
-        """Cut a machine's power.  Each change that was not synced survives with this probability."""
+        """Cut a machine's power.  Each unsynced change survives with the probability ``survival``."""
         await self.machines[name].crash(survival)
 
     async def leader(self) -> Machine:
-        """Return the machine of the leader, once all servers that serve agree on it."""
+        """Wait until all serving members agree on a leader, and return its machine."""
         while True:
             serving = self._serving()
             seen = {(await machine.status()).leader for machine in serving}
@@ -298,7 +299,7 @@ class Cluster(Machines[Machine]):
             await trio.sleep(0.1)
 
     async def followers(self) -> list[Machine]:
-        """Return the machines of all other servers that serve."""
+        """Return the machines of all serving members except the leader."""
         leader = await self.leader()
         return [machine for machine in self._serving() if machine is not leader]
 
@@ -313,7 +314,7 @@ class Cluster(Machines[Machine]):
         self.cut(machine)
 
     async def agree(self) -> None:
-        """Return once all servers that serve have applied the same entries.  Check their state then."""
+        """Wait until all serving members have applied the same entries, then check their state."""
         serving = self._serving()
         await self.until(lambda: len({machine.replica.applied_index for machine in serving}) == 1)
         assert len({machine.state.store.current_revision for machine in serving}) == 1
@@ -335,10 +336,10 @@ async def running_cluster(
     points: dict[str, CrashPoints] | None = None,
     **settings: Any,
 ) -> AsyncIterator[Cluster]:
-    """Run a cluster whose founders have these ``names``.
+    """Run a new cluster whose initial members have these ``names``.
 
-    ``settings`` are fields of :class:`~rusd.Config` for all servers.  ``frozen_time`` is explained at
-    :class:`Machine`.  ``points`` are the crash points of machines, by their names.
+    ``settings`` are :class:`~rusd.Config` fields for all servers.  See :class:`Machine` for ``frozen_time``.
+    ``points`` maps a machine's name to its crash points.
     """
     require_mock_clock()
     with trio.fail_after(NEVER):

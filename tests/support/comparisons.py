@@ -1,11 +1,11 @@
 """Find comparisons of attrs instances in modules that mypyc compiles.
 
-mypyc doesn't know that attrs adds ``__eq__``.  If both sides have the type of such a class, it compiles
-``==`` to ``is``.  The same happens to ``!=``, to ``in`` before a list display or a tuple of fixed length, and
-to the items of such tuples.  Lists, sets and the keys of dicts are compared by Python, and so are right.
+mypyc doesn't know that attrs adds ``__eq__``.  If both operands have the type of such a class, it compiles
+``==`` to ``is``.  The same happens to ``!=``, to ``in`` with a list literal or a fixed-length tuple, and to
+the items of such tuples.  Lists, sets and dict keys are compared by Python, so they work correctly.
 
-Usage: ``python -m tests.support.comparisons FILE…``.  It is a program because mypy changes the settings of
-its process, such as those of the garbage collector.
+Usage: ``python -m tests.support.comparisons FILE…``.  It runs as a separate program because mypy changes
+process-wide settings, such as the garbage collector's.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SKIPPED = ("asyncio", "cryptography", "dns", "etcdpb", "google", "h11", "jwt", "
 
 
 def faults(paths: list[str]) -> Iterator[str]:
-    """Yield the place and a description of each comparison that is wrong when ``paths`` are compiled."""
+    """Yield the location and a description of each comparison that compiling ``paths`` would break."""
     options = Options()
     options.export_types = options.preserve_asts = options.native_parser = True
     options.incremental, options.cache_dir = False, os.devnull
@@ -72,7 +72,7 @@ def compared_by_identity(left: types.Type | None, right: types.Type | None, comp
 
 
 def items(kind: types.Type | None) -> list[types.Type]:
-    """Return the types in a tuple of fixed length."""
+    """Return the item types of a fixed-length tuple, or an empty list for any other type."""
     kind = types.get_proper_type(kind)
     return kind.items if isinstance(kind, types.TupleType) else []
 
@@ -85,7 +85,7 @@ def has_eq_false(decorator: nodes.Expression) -> bool:
 
 
 if __name__ == "__main__":
-    gc.disable()  # collecting and freeing mypy's trees would take as long as making them
+    gc.disable()  # collecting and freeing mypy's trees would take as long as building them
     for fault in dict.fromkeys(faults(sys.argv[1:])):
         print(fault, flush=True)
     os._exit(0)

@@ -1,4 +1,4 @@
-"""Reads the declarations of the Go package ``rusdtest`` without Go.  It relies on the layout of gofmt."""
+"""Parse the declarations of the Go package ``rusdtest`` without Go.  This relies on gofmt's layout."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _FUNCTION = re.compile(
 
 @attrs.frozen
 class Function:
-    """A function, or a method of the type ``receiver``.  All fields are text of the source."""
+    """A function, or a method of the type ``receiver``.  All fields are source text."""
 
     receiver: str
     name: str
@@ -33,7 +33,7 @@ class Function:
 
 
 def files(folder: Path) -> dict[str, str]:
-    """Return the Go files and ``go.mod`` of a package, as texts by name."""
+    """Return the contents of a package's Go files and ``go.mod``, by file name."""
     return {
         path.name: path.read_text() for path in sorted(folder.iterdir()) if path.suffix in (".go", ".mod")
     }
@@ -57,7 +57,7 @@ def functions(package: Mapping[str, str]) -> list[Function]:
 def exported(package: Mapping[str, str]) -> dict[str, str]:
     """Return the type of each exported function, type, method and field, and the value of each constant.
 
-    Methods and fields have names such as "Etcd.Put".  A struct also has those of the structs that it embeds.
+    Methods and fields have names such as "Etcd.Put".  A struct includes the members of embedded structs.
     """
     source = re.sub(r"(?m)(^|\s)//.*| +`.*`", "", _source(package))
     unreadable = r"^(var [A-Z]|var \(\n(\t.*\n)*\t[A-Z]|type \()"
@@ -84,7 +84,7 @@ def exported(package: Mapping[str, str]) -> dict[str, str]:
 
 
 def _members(struct: str, structs: Mapping[str, list[list[str]]], names: Mapping[str, str]) -> dict[str, str]:
-    """Return the fields and methods of a struct.  Its own hide those of the structs that it embeds."""
+    """Return the fields and methods of a struct.  Its own members shadow those of embedded structs."""
     members: dict[str, str] = {}
     for field in structs.get(struct, ()):
         if len(field) == 1:

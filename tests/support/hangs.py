@@ -1,8 +1,8 @@
-"""A pytest plugin that ends a test that hangs, and prints where its threads and Trio tasks wait.
+"""A pytest plugin that aborts a hanging test, and prints where its threads and Trio tasks are waiting.
 
-It ends the whole process, because an exception can't interrupt a deadlock.  With ``-n``, pytest reports the
-test as failed and goes on in a new process.  pytest's own ``faulthandler_timeout`` is not enough: it can't
-spare the ``long`` tests, and shows no more of a Trio test than the event loop.
+It exits the whole process, because an exception can't interrupt a deadlock.  With ``-n``, pytest reports the
+test as failed and continues in a new process.  pytest's own ``faulthandler_timeout`` is not enough: it can't
+exempt the ``long`` tests, and for a Trio test it shows only the event loop.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def pytest_configure(config):
 
 @contextmanager
 def paused():
-    """Stop the clock of the running test, for a download or a build that has a limit of its own."""
+    """Pause the running test's timeout, for a download or a build that has its own timeout."""
     seconds = signal.getitimer(signal.ITIMER_REAL)[0]
     _disarm()
     try:
@@ -72,7 +72,7 @@ def pytest_runtest_protocol(item):
 
 @pytest.hookimpl(trylast=True)
 def pytest_exception_interact(node):
-    _arm_fallback(node.config)  # pytest has cancelled it, but the teardown may still hang
+    _arm_fallback(node.config)  # pytest cancelled it, but the teardown may still hang
 
 
 def pytest_enter_pdb():
@@ -80,7 +80,7 @@ def pytest_enter_pdb():
 
 
 def _arm_fallback(config):
-    """End the process a little after the signal, whose handler can't run while the main thread is in C."""
+    """Exit 30 s after the signal is due, because its handler can't run while the main thread is in C."""
     if seconds := signal.getitimer(signal.ITIMER_REAL)[0]:
         faulthandler.dump_traceback_later(seconds + 30, file=config.stash[_STDERR], exit=True)
 

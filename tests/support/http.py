@@ -1,4 +1,4 @@
-"""Plain HTTP questions to a server inside the test's own event loop."""
+"""A plain HTTP client for servers that run in the test's own event loop."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from rusd.environment import Environment
 
 @attrs.frozen
 class Answer:
-    """Header names are lower-case."""
+    """An HTTP response.  Header names are in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -30,7 +30,7 @@ async def ask(
     *,
     host: str = "test",
 ) -> Answer:
-    """One request on a connection of its own."""
+    """Send one request on a new connection, and return the response."""
     server, _, port = url.removeprefix("http://").rpartition(":")
     channel = await environment.transport.connect(server, int(port))
     connection = h11.Connection(h11.CLIENT)

@@ -1,8 +1,8 @@
-"""One server in the test's own event loop, on connections in memory, and every call by its name.
+"""One server that runs in the test's own event loop, with in-memory connections.
 
-``async with running(...) as etcd`` gives an :class:`Etcd`: ``await etcd.call("KV/Put", request)`` is a
-unary call, ``etcd.open("Watch/Watch")`` a stream.  Time stands still unless ``etcd.clock`` is advanced, so
-nothing here depends on how fast the machine is.
+``async with running(...) as etcd`` yields an :class:`Etcd`.  ``await etcd.call("KV/Put", request)`` makes a
+unary call, and ``etcd.open("Watch/Watch")`` opens a stream.  The server's time stands still unless the test
+advances ``etcd.clock``, so nothing depends on the speed of the machine.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from rusd.testing import ListSink, ManualClock, MemoryTransport, local_config, m
 from tests.support.calls import Calls, connected
 
 NEVER = 120.0
-"""Seconds after which a test that hangs gives up."""
+"""A test fails as hanging after this many seconds."""
 
 
 @attrs.frozen
 class Etcd(Calls):
-    """A running server and a client of it."""
+    """A running server, and a client that is connected to it."""
 
     server: rusd.Server
     client: Client
@@ -42,17 +42,19 @@ class Etcd(Calls):
         return self.sink.events()[self.started_after :]
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Let others run until ``condition`` holds."""
+        """Let other tasks run until ``condition`` is true."""
         while not condition():
             await trio.lowlevel.checkpoint()
 
     async def until_logged(self, message: str) -> None:
-        """Let others run until the server has logged ``message``.  Most messages are logged only with
-        ``log_level="info"``.
+        """Let other tasks run until the server has logged ``message``.
+
+        Most messages are logged only with ``log_level="info"``.
         """
         seen = 0
         while True:
-            # Parsing the log in every turn would take the GIL from the threads that the server waits for.
+            # Parsing the log on every iteration would take the GIL from the threads that the server is
+            # waiting for.
             while len(self.sink.lines) == seen:
                 await trio.lowlevel.checkpoint()
             seen = len(self.sink.lines)
@@ -60,7 +62,7 @@ class Etcd(Calls):
                 return
 
     async def pass_time(self, seconds: float) -> None:
-        """Move the clock and let everybody do what is due."""
+        """Advance the server's clock, and wait until all tasks are blocked again."""
         self.clock.advance(seconds)
         await trio.testing.wait_all_tasks_blocked()
 
@@ -75,9 +77,10 @@ async def running(
     seconds: float = NEVER,
     **settings: Any,
 ) -> AsyncIterator[Etcd]:
-    """A server with ``settings`` (fields of ``Config``); on ``disk`` if one is given, else in memory.
+    """Run a server with ``settings``, which are ``Config`` fields.
 
-    It gives up after ``seconds``.
+    It keeps its data on ``disk`` if one is passed, and otherwise in memory.  The block fails with
+    ``trio.TooSlowError`` after ``seconds``.
     """
     clock, sink = clock or ManualClock(), ListSink()
     if disk is not None:

@@ -1,4 +1,4 @@
-"""pytest in a process of its own, which finds rusd's plugin as in a project that has installed rusd."""
+"""Run pytest in a subprocess that finds rusd's plugin, as it would in a project that has installed rusd."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ SECONDS = 600.0  # only a run that hangs takes this long
 
 @attrs.frozen
 class Run:
-    """The result of a run of pytest."""
+    """The exit status and output of a pytest run."""
 
     status: int
     output: str
 
 
 def with_rusd_installed(folder: Path) -> dict[str, str]:
-    """Return the variables with which any Python finds rusd and its plugin.  This writes to ``folder``."""
+    """Write package metadata to ``folder``, and return the variables that make rusd look installed."""
     entry_points = ConfigParser()
     entry_points.read(ROOT / "setup.cfg")
     package = folder / "rusd-0.dist-info"

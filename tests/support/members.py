@@ -11,7 +11,7 @@ from tests.support.processes import Server
 
 
 class Members:
-    """The members of one cluster, by name.  Each has a folder in ``directory``.
+    """The members of one cluster, by name.  Each has its own folder in ``directory``.
 
     ``peer_urls`` and ``flags`` apply to the members that are started next.
     """
@@ -27,9 +27,9 @@ class Members:
         return self.servers[name]
 
     def launch(self, prepare: Callable[[], None] | None = None, /, **kinds: str) -> None:
-        """Start these members without waiting, each with its ``kind`` of :class:`Server`.
+        """Start members without waiting.  Each keyword maps a member's name to a ``kind`` of :class:`Server`.
 
-        A member that runs is stopped first, and keeps its data.  Each process calls ``prepare`` first.
+        A running member is stopped first, and keeps its data.  Each new process calls ``prepare`` first.
         """
         for name, kind in kinds.items():
             if name in self.servers and self.servers[name].running:
@@ -47,7 +47,7 @@ class Members:
             self.servers[name].launch(prepare=prepare)
 
     def start(self, **kinds: str) -> None:
-        """Do the same as :meth:`launch`, and wait until these members serve."""
+        """Like :meth:`launch`, but wait until these members are serving."""
         self.launch(**kinds)
         for name in kinds:
             self.servers[name].wait_until_ready()

@@ -1,4 +1,4 @@
-"""Every gRPC method that a server has, by ``Service/Method``."""
+"""All gRPC methods of a server, by names such as ``"KV/Put"``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The operations of a transaction."""
+"""Shorthands for the operations of a transaction."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reading the samples of the documentation, and comparing the output that a page shows with the real one."""
+"""Read the documentation's code samples, and compare the output that a page shows with the real output."""
 
 from __future__ import annotations
 

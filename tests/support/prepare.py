@@ -1,7 +1,7 @@
-"""The downloads and builds that the tests with the mark ``full`` need.  They are kept between runs.
+"""Download and build what the tests with the mark ``full`` need.  The results are cached between runs.
 
-``scripts/test --all`` makes them before the tests, with ``python -m tests.support.prepare``.  In other runs,
-the first test that asks for one waits for it, and that time does not count as hanging.
+``scripts/test --all`` does this before the tests, with ``python -m tests.support.prepare``.  In other runs,
+the first test that needs something waits for it, and that time does not count towards its timeout.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ def _requirements_of_rusd() -> list[str]:
 
 
 RUSD = _requirements_of_rusd()
-# etcd3's generated modules are older than protobuf 4 and need the pure Python runtime of 3.20.  Its lock
-# needs a tenacity of the same age.
+# etcd3's generated modules predate protobuf 4 and need the pure Python runtime of 3.20.  Its lock needs an
+# equally old tenacity.
 ETCD3 = ["etcd3==0.12.0", "protobuf==3.20.3", "tenacity==6.3.1", "grpcio>=1.60"]
 AETCD = ["aetcd==1.0.0", "protobuf>=6.30,<8", "grpcio>=1.60"]
 ETCD3GW = ["etcd3gw==2.7.0", "oslotest", "testtools", "pytest"]
@@ -127,7 +127,7 @@ def node_folder() -> Path:
 
 @functools.cache
 def node_test_runners() -> Path:
-    """Return a folder ``node_modules`` with :data:`TEST_RUNNERS`."""
+    """Return a ``node_modules`` folder that contains :data:`TEST_RUNNERS`."""
     folder, npm = CACHE / "-".join(TEST_RUNNERS), program("npm")
     with installing("test-runners"):
         if not (done := folder / "installed").exists():
@@ -142,7 +142,7 @@ def node_test_runners() -> Path:
 
 @functools.cache
 def maven() -> list[str]:
-    """Return the command that runs the tests of a copy of :data:`JAVA_EXAMPLE`, after its downloads."""
+    """Download Maven's dependencies, and return the command that tests a copy of :data:`JAVA_EXAMPLE`."""
     command = [program("mvn"), "--batch-mode", "--quiet", "test"]
     folder, pom = CACHE / "java", (JAVA_EXAMPLE / "pom.xml").read_text()
     with installing("java"):
@@ -181,7 +181,7 @@ GO_STEPS: dict[str, Callable[[], object]] = {
     "the recipes in Go": partial(go_test, GO_RECIPES),
     "the tests of rusdtest": partial(go_test, GO_PACKAGE, "-vet=all"),
 }
-"""These take turns, because each reuses the libraries that the earlier ones have compiled."""
+"""These run one after another, because each reuses the libraries that the earlier ones compiled."""
 
 OTHER_STEPS: dict[str, Callable[[], object]] = {
     "the client for Node": node_folder,
@@ -209,7 +209,7 @@ def _take(name: str, step: Callable[[], object]) -> None:
 
 
 def main() -> None:
-    """Take the steps side by side, each with a line of progress."""
+    """Run the steps concurrently, and print a progress line for each."""
     with ThreadPoolExecutor(len(OTHER_STEPS)) as pool:
         others = [pool.submit(_take, name, step) for name, step in OTHER_STEPS.items()]
         for name, step in GO_STEPS.items():

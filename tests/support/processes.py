@@ -1,10 +1,11 @@
 """Server processes for black-box tests: start, wait until ready, kill, start again.
 
-The same class runs rusd and the reference etcd, so that each test can be checked against the original:
-``RUSD_TEST_SERVER=etcd`` makes :func:`kind_under_test` answer ``"etcd"``, and a path there runs that etcd.
+The same class runs rusd and the reference etcd, so each test can be checked against the original.  With
+``RUSD_TEST_SERVER=etcd``, :func:`kind_under_test` returns ``"etcd"``.  The variable can also be the path of
+an etcd binary.
 
-Both get the same advertised URLs, whatever ports they listen on.  Member and cluster ids are computed
-from those, so two servers started here agree on every id, and answers compare without touching them.
+All servers advertise the same URLs, whichever ports they listen on.  Member and cluster ids are computed from
+these URLs, so any two servers have the same ids, and their responses can be compared directly.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ ADVERTISED_PEER_URL = "http://localhost:2380"
 
 
 def kind_under_test() -> str:
-    """Which server the tests are about: rusd, unless ``RUSD_TEST_SERVER`` says otherwise."""
+    """Return which server to test: rusd, unless ``RUSD_TEST_SERVER`` names another."""
     return os.environ.get("RUSD_TEST_SERVER", "rusd")
 
 
@@ -37,8 +38,8 @@ def kind_under_test() -> str:
 def started(command: Sequence[Any], **options: Any) -> Iterator[subprocess.Popen[Any]]:
     """Like ``with subprocess.Popen(…)``, but limit the wait at the end, and then kill the process group.
 
-    ``Popen`` would wait for ever for a program that a failed test did not get to stop.  The group is also
-    killed if pytest dies.
+    ``Popen`` would wait forever if a test failed before it stopped the program.  The group is also killed if
+    pytest dies.
     """
     with (
         subprocess.Popen(GUARD, stdin=subprocess.PIPE, process_group=0) as guard,
@@ -54,12 +55,12 @@ def started(command: Sequence[Any], **options: Any) -> Iterator[subprocess.Popen
 
 
 class Server(ServerProcess):
-    """One server and the folder it lives in.  A context manager: the process is gone after it.
+    """A server process and its folder.  As a context manager, it starts the process and kills it on exit.
 
-    ``kind`` is ``"rusd"``, ``"etcd"`` for the reference, or the path of another etcd binary.
-    ``directory`` holds the data and the log; it must exist.  ``flags`` go to the process as they are.
-    ``sync=False`` runs without fsync, for tests that don't kill.  With ``secure``, clients use https, and the
-    flags must name the certificate.
+    ``kind`` is ``"rusd"``, ``"etcd"`` for the reference, or the path of another etcd binary.  ``directory``
+    must exist, and holds the data and the log.  ``flags`` are passed on unchanged.  ``sync=False`` disables
+    fsync, for tests that don't kill the server.  With ``secure``, clients use https, and ``flags`` must name
+    the certificate.
     """
 
     def __init__(
@@ -96,7 +97,7 @@ class Server(ServerProcess):
         )
 
     def start(self) -> None:
-        """Start the process and wait until it serves.  The second start takes the same ports and data.
+        """Start the process, and wait until it is serving.  A restart uses the same ports and data.
 
         Raises :class:`StartError`.
         """
@@ -104,7 +105,7 @@ class Server(ServerProcess):
         self.wait_until_ready()
 
     def launch(self, more: Sequence[str] = (), prepare: Callable[[], None] | None = None) -> None:
-        """Start the process with an empty log, without waiting; :meth:`wait_until_ready` does that."""
+        """Start the process with an empty log file.  Use :meth:`wait_until_ready` to wait for it."""
         assert not self.running, "already running"
         self._ready_file.unlink(missing_ok=True)
         self.log_path.unlink(missing_ok=True)
@@ -115,7 +116,7 @@ class Server(ServerProcess):
         self.wait_until(self._ready, seconds)
 
     def restart(self) -> None:
-        """End the process in an orderly way and start it again on the same data and ports."""
+        """Stop the process gracefully, and start it again with the same data and ports."""
         self.terminate()
         self.start()
 

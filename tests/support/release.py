@@ -28,9 +28,9 @@ runpy.run_module("rusd", run_name="__main__")
 
 
 def released_source(release: str, directory: Path) -> Path:
-    """Take the files of the commit ``release`` from git, and return their folder in ``directory``.
+    """Extract the files of the commit ``release`` into ``directory``, and return their folder.
 
-    Without the history, the test is skipped (:func:`missing`).
+    If git doesn't have the commit, the test is skipped (:func:`missing`).
     """
     paths = ("rusd", "etcdpb", "chaos", "examples", "docs", "README.md")
     archive = _git("archive", release, *paths)
@@ -42,9 +42,9 @@ def released_source(release: str, directory: Path) -> Path:
 
 @functools.cache
 def released_go_files(release: str) -> dict[str, str]:
-    """Return the Go files and ``go.mod`` of ``rusdtest`` in the commit ``release``, as texts by name.
+    """Return the contents of ``rusdtest``'s Go files and ``go.mod`` in the commit ``release``, by file name.
 
-    The first release has none.  Without the history, the test is skipped (:func:`missing`).
+    The first release has none.  If git doesn't have the commit, the test is skipped (:func:`missing`).
     """
     paths = _git("ls-tree", release, "--name-only", "rusdtest/").decode().split()
     return {

@@ -1,4 +1,4 @@
-"""Requests as the server decodes them, made of the messages that are easy to write in a test."""
+"""Convert protobuf messages, which are easy to write in a test, to the server's decoded requests."""
 
 from __future__ import annotations
 
@@ -22,18 +22,18 @@ PUT_IN_TXN = b"\x12\x05\x12\x03\x0a\x01k"
 
 
 def nested_txn(depth: int, innermost: bytes = PUT_IN_TXN) -> bytes:
-    """Return a ``TxnRequest`` with ``depth`` levels of transactions in it."""
+    """Return a ``TxnRequest`` with ``depth`` levels of nested transactions."""
     for _ in range(depth):
         innermost = length_delimited(b"\x12", length_delimited(b"\x22", innermost))
     return innermost
 
 
 def decoded(message: Message) -> Any:
-    """Return what the server makes of a request.  Only those of the KV service are no messages there."""
+    """Return the server's decoded form of a request.  Except for KV requests, that is the message itself."""
     decode = _DECODERS.get(type(message))
     return message if decode is None else decode(message.SerializeToString())
 
 
 def decoded_compare(compare: rpc_pb2.Compare) -> Compare:
-    """Return a comparison as it is in a transaction."""
+    """Return the server's decoded form of a transaction's comparison."""
     return decode_txn(rpc_pb2.TxnRequest(compare=[compare]).SerializeToString()).compare[0]

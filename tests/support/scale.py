@@ -1,4 +1,4 @@
-"""Smaller sizes, so that a few keys take the paths of millions."""
+"""Reduce the server's size limits, so that a few keys exercise the code paths for millions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from rusd.environment import Hooks
 
 
 class Scaled(Hooks):
-    """Gives a server other sizes: ``running(hooks=Scaled(page=20))``."""
+    """Overrides a server's sizes: ``running(hooks=Scaled(page=20))``."""
 
     def __init__(self, **sizes: int) -> None:
         self._sizes = Sizes(**sizes)
@@ -24,6 +24,6 @@ class Scaled(Hooks):
 
 @contextmanager
 def short_sorted_lists(load: int) -> Iterator[None]:
-    """Let sortedcontainers cut its lists at about ``load`` items.  It has no parameter for that."""
+    """Make sortedcontainers split its lists at about ``load`` items.  It has no parameter for that."""
     with patch.object(SortedList, "DEFAULT_LOAD_FACTOR", load):
         yield

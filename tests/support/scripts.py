@@ -38,7 +38,7 @@ def make_leader(members: Members, name: str) -> None:
 
 
 class Operator:
-    """Changes ``members``.  Each command is repeated while it is refused, as scripts do."""
+    """Changes the membership of ``members``.  Like a script, it retries each command until it succeeds."""
 
     def __init__(self, members: Members) -> None:
         self._members = members

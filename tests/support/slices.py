@@ -1,4 +1,4 @@
-"""Running work in steps by hand: how often it pauses, and what can be seen meanwhile."""
+"""Drive incremental work one step at a time, to count its pauses and inspect the state in between."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from rusd.base.steps import Steps, TimeBudget
 
 
 class Sliced:
-    """``make(turn)`` gives a generator of steps; :meth:`step` runs it to its next pause.
+    """Runs the generator that ``make(budget)`` returns.  Each :meth:`step` runs it to its next pause.
 
-    ``result`` is there once ``done``; ``pauses`` counts.
+    ``result`` is set once ``done`` is true.  ``pauses`` is the number of pauses so far.
     """
 
     def __init__(self, make: Callable[[TimeBudget], Steps[Any]]) -> None:
@@ -22,7 +22,7 @@ class Sliced:
         self.pauses = 0
 
     def step(self, budget: float = 1) -> bool:
-        """Go on; whether the result is there."""
+        """Run to the next pause, and return whether the work is done."""
         if self.done:
             return True
         self._turn.left = budget
@@ -35,14 +35,14 @@ class Sliced:
         return self.done
 
     def close(self) -> None:
-        """Abandon it."""
+        """Abandon the work."""
         self._steps.close()
 
 
 def run_sliced(
     make: Callable[[TimeBudget], Steps[Any]], at_pause: Callable[[], object] = lambda: None, budget: float = 1
 ) -> Any:
-    """Run to the end in turns of ``budget``, calling ``at_pause`` between them; the result."""
+    """Run the work in steps of ``budget``, call ``at_pause`` between the steps, and return the result."""
     job = Sliced(make)
     while not job.step(budget):
         at_pause()

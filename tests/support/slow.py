@@ -17,7 +17,7 @@ def entries() -> list[str]:
 
 
 def is_listed(test_id: str, lines: Iterable[str]) -> bool:
-    """Return whether one of the lines is the beginning of the id.  A ``*`` stands for any text."""
+    """Return whether one of the lines is a prefix of the id.  A ``*`` matches any text."""
     return any(re.match("tests/" + re.escape(line).replace(r"\*", ".*"), test_id) for line in lines)
 
 

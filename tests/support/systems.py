@@ -1,4 +1,4 @@
-"""Fixtures that let rusd take the paths that it takes on macOS.  They can't show how macOS itself behaves."""
+"""Fixtures that make rusd take its macOS code paths.  They can't show how macOS itself behaves."""
 
 import pytest
 

@@ -9,6 +9,6 @@ import trio
 
 
 def seed_task_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let the order of Trio's tasks depend on ``seed`` alone, until the end of the test."""
+    """Make the order of Trio's tasks depend only on ``seed``, until the end of the test."""
     monkeypatch.setattr(trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr(trio._core._run, "_r", random.Random(seed))

@@ -1,10 +1,10 @@
-"""Finding the programs that the black-box tests run beside rusd.
+"""Find the external programs that the black-box tests need.
 
-A missing program skips the test on a developer's machine and fails it where ``RUSD_REQUIRE_INTEROP=1`` is
-set (``.ci/run`` does), so that a check can't silently stop being one.
+If a program is missing, the test is skipped.  With ``RUSD_REQUIRE_INTEROP=1``, which ``.ci/run`` sets, it
+fails instead, so that CI can't lose a test unnoticed.
 
-The quick tests need only Python.  So this module is also a plugin of pytest, which fails a test that asks
-for a program and has neither the mark ``full`` nor ``long``.
+The quick tests need only Python.  To enforce that, this module is also a pytest plugin, which fails a test
+that asks for a program but has neither the mark ``full`` nor ``long``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from chaos.etcd import NoEtcdError, find_etcd
 from tests.support import hangs
 
 PATIENT_LOGIN = {"ETCDCTL_DIAL_TIMEOUT": "60s"}
-"""Variables for an etcdctl with a user, which otherwise has only 2 s to connect and to log in."""
+"""Environment variables for ``etcdctl --user``, which otherwise has only 2 s to connect and log in."""
 
 _running: list[pytest.Item] = []
 
@@ -42,22 +42,22 @@ def only_in_full_tests(what: str) -> None:
 
 
 def missing(what: str) -> NoReturn:
-    """Skip the running test because ``what`` isn't there, or fail it where everything must be."""
+    """Skip the running test with the reason ``what``, or fail it if ``RUSD_REQUIRE_INTEROP=1``."""
     if os.environ.get("RUSD_REQUIRE_INTEROP") == "1":
         pytest.fail(f"{what}; RUSD_REQUIRE_INTEROP=1 says that nothing may be missing")
     pytest.skip(what)
 
 
 def program(name: str) -> str:
-    """The path of a program on PATH; see :func:`missing` for what happens without it."""
+    """Return the path of a program on PATH.  If there is none, call :func:`missing`."""
     only_in_full_tests(name)
     return shutil.which(name) or missing(f"{name} is missing")
 
 
 def etcd_binary(name: str = "etcd") -> Path:
-    """A program of the reference etcd: ``etcd``, ``etcdctl`` or ``etcdutl``, see :mod:`chaos.etcd`.
+    """Return the path of the reference ``etcd``, ``etcdctl`` or ``etcdutl``.  See :mod:`chaos.etcd`.
 
-    Unless :mod:`tests.support.prepare` has run, the first test that asks may wait minutes for their build.
+    Unless :mod:`tests.support.prepare` has run, the first caller may wait minutes for the build.
     """
     only_in_full_tests(f"a real {name}")
     found = _find_etcd_once(name)
@@ -66,7 +66,7 @@ def etcd_binary(name: str = "etcd") -> Path:
 
 @functools.cache
 def _find_etcd_once(name: str) -> Path | NoEtcdError:
-    """Failures are remembered too, because a build that can't work may take long to say so."""
+    """Failures are cached too, because a build may take a long time to fail."""
     try:
         with hangs.paused():
             return find_etcd(name)

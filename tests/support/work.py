@@ -12,7 +12,7 @@ from google.protobuf.internal import api_implementation
 
 
 class Work:
-    """``calls`` is how many functions were called, those written in C too."""
+    """``calls`` is the number of function calls, including calls of C functions."""
 
     def __init__(self) -> None:
         self.calls = 0
@@ -35,7 +35,7 @@ def without_collections() -> Iterator[None]:
 
 @contextmanager
 def counted() -> Iterator[Work]:
-    """Count the calls in the body of the ``with``.  Those inside compiled modules are not seen."""
+    """Count the calls in the ``with`` block.  Calls inside compiled modules are not counted."""
     if api_implementation.Type() == "python":
         pytest.skip("the counts are for a protobuf that is compiled")
     work, before = Work(), sys.getprofile()
