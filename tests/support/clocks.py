@@ -15,7 +15,7 @@ def require_mock_clock() -> None:
     """Fail unless the test runs on simulated time."""
     # pytest-trio ignores a clock that comes from `usefixtures`, or through another fixture.
     clock = trio.lowlevel.current_clock()
-    assert isinstance(clock, trio.testing.MockClock), "give the test itself the argument autojump_clock"
+    assert isinstance(clock, trio.testing.MockClock), "add autojump_clock to the test's own arguments"
 
 
 class StallFreeClock(trio.abc.Clock):

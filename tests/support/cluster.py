@@ -278,7 +278,7 @@ class Cluster(Machines[Machine]):
             while isinstance(error, ExceptionGroup):
                 (error,) = error.exceptions
             return error
-        raise AssertionError(f"{name} has started")
+        raise AssertionError(f"{name} started, but should have failed")
 
     async def stop(self, name: str) -> None:
         """Stop a server abruptly, without notifying its peers.  Its disk keeps all data."""

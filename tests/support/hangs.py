@@ -22,7 +22,7 @@ _configs: list[pytest.Config] = []
 
 
 def pytest_addoption(parser):
-    text = "seconds after which a test without the mark `long` is ended; 0 for never"
+    text = "seconds after which a test without the mark `long` is aborted; 0 disables the limit"
     parser.addini("hang_seconds", text, default="120")
 
 

@@ -174,24 +174,24 @@ def _run(command: Sequence[str | Path], folder: Path) -> None:
 
 GO_STEPS: dict[str, Callable[[], object]] = {
     "etcd, etcdctl and etcdutl": etcd_binary,
-    "the client in Go": partial(go_program, GO_CLIENT),
+    "the Go client": partial(go_program, GO_CLIENT),
     "the program of tests/twins": partial(go_program, GO_CLIENT / "twin"),
-    "the explorer's examples in Go": partial(go_program, GO_WORKER),
-    "the example of a test in Go": partial(go_test, GO_EXAMPLE),
-    "the recipes in Go": partial(go_test, GO_RECIPES),
+    "the explorer's Go examples": partial(go_program, GO_WORKER),
+    "the example Go test": partial(go_test, GO_EXAMPLE),
+    "the Go recipes": partial(go_test, GO_RECIPES),
     "the tests of rusdtest": partial(go_test, GO_PACKAGE, "-vet=all"),
 }
 """These run one after another, because each reuses the libraries that the earlier ones compiled."""
 
 OTHER_STEPS: dict[str, Callable[[], object]] = {
-    "the client for Node": node_folder,
-    "the test runners for Node": node_test_runners,
-    "the libraries for Java": maven,
+    "the Node client": node_folder,
+    "the Node test runners": node_test_runners,
+    "the Java libraries": maven,
     "uv": partial(python_with, UV),
     "aetcd": partial(python_with, AETCD),
-    "python-etcd3 beside rusd": partial(python_with, RUSD_AND_ETCD3),
-    "etcd3gw beside rusd": partial(python_with, RUSD_AND_ETCD3GW),
-    "the clients of docs/testing.md beside rusd": partial(python_with, RUSD_AND_CLIENTS),
+    "python-etcd3 with rusd": partial(python_with, RUSD_AND_ETCD3),
+    "etcd3gw with rusd": partial(python_with, RUSD_AND_ETCD3GW),
+    "the clients of docs/testing.md with rusd": partial(python_with, RUSD_AND_CLIENTS),
 }
 
 

@@ -44,7 +44,7 @@ def only_in_full_tests(what: str) -> None:
 def missing(what: str) -> NoReturn:
     """Skip the running test with the reason ``what``, or fail it if ``RUSD_REQUIRE_INTEROP=1``."""
     if os.environ.get("RUSD_REQUIRE_INTEROP") == "1":
-        pytest.fail(f"{what}; RUSD_REQUIRE_INTEROP=1 says that nothing may be missing")
+        pytest.fail(f"{what}; RUSD_REQUIRE_INTEROP=1 forbids skipping the test")
     pytest.skip(what)
 
 

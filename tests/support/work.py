@@ -37,7 +37,7 @@ def without_collections() -> Iterator[None]:
 def counted() -> Iterator[Work]:
     """Count the calls in the ``with`` block.  Calls inside compiled modules are not counted."""
     if api_implementation.Type() == "python":
-        pytest.skip("the counts are for a protobuf that is compiled")
+        pytest.skip("the expected counts need the compiled protobuf runtime")
     work, before = Work(), sys.getprofile()
     with without_collections():
         sys.setprofile(work.note)
