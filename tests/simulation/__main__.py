@@ -1,9 +1,9 @@
-"""Run as many seeds as you like: ``python -m tests.simulation --seeds 0:1000 --members 3``.
+"""Run the deterministic simulation of Raft clusters: python -m tests.simulation --seeds 0:1000 --members 3.
 
-Prints how many seeds a second were run, what they have been through, and for a
-failing one how to see it again.  ``--trace`` shrinks one failing seed and tells
-its story, ``--trace story.html`` as a page that plays it; ``--mutant`` runs a
-server with a rule broken.
+Each seed generates a schedule of client requests and faults, and runs it on a simulated cluster while
+checking the safety and liveness properties.  The command prints the seeds per second, how often each kind of
+event occurred, and a command that reproduces each failure. docs/internals/how-it-is-tested.md has more.  To
+read the code, start at world.py.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.simulation.world import Settings, World, simulate, spare_hosts
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The exit status: 1 if a property did not hold."""
+    """Return the exit status: 1 if a property was violated."""
     options = _parser().parse_args(arguments)
     settings, profile = _cluster(options)
     first, _, last = options.seeds.partition(":")
@@ -105,9 +105,9 @@ def _again(seed: int) -> str:
 
 
 def _tell(seed: int, settings: Settings, profile: Profile, file: str) -> int:
-    """Shrink the schedule of a failing seed, and tell what is left and what happens then.
+    """Shrink the schedule of a failing seed, and print the remaining decisions and their trace.
 
-    With a ``file``, a clean seed is told as a whole.
+    If the seed passes and a ``file`` is given, the whole run is written to it.
     """
     decisions = draw(seed, settings.size, profile)
     violation, world = attempt(seed, settings, profile, decisions, traced=file != "-")
@@ -133,7 +133,7 @@ def _tell(seed: int, settings: Settings, profile: Profile, file: str) -> int:
 
 
 def _write(file: str, world: World, title: str, settings: Settings) -> None:
-    """Write a recording: a page if the name ends with ``.html``, or else JSON."""
+    """Write a recording: an HTML page if the name ends with ``.html``, and otherwise JSON."""
     recording = world.trace.recording(title, world.hosts)
     for mutant in MUTANTS:
         if mutant.settings == settings:
@@ -151,7 +151,7 @@ def attempt(
     *,
     traced: bool = False,
 ) -> tuple[Violation | None, World]:
-    """Run one schedule: what failed, if anything, and the world afterwards."""
+    """Run one schedule, and return the violation, if any, and the final state of the world."""
     world = World(seed, settings, traced=traced)
     try:
         world.run(decisions, seconds=profile.seconds)

@@ -1,11 +1,10 @@
-"""Hours of seeds: ``python -m tests.simulation.campaign --file campaign.json --cpu-hours 2``.
+"""Run the simulation for hours: ``python -m tests.simulation.campaign --file campaign.json --cpu-hours 2``.
 
-Takes one seed after the other through every kind of cluster (3 and 5 servers,
-each profile; with PreVote and CheckQuorum, with the latter alone, and without), goes on after a failure,
-and keeps in a file what it has been through, with the processor time that took.
-A second call with the same file goes on where the first was stopped; ``--report``
-prints what is in it.  There, a *truncation* means that a follower has deleted conflicting
-entries, and a *torn disk* has lost only a part of its unsynced data.
+Each seed runs on every kind of cluster: with 3 and 5 servers, with each profile, and with both PreVote and
+CheckQuorum, only CheckQuorum, or neither.  The campaign continues after a failure, and saves its event counts
+and CPU time in a file.  Running it again with the same file resumes it, and ``--report`` prints the results
+so far.  In the report, a *truncation* means that a follower deleted conflicting entries, and a *torn disk*
+lost only part of its unsynced data.
 """
 
 from __future__ import annotations
@@ -26,10 +25,10 @@ from tests.simulation.schedule import PROFILES
 from tests.simulation.world import Settings, simulate, spare_hosts
 
 FIRST_SEED = 1_000_000
-"""Far from what the tests run."""
+"""Far from the seeds that the tests use."""
 
 SAVE_SECONDS = 20
-"""At most so much is lost when the campaign is stopped."""
+"""How often progress is saved.  An interrupted campaign loses at most this much work."""
 
 TOLD = (
     "elections",
@@ -52,16 +51,16 @@ TOLD = (
     "requests answered",
     "watch events",
 )
-"""What the report has a column for, in this order."""
+"""The events that the report lists, in this order."""
 
 
 ADDITIONS = {"": (True, True), " --no-pre-vote": (False, True), " --plain": (False, False)}
-"""By option, whether servers have PreVote, and CheckQuorum."""
+"""Maps a command-line option to whether PreVote and CheckQuorum are enabled."""
 
 
 @attrs.frozen
 class Kind:
-    """One kind of cluster, and what happens to it."""
+    """One combination of cluster size, fault profile and election settings."""
 
     nodes: int
     profile: str
@@ -69,11 +68,11 @@ class Kind:
 
     @property
     def options(self) -> str:
-        """As ``python -m tests.simulation`` takes them."""
+        """The equivalent options of ``python -m tests.simulation``."""
         return f"--nodes {self.nodes} --profile {self.profile}{self.additions}"
 
     def play(self, seed: int) -> Coverage:
-        """One schedule.  Raises what it finds."""
+        """Run one seed, and return its event counts.  Raises :class:`Violation` if it fails."""
         profile = PROFILES[self.profile]
         pre_vote, check_quorum = ADDITIONS[self.additions]
         settings = Settings(
@@ -90,7 +89,7 @@ KINDS = tuple(Kind(*some) for some in product((3, 5), PROFILES, ADDITIONS))
 
 @attrs.define
 class Campaign:
-    """What has been done so far; ``failures`` are pairs of what was found and how to see it again."""
+    """The progress so far.  Each of the ``failures`` is a message and the command that reproduces it."""
 
     next_seed: int = FIRST_SEED
     cpu_seconds: float = 0.0
@@ -99,7 +98,7 @@ class Campaign:
     failures: list[tuple[str, str]] = attrs.field(factory=list)
 
     def round(self) -> None:
-        """The next seed in every kind of cluster."""
+        """Run the next seed on every kind of cluster."""
         seed, self.next_seed = self.next_seed, self.next_seed + 1
         for kind in KINDS:
             begin = time.process_time()
@@ -117,18 +116,18 @@ class Campaign:
             self.cpu_seconds += time.process_time() - begin
 
     def save(self, path: Path) -> None:
-        """Keep this in ``path``, whole or not at all."""
+        """Write the progress to ``path`` atomically."""
         draft = path.with_suffix(".new")
         draft.write_text(json.dumps(attrs.asdict(self), indent=1))
         os.replace(draft, path)
 
     @classmethod
     def load(cls, path: Path) -> Campaign:
-        """What ``path`` has; a new campaign if there is no such file."""
+        """Read the progress from ``path``, or start a new campaign if the file doesn't exist."""
         return cls(**json.loads(path.read_text())) if path.exists() else cls()
 
     def report(self) -> str:
-        """A Markdown table: a row for each thing, in all and for each schedule, by size of cluster."""
+        """Return a Markdown table of each event's count: in total, per schedule, and by cluster size."""
         total, done = self._sum(""), sum(self.schedules.values())
         small, large = self._sum("--nodes 3"), self._sum("--nodes 5")
         few = sum(count for options, count in self.schedules.items() if options.startswith("--nodes 3"))
@@ -159,7 +158,7 @@ def _ratio(coverage: Coverage, schedules: int, name: str) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The exit status: 1 if a property did not hold."""
+    """Return the exit status: 1 if a property was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.campaign", description=__doc__)
     parser.add_argument("--file", type=Path, required=True, help="what is known so far; made if need be")
     parser.add_argument("--cpu-hours", type=float, default=2.0, help="stop when so much is used in all")

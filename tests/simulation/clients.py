@@ -1,7 +1,7 @@
-"""Clients: what they ask for, what they are told, and whether that was right.
+"""Simulated clients, which send requests and check the responses.
 
-Every request is a client of its own, so any two may overlap.  Values are unique:
-a value that is found says which request wrote it.
+Each request acts as a separate client, so any two requests may overlap.  Values are unique, so a value that
+is read identifies the request that wrote it.
 """
 
 from __future__ import annotations
@@ -32,31 +32,31 @@ EVERYTHING = (b"\0", b"\0")
 
 @attrs.frozen
 class Asked:
-    """A request under way."""
+    """A request in flight."""
 
     number: int
     text: str
     at: int
-    floor: int  # the newest revision that anybody had been told of when it was asked
+    floor: int  # the newest revision that any client had seen when this request was sent
     value: bytes = b""
     lease: int = 0
     ttl: int = 0
 
 
 class Clients:
-    """All of them, and what they have been told."""
+    """Sends the requests of all clients, and tracks what they have seen."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._number = 0
-        self.newest = 1  # the newest revision anybody has been told of
-        self.leases: dict[int, tuple[int, int]] = {}  # granted ones: TTL, and until when they must live (ms)
+        self.newest = 1  # the newest revision that any client has seen
+        self.leases: dict[int, tuple[int, int]] = {}  # by id: the TTL, and the earliest allowed expiry (ms)
         self.answered = 0
 
-    # -- asking -----------------------------------------------------------------------
+    # -- requests ---------------------------------------------------------------------
 
     def ask(self, what: str, host: SimulatedMachine, choice: int) -> None:
-        """Ask ``host`` for something; ``choice`` is a large number that settles the details."""
+        """Send a request of the kind ``what`` to ``host``.  The large random ``choice`` picks the details."""
         process = host.process
         if process is None or not process.serving:
             return
@@ -78,7 +78,7 @@ class Clients:
         self._propose(process, RequestKind.DELETE_RANGE, request)
 
     def _swap(self, process: Process, choice: int) -> None:
-        """Compare and swap: write if the key is as this server has it, perhaps long outdated, now."""
+        """Compare and swap: write if the key still matches this server's copy, which may be stale."""
         key, other = self._key(choice), self._key(choice // 6)
         held = process.machine.store.get(key)
         value = b"v%d" % self._number
@@ -109,9 +109,9 @@ class Clients:
             self._propose(process, RequestKind.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
 
     def _renew(self, process: Process, choice: int) -> None:
-        """Only a leader renews, and only after a quorum has confirmed that it is one.
+        """Renew a lease.  Only a leader does that, and only after a quorum has confirmed its leadership.
 
-        The server asks a quorum only after a pause, as etcd does.  With partitions and skewed clocks, that
+        Like etcd, the real server asks a quorum only after a pause.  With partitions and skewed clocks, that
         can shorten a lease.
         """
         if not self.leases or not process.leads:
@@ -126,7 +126,7 @@ class Clients:
         self._read_index(process, confirmed)
 
     def _read(self, process: Process, choice: int) -> None:
-        """A linearizable read of a key or of everything."""
+        """Make a linearizable read of one key or of all keys."""
         start, end = (self._key(choice), b"") if choice % 2 else EVERYTHING
         asked = self._asked(f"read {start!r}")
 
@@ -137,7 +137,7 @@ class Clients:
         self._read_index(process, confirmed)
 
     def _look(self, process: Process, _choice: int) -> None:
-        """A serializable read: whatever this server has."""
+        """Make a serializable read of this server's local state."""
         self._found(process, self._asked("look"), *EVERYTHING, serializable=True)
 
     def _key(self, choice: int) -> bytes:
@@ -180,7 +180,7 @@ class Clients:
         except ReplicaError:
             self._world.coverage["requests refused"] += 1
 
-    # -- being told -------------------------------------------------------------------
+    # -- responses --------------------------------------------------------------------
 
     def _written(self, process: Process, asked: Asked, result: object, error: Exception | None) -> None:
         coverage = self._world.coverage
@@ -205,7 +205,7 @@ class Clients:
         self._told(process, asked, revision)
 
     def _check_own(self, process: Process, asked: Asked, outcome: Outcome, revision: int) -> None:
-        """The answer is to this request: its value is there, at a revision that is new."""
+        """Check that the response belongs to this request: its value was written, at a new revision."""
         changes = self._world.model.revisions.get(revision, [])
         values = [change.value for _, change in changes if change is not None]
         wrote = outcome[0] == "put" or (outcome[0] == "txn" and outcome[2] is True)
@@ -227,7 +227,7 @@ class Clients:
     def _found(
         self, process: Process, asked: Asked, start: bytes, end: bytes, *, serializable: bool = False
     ) -> None:
-        """Look now; compare once this step is over."""
+        """Read the store now, and compare the result with the model when this step is over."""
         result = process.machine.store.range(start, end)
         found: list[tuple[bytes, Value | None]] = [change_of(record) for record in result.records]
         process.host.answer_later(
@@ -269,12 +269,12 @@ class Clients:
 
     def _extend(self, asked: Asked, ttl: int) -> None:
         self._world.coverage["leases renewed"] += 1
-        if asked.lease in self.leases:  # else it was revoked while the answer was on its way
+        if asked.lease in self.leases:  # otherwise it was revoked while the response was in flight
             _, until = self.leases[asked.lease]
             self.leases[asked.lease] = (ttl, max(until, asked.at + 1000 * ttl))
 
     def expired(self, lease: int) -> None:
-        """The log revokes a lease because a leader found it out of time."""
+        """Check a lease that the log revokes because a leader considered it expired."""
         self._world.coverage["leases expired"] += 1
         _, until = self.leases.pop(lease, (0, 0))
         if self._world.scheduler.now < until:
@@ -282,5 +282,5 @@ class Clients:
             raise Violation(properties.LEASE, text)
 
     def revoked(self, lease: int) -> None:
-        """A client revoked it."""
+        """Forget a lease that a client revoked."""
         self.leases.pop(lease, None)

@@ -1,4 +1,4 @@
-"""What a run has been through: a clean run that met no election says nothing."""
+"""Event counts of a run.  They show what was tested: a passing run without an election proves little."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections import Counter
 
 
 class Coverage(Counter[str]):
-    """How often each thing happened.  The names are those of :data:`NAMES`."""
+    """How often each kind of event occurred, by name."""
 
     def report(self, schedules: int) -> str:
-        """A line for each thing: in all, and for each schedule."""
+        """Return a table of each event's count, in total and per schedule."""
         lines = [f"{'':34}{'in all':>12}{'a schedule':>12}"]
         lines += [
             f"{name:34}{self[name]:>12}{self[name] / max(schedules, 1):>12.2f}" for name in sorted(self)

@@ -1,4 +1,4 @@
-"""What a host's disk holds for sure, as its driver was told: the simulation's own account of it."""
+"""The simulation's own record of what a host has synced, which a restart must find on the disk."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from rusd.raft import HardState, Ready
 
 
 class Durable:
-    """Term, vote and the terms of the entries whose sync has returned."""
+    """The term, the vote, and the terms of the entries whose sync has completed."""
 
     def __init__(self) -> None:
         self.term = 0
@@ -21,16 +21,16 @@ class Durable:
         return self.base + len(self.terms)
 
     def term_at(self, index: int) -> int | None:
-        """None if the entry is not there, or below the base, where nobody knows any more."""
+        """Return the entry's term, or None if the entry is missing or was compacted."""
         position = index - self.base - 1
         return self.terms[position] if 0 <= position < len(self.terms) else None
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is there; what a snapshot stands for was committed, and is."""
+        """Return whether the entry is stored.  Entries in the snapshot were committed, so they count."""
         return index <= self.base or self.term_at(index) == term
 
     def synced(self, ready: Ready) -> None:
-        """The batch of ``ready`` is on stable storage."""
+        """Record that the batch of ``ready`` is on stable storage."""
         if ready.snapshot is not None:
             self._received(ready.snapshot.index)
         if ready.hard_state is not None:
@@ -44,7 +44,10 @@ class Durable:
         self.base, self.terms = index, []
 
     def outcomes(self, ready: Ready | None) -> list[Durable]:
-        """What a crash may leave while ``ready`` is being written: nothing of it, a snapshot alone, all."""
+        """Return the possible states after a crash during the write of ``ready``.
+
+        The disk may have none of the batch, only its snapshot, or all of it.
+        """
         if ready is None:
             return [self]
         possible = [self]
@@ -64,7 +67,7 @@ class Durable:
         return other
 
     def agrees_with(self, found: Durable) -> bool:
-        """Whether a restart that found ``found`` found this."""
+        """Return whether ``found``, the state that a restart recovered, matches this one."""
         if (self.term, self.vote, self.last_index) != (found.term, found.vote, found.last_index):
             return False
         low = max(self.base, found.base)
@@ -75,7 +78,7 @@ class Durable:
 
 
 def found_by(recovered: Recovered) -> Durable:
-    """What a restart has found."""
+    """Return the state that a restart recovered."""
     durable = Durable()
     state: HardState = recovered.hard_state
     marker: SnapshotMarker | None = recovered.marker

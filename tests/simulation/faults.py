@@ -1,4 +1,4 @@
-"""Carrying out decisions: each method is something that a schedule can do to a cluster."""
+"""Run a schedule's decisions.  Each public method of :class:`Faults` is a request or a fault."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _transfer(process: Process, target: int) -> None:
 
 
 class Faults:
-    """What can happen to ``world``; the arguments are those of :mod:`tests.simulation.schedule`."""
+    """The actions on ``world``.  :mod:`tests.simulation.schedule` generates their arguments."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -38,20 +38,20 @@ class Faults:
         world.safety.on_elected = self._elected
 
     def end(self) -> None:
-        """No more of this: ambushes are called off, the network is whole, everybody is well."""
+        """End all faults: cancel the ambushes, heal the network, and restore all hosts."""
         self._is_over = True
         self._world.network.mend_all()
         for host in self._world.hosts.values():
             host.end_faults()
 
     def do(self, decision: Decision) -> None:
-        """Carry out one decision."""
+        """Run one decision."""
         action = getattr(self, decision.what)
         self._world.trace.decided(decision, action)
         action(*decision.arguments)
 
     def _host(self, number: int) -> SimulatedMachine:
-        """The host of that number; 0 is the newest leader's, or any if nobody leads."""
+        """Return the host with this number. 0 means the newest leader, or host 1 if there is no leader."""
         if number:
             return self._world.hosts[number]
         leaders = self._world.leaders()
@@ -60,11 +60,11 @@ class Faults:
     # -- work -------------------------------------------------------------------------
 
     def ask(self, what: str, host: int, choice: int) -> None:
-        """A client asks ``host`` for something."""
+        """A client sends a request to ``host``."""
         self._world.clients.ask(what, self._host(host), choice)
 
     def watch(self, number: int, start: int, patience: int) -> None:
-        """A client begins to watch."""
+        """A client starts a watch."""
         self._world.watchers.append(Watcher(self._world, number, start=start, patience=patience))
 
     def snapshot(self, host: int) -> None:
@@ -74,13 +74,13 @@ class Faults:
             process.do(process.snapshots.take)
 
     def transfer(self, target: int) -> None:
-        """Whoever leads hands over to ``target``."""
+        """Each leader transfers its leadership to ``target``."""
         for process in self._world.leaders():
             self._world.coverage["transfers"] += 1
             process.handle(partial(_transfer, process, self._host(target).id))
 
     def change(self, what: str, choice: int) -> None:
-        """Somebody, perhaps not the leader, is asked to change who belongs to the cluster."""
+        """A server, not necessarily the leader, is asked to change the membership."""
         serving = [process for process in self._world.processes() if process.serving]
         if not serving:
             return
@@ -100,7 +100,7 @@ class Faults:
         self._propose_change(process, kind, candidates[choice // 7 % len(candidates)])
 
     def remove(self, leader: bool, choice: int) -> None:
-        """A leader removes itself, or somebody is asked to remove anybody; the last one can't go."""
+        """A leader removes itself, or any server is asked to remove any voter except the last one."""
         asked = [each for each in self._world.processes() if each.leads or (each.serving and not leader)]
         if not asked:
             return
@@ -143,13 +143,13 @@ class Faults:
             self._host(host).crash_soon(crash, effects=last)
 
     def crash_everybody(self, survival: float, down: int) -> None:
-        """The power fails in the whole house."""
+        """The power fails on all machines at once."""
         for host in self._world.hosts.values():
             host.crash_soon(Crash(survival, down))
             host.die()
 
     def pause(self, host: int, milliseconds: int) -> None:
-        """A process is stopped for a while, and goes on where it was."""
+        """A process is paused for a while, and then resumes."""
         process = self._host(host).process
         if process is not None:
             self._world.coverage["pauses"] += 1
@@ -158,7 +158,7 @@ class Faults:
     # -- the network --------------------------------------------------------------------
 
     def partition(self, side: tuple[int, ...], milliseconds: int) -> None:
-        """Nothing gets from ``side`` to the others or back."""
+        """Cut all links between ``side`` and the other servers, in both directions."""
         self._world.coverage["partitions"] += 1
         ours = {self._host(number).id for number in side}
         others = [host for host in self._world.hosts if host not in ours]
@@ -166,14 +166,14 @@ class Faults:
         self._part(links, milliseconds)
 
     def rotate(self, side: tuple[int, ...], requests: int) -> None:
-        """As :meth:`partition`, in place of all other cuts; just before, the leader gets some work."""
+        """Give the leader some writes, then replace all current cuts with a :meth:`partition`."""
         for number in range(requests % 4):
             self.ask("put", 0, number)
         self._world.network.mend_all_cuts()
         self.partition(side, 3000)
 
     def ambush(self, side: tuple[int, ...], delay: int, requests: int) -> None:
-        """As :meth:`rotate`, but with the next leader, just after its election."""
+        """Like :meth:`rotate`, but wait until just after the next election."""
         self._ambushes.append((side, delay, requests))
 
     def _elected(self) -> None:
@@ -187,7 +187,7 @@ class Faults:
             self.rotate(side, requests)
 
     def cut(self, from_: int, to: int, milliseconds: int) -> None:
-        """Nothing gets from one to the other; the way back is open."""
+        """Cut the link from one server to another, in that direction only."""
         self._world.coverage["one-way cuts"] += 1
         self._part([(self._host(from_).id, self._host(to).id)], milliseconds)
 
@@ -196,7 +196,7 @@ class Faults:
         self._world.scheduler.after(milliseconds, lambda: self._world.network.mend(number))
 
     def lose_entries(self, host: int, peers: tuple[int, ...], milliseconds: int) -> None:
-        """Heartbeats get from ``host`` to ``peers``, but no entries, as when large packets are lost."""
+        """Drop entries from ``host`` to ``peers``, but not heartbeats, as when large packets are lost."""
         sender, scheduler = self._host(host), self._world.scheduler
         links = {(sender.id, peer) for peer in peers}
         self._world.network.without_entries |= links
@@ -215,7 +215,7 @@ class Faults:
         break_connections(milliseconds)
 
     def storm(self, drop: float, duplicate: float, slow: float, slow_by: int, milliseconds: int) -> None:
-        """Bad weather, until it ends or other weather comes."""
+        """Drop, duplicate and delay messages, until the time is up or another storm starts."""
         self._world.coverage["storms"] += 1
         self._storms += 1
         storm = self._storms
@@ -230,7 +230,7 @@ class Faults:
     # -- time and disks -------------------------------------------------------------------
 
     def skew(self, host: int, tick_every: int, milliseconds: int) -> None:
-        """One server's ticks come too fast or too slowly."""
+        """One server's clock ticks too fast or too slowly."""
         server = self._host(host)
         server.tick_every = tick_every
         self._world.scheduler.after(milliseconds, server.restore)

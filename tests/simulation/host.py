@@ -1,4 +1,4 @@
-"""One machine: a disk that outlives crashes, and the process that does not."""
+"""A simulated machine: a disk that survives crashes, and a process that does not."""
 
 from __future__ import annotations
 
@@ -20,11 +20,12 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class Crash:
-    """How a process ends, and what is left of what its disk was not told to sync.
+    """How a process crashes, and how much of its unsynced data survives.
 
-    ``survival`` is the chance of each unsynced page and name to survive the power cut;
-    ``None`` kills the process only, and the machine keeps all it wrote.
-    ``recovery`` crashes the next start after so many disk operations, 0 for not.
+    ``survival`` is the probability that each unsynced page and directory entry survives the power cut.  With
+    ``None``, only the process is killed, and the machine keeps everything that it wrote.  ``down`` is the
+    time until the restart, in milliseconds.  Unless ``recovery`` is 0, the restart crashes too, after that
+    many disk operations.
     """
 
     survival: float | None = None
@@ -33,7 +34,7 @@ class Crash:
 
 
 class SimulatedMachine:
-    """A machine with an id; it runs at most one process."""
+    """A machine with a member id.  It runs at most one process."""
 
     def __init__(self, world: World, me: int) -> None:
         self.world = world
@@ -48,16 +49,16 @@ class SimulatedMachine:
         self.slow_disk_by = 0
         self.served_revision = 0
         self._is_retired = False
-        self._ticks = 0  # how many were ordered
+        self._ticks = 0  # the number of the last scheduled tick
         self._crash = Crash()
-        self._plan = 0  # counts crashes to come
+        self._plan = 0  # the number of the last scheduled crash
         self._effects_left = 0  # until the process is killed; 0 for never
         self._answers: list[Callable[[], None]] = []
 
-    # -- life -----------------------------------------------------------------------
+    # -- starts and crashes ---------------------------------------------------------
 
     def start(self) -> None:
-        """Begin another life of the process; a disk that stops meanwhile ends it."""
+        """Start a new incarnation of the process.  It crashes if the disk stops during its recovery."""
         if self.process is not None or self._is_retired:
             return
         self.boots += 1
@@ -79,7 +80,7 @@ class SimulatedMachine:
     def crash_soon(
         self, crash: Crash, *, effects: int = 0, disk_operations: int = 0, written: int = 0
     ) -> None:
-        """Let the process die after so many effects or disk operations, in any case soon."""
+        """Crash the process after this many effects or disk operations, or at the latest after 400 ms."""
         process = self.process
         if process is None:
             return
@@ -92,7 +93,7 @@ class SimulatedMachine:
         self.world.scheduler.after(400, lambda: self.die(process) if plan == self._plan else None)
 
     def effect(self, crash_point: str = "") -> None:
-        """Something visible is about to happen, or the write loop is at a crash point."""
+        """Count an externally visible action or a crash point, and kill the process if a crash is due."""
         if self._effects_left:
             self._effects_left -= 1
             if not self._effects_left:
@@ -102,7 +103,7 @@ class SimulatedMachine:
                 raise Killed
 
     def die(self, process: Process | None = None) -> None:
-        """The process, or that one if it still runs, is gone."""
+        """Kill the current process.  If ``process`` is passed, do so only if it is still the current one."""
         if self.process is None or process not in {None, self.process}:
             return
         self.world.coverage["crashes"] += 1
@@ -113,7 +114,7 @@ class SimulatedMachine:
         self._fall(self._crash)
 
     def retire(self, process: Process) -> None:
-        """The process, if it still runs, ends for good: its member was removed."""
+        """Stop the process permanently, if it is still running, because its member was removed."""
         if self.process is not process:
             return
         self.world.coverage["members gone for good"] += 1
@@ -139,7 +140,7 @@ class SimulatedMachine:
         self.world.scheduler.after(crash.down, self.start)
 
     def recovered(self, found: Durable) -> None:
-        """A start has found this on the disk: it has to be what was synced, and perhaps the last batch."""
+        """Check that a restart recovered exactly the synced data, with or without the batch in progress."""
         writing, self.writing = self.writing, None
         possible = self.durable.outcomes(writing)
         if self.boots > 1 and self.durable.term and not any(each.agrees_with(found) for each in possible):
@@ -152,7 +153,7 @@ class SimulatedMachine:
         self._tick_after(self.tick_every, process)
 
     def _tick_after(self, milliseconds: int, process: Process) -> None:
-        """The next tick; one that was to come no longer counts."""
+        """Schedule the next tick, replacing any tick that is already scheduled."""
         self._ticks += 1
         number = self._ticks
         self.world.scheduler.after(milliseconds, lambda: self._tick(process, number))
@@ -169,12 +170,12 @@ class SimulatedMachine:
         self._tick_after(late, process)
 
     def restore(self) -> None:
-        """The clock and the disk are as they should be."""
+        """Restore the normal speed of the clock and the disk."""
         self.tick_every = self.world.settings.tick_milliseconds
         self.slow_disk_by = 0
 
     def end_faults(self) -> None:
-        """From now on nothing bad happens here; a process that is down is started."""
+        """Cancel all faults on this machine, and start the process if it is down."""
         self.restore()
         self._plan += 1
         self._effects_left = 0
@@ -183,16 +184,16 @@ class SimulatedMachine:
         if self.process is not None:
             self.process.resumes_at = 0
             self.process.resume()
-            self._tick_later(self.process)  # and not only when the pause would have been over
+            self._tick_later(self.process)  # without waiting for the planned end of the pause
 
     # -- clients ----------------------------------------------------------------------
 
     def answer_later(self, answer: Callable[[], None]) -> None:
-        """Remember an answer until the step that made it is over."""
+        """Hold a response until the step that produced it is over."""
         self._answers.append(answer)
 
     def answer(self) -> None:
-        """Give out the answers of this step, each of which may be the last that gets out."""
+        """Deliver this step's responses.  The process may crash before any of them."""
         while self._answers:
             self.effect()
             self._answers.pop(0)()

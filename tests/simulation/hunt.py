@@ -1,8 +1,7 @@
-"""How many seeds it takes to find each broken rule: ``python -m tests.simulation.hunt``.
+"""Measure how many seeds it takes to catch each mutant: ``python -m tests.simulation.hunt``.
 
-Begins, for every mutant, at a seed that nobody has looked at before, and prints a
-Markdown table.  A mutant counts as caught when the property fails that names its
-rule; others may fail before.
+The search starts at seeds that were not used to tune the simulation, and prints a Markdown table.  A mutant
+counts as caught only when its expected property fails.  Other properties may fail on earlier seeds.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ MAX_SEEDS = 2_000
 
 @attrs.frozen
 class Catch:
-    """The seed that caught a mutant, None if none did, after ``seeds`` of them; and what else had failed."""
+    """The result of a hunt: the seed that caught the mutant, if any, the seeds tried, and other failures."""
 
     seed: int | None
     seeds: int
@@ -34,7 +33,7 @@ class Catch:
 
 
 def hunt(mutant: Mutant, seeds: Iterable[int]) -> Catch:
-    """Run the mutant with one seed after the other until the property fails that names its rule."""
+    """Run the mutant with one seed after another, until its expected property fails."""
     others: Counter[str] = Counter()
     count = 0
     for seed in seeds:
@@ -45,13 +44,13 @@ def hunt(mutant: Mutant, seeds: Iterable[int]) -> Catch:
             if violation.property == mutant.caught_by:
                 return Catch(seed, count, others)
             others[violation.property] += 1
-        except Exception as error:  # what is broken breaks what others take for granted
+        except Exception as error:  # a mutant can break the assumptions of other code
             others[type(error).__name__] += 1
     return Catch(None, count, others)
 
 
 def row(mutant: Mutant, catch: Catch) -> str:
-    """One line of the table."""
+    """Return one row of the table."""
     names = {id(profile): name for name, profile in PROFILES.items()}
     plain = ", plain" if not mutant.quiet else "" if mutant.pre_vote else ", no PreVote"
     cluster = f"{mutant.size}, {names[id(mutant.profile)]}{plain}"
@@ -64,7 +63,7 @@ def row(mutant: Mutant, catch: Catch) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The exit status: 1 if some mutant went unnoticed."""
+    """Return the exit status: 1 if a mutant was not caught."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.hunt", description=__doc__)
     parser.add_argument("--first", type=int, default=FIRST_SEED, help="the seed to begin at")
     parser.add_argument("--most", type=int, default=MAX_SEEDS, help="seeds to try")

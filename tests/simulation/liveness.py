@@ -1,6 +1,7 @@
-"""After the faults: a leader within bounds, few terms, work goes on, everybody catches up, and calm.
+"""Check that the cluster recovers after the faults.
 
-Everything here is counted in ticks, the cluster's own time.
+It must elect a leader in bounded time and few terms, serve requests, bring all members up to date, and then
+keep its leader.  All times are counted in ticks of the simulated cluster.
 """
 
 from __future__ import annotations
@@ -18,22 +19,22 @@ if TYPE_CHECKING:
     from tests.simulation.world import World
 
 SETTLING_TIMEOUTS = 2.5
-"""Election timeouts until what is still on its way from bad times has arrived."""
+"""Election timeouts to wait for the messages that the faults delayed."""
 
 LEADER_TIMEOUTS = 12
-"""Election timeouts within which everybody follows one leader."""
+"""Election timeouts within which all members must follow one leader."""
 
 MAX_TERMS = 5
-"""Terms that may pass until then."""
+"""The maximum number of terms that this may take."""
 
 TERMS_OF_A_STRANGER = 2
-"""Terms that, without PreVote, a server may add that was removed and does not know it (thesis 4.2.3)."""
+"""Without PreVote, the extra terms allowed for each server that is unaware of its removal (thesis 4.2.3)."""
 
 GIVING_WAY_TIMEOUTS = 5
-"""Election timeouts within which a leader gives way whose entries are lost."""
+"""Election timeouts within which a leader must step down if its entries are being lost."""
 
 CATCH_UP_TIMEOUTS = 12
-"""Election timeouts within which everybody has applied everything."""
+"""Election timeouts within which all members must have applied all entries."""
 
 
 class Liveness:
@@ -45,7 +46,7 @@ class Liveness:
         self._timeout = world.settings.election_ticks * world.settings.tick_milliseconds
 
     def check(self) -> None:
-        """Look; raises :class:`Violation`."""
+        """Run the cluster without faults, and raise :class:`Violation` if it doesn't recover."""
         for watcher in self._world.watchers:
             watcher.hurry()
         self._pass(SETTLING_TIMEOUTS)
@@ -90,7 +91,7 @@ class Liveness:
         )
 
     def _send_clients_to_members(self, leader: Process) -> None:
-        """Servers that were removed go on running, perhaps without knowing, but nobody asks them any more."""
+        """Stop sending requests to removed servers, which keep running and may not know of their removal."""
         for process in self._world.processes():
             if process.host.id not in leader.node.configuration.members:
                 process.retired = True
@@ -106,7 +107,7 @@ class Liveness:
             raise Violation(properties.TERMS_STAY, f"{terms} terms passed until there was a leader")
 
     def _catch_up(self, leader: Process) -> None:
-        """Everybody applies what there is, and what is asked for now; watchers hear of it."""
+        """Wait until all members have applied old and new writes, and the watchers have received them."""
         world, clients = self._world, self._world.clients
         answered = clients.answered
         for number in range(CATCH_UP_TIMEOUTS):
@@ -139,7 +140,7 @@ class Liveness:
             raise Violation(properties.LEADER_STAYS, text)
 
     def _come_back(self, leader: Process) -> None:
-        """A follower is cut off for a while; neither that nor its return disturbs anybody."""
+        """Cut off a follower for a while.  Neither its absence nor its return may disturb the leader."""
         hosts, me = self._world.hosts, leader.host.id
         voter = min(leader.node.configuration.voters - {me})
         links = [(voter, other) for other in hosts] + [(other, voter) for other in hosts]
@@ -153,7 +154,7 @@ class Liveness:
         self._stay_calm(leader, why)
 
     def _give_way(self, leader: Process) -> Process:
-        """The leader stays while its entries reach a majority, and gives way when they don't."""
+        """Check that the leader stays while its entries reach a majority, and steps down when they don't."""
         world, me = self._world, leader.host.id
         peers = tuple(sorted(leader.node.configuration.voters - {me}))
         for unreached in (peers[:1], peers):
@@ -170,7 +171,7 @@ class Liveness:
         return successor
 
     def _step_down(self, leader: Process) -> None:
-        """The leader is cut off: it notices, and the others find a new one."""
+        """Cut off the leader.  It must step down, and the others must elect a new one."""
         world, me = self._world, leader.host.id
         links = [(me, other) for other in world.hosts] + [(other, me) for other in world.hosts]
         number = world.network.part(links)
@@ -183,7 +184,7 @@ class Liveness:
         self._catch_up(self._find_leader())
 
     def _compare_states(self) -> None:
-        """All who applied as much are in the same state, and every structure is sound."""
+        """Check all invariants, and that servers with the same applied index have the same state."""
         states: dict[int, tuple[object, Process]] = {}
         for process in self._world.processes():
             _finish_entry(process)
@@ -198,18 +199,20 @@ class Liveness:
 
 
 def _is_stranger(process: Process, leader: Process) -> bool:
-    """Whether it counts itself among the voters, and nobody else does."""
+    """Return whether the server considers itself a voter although the leader has removed it."""
     return process.host.id in process.node.configuration.voters - leader.node.configuration.members
 
 
 def _finish_entry(process: Process) -> None:
-    """An entry applied in steps shows before it counts as applied: let it be done."""
+    """Finish an entry that is applied in steps, because its changes are visible before it counts as
+    applied.
+    """
     while not process.core.between_entries:
         process.do(process.applying.apply)
 
 
 def _state_of(process: Process) -> object:
-    """Keys as HashKV sums them up, leases, members; the latter are those that Raft counts."""
+    """Return the hash of the keys, the leases and the members.  Check that Raft has the same members."""
     machine = process.machine
     job = machine.store.hash_kv(0)
     while not job.step(1000):

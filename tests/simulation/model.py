@@ -1,10 +1,9 @@
-"""The plain twin of the state machine: a dictionary with a history, driven by the committed log.
+"""A reference model of the state machine: a dictionary with a history, driven by the committed log.
 
-It shares no code with the store.  It is told each entry once, in the order of
-the log; every server's answers, events and reads are compared with it.  Since
-revisions are visible to clients, there is only one order in which a history can
-be linearized, that of the log: so comparing with the model, and with real time,
-*is* the check of linearizability, and it costs a look-up per answer.
+It shares no code with the store.  It applies each entry once, in log order, and every server's responses,
+events and reads are compared with it.  Because clients see revisions, the log's order is the only one in
+which a history can be linearized.  So comparing with the model and with real time *is* the linearizability
+check, and it costs one lookup per response.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ Outcome = tuple[object, ...]
 
 
 class Value(NamedTuple):
-    """What stands for a key, as a client sees it."""
+    """A key's value and metadata, as a client sees them."""
 
     create: int
     mod: int
@@ -48,7 +47,7 @@ def within(key: bytes, start: bytes, end: bytes) -> bool:
 
 
 class Model:
-    """All that the committed log says, at every revision."""
+    """The state that the committed log produces, at every revision."""
 
     def __init__(self) -> None:
         self.index = 0
@@ -57,18 +56,18 @@ class Model:
         self.live: dict[bytes, Value] = {}
         self.leases: dict[int, int] = {}  # id: TTL in seconds
         self.revisions: dict[int, list[Change]] = {}
-        self.outcomes: dict[int, Outcome | None] = {0: None}  # by log index; None for what is no request
+        self.outcomes: dict[int, Outcome | None] = {0: None}  # by log index; None if it isn't a request
         self.revision_at: dict[int, int] = {0: 1}  # after the entry of that index
         self.compacted_at: dict[int, int] = {0: -1}
         self.request_ids: dict[tuple[int, int, int], int] = {}
-        self.revoked: tuple[int, bool] | None = None  # by the last entry: a lease, and whether out of time
+        self.revoked: tuple[int, bool] | None = None  # by the last entry: a lease, and whether it expired
         self._history: dict[bytes, tuple[list[int], list[Value | None]]] = {}
         self._changes: list[Change] = []
 
-    # -- looking --------------------------------------------------------------------
+    # -- queries --------------------------------------------------------------------
 
     def range(self, start: bytes, end: bytes, revision: int) -> list[tuple[bytes, Value]]:
-        """The keys of a range and what stood for them at ``revision``."""
+        """Return the keys in a range, and their values at ``revision``."""
         found: list[tuple[bytes, Value]] = []
         for key in sorted(self._history):
             if within(key, start, end):
@@ -80,7 +79,7 @@ class Model:
         return found
 
     def events(self, start: bytes, end: bytes, first: int, last: int) -> list[tuple[int, Change]]:
-        """What a watcher of a range is to hear of the revisions ``first`` to ``last``."""
+        """Return the events that a watcher of a range must get for the revisions ``first`` to ``last``."""
         return [
             (revision, change)
             for revision in range(max(first, 2), last + 1)
@@ -91,7 +90,7 @@ class Model:
     # -- the log ----------------------------------------------------------------------
 
     def apply(self, entry: Entry) -> None:
-        """Take the next entry of the log."""
+        """Apply the next entry of the log."""
         assert entry.index == self.index + 1
         self.index = entry.index
         self.revoked = None
@@ -110,7 +109,7 @@ class Model:
             raise Violation(properties.ONCE, text)
         self.request_ids[request_id] = entry.index
         if decoded.term not in {0, entry.term}:
-            return None  # decided in a term that is over
+            return None  # decided by the leader of an earlier term
         self._changes = []
         leases = set(self.leases)
         outcome = self._execute(decoded.kind, as_message(decoded.request))
@@ -221,7 +220,7 @@ class Model:
 
 
 def outcome_of(result: object, error: Exception | None) -> Outcome:
-    """What the state machine answered, in the model's words."""
+    """Convert a result of the state machine to the model's form."""
     if isinstance(error, MvccError | LeaseError | AlarmError):
         return "error", type(error).__name__
     match result:
@@ -250,7 +249,7 @@ def _part(part: object) -> Outcome:
 
 
 def change_of(record: Record) -> Change:
-    """What the store published or found, in the model's words."""
+    """Convert a record of the store to the model's form."""
     if record.tombstone:
         return record.key, None
     return record.key, Value(

@@ -1,8 +1,8 @@
 """Servers that each break one rule, by overriding the method that implements it.
 
-:data:`MUTANTS` says which property catches each of them, and in which kind of cluster.  Some
-are those of :mod:`rusd.teaching.learn.mutants`.  The others need what Raft alone does not have:
-disks, time, clients or watchers.
+:data:`MUTANTS` lists which property catches each of them, and in which kind of cluster.  Some come from
+:mod:`rusd.teaching.learn.mutants`.  The others need things that Raft alone doesn't have: disks, time, clients
+or watchers.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class NeverSyncs(Writer):
 
 
 class ServesAtOnce(Process):
-    """Breaks this rule: a restarted server first catches up, and only then answers clients."""
+    """Breaks this rule: a restarted server catches up before it serves clients."""
 
     def _get_ready_to_serve(self) -> None:
         self.serving = True
@@ -142,7 +142,7 @@ class ReportsSnapshotsTooEarly(Snapshots):
 
 
 class _Streams(WatchHub):
-    """A hub whose streams are of another class."""
+    """A hub that creates its streams from ``stream_class``."""
 
     stream_class: type[WatchStream]
 
@@ -166,7 +166,7 @@ class _ProgressFirst(WatchStream):
 
 
 class ProgressAheadOfEvents(_Streams):
-    """Breaks this rule: a progress notification comes after the events that it covers."""
+    """Breaks this rule: a progress notification is sent after the events that it covers."""
 
     stream_class = _ProgressFirst
 
@@ -230,10 +230,10 @@ class SendsEarlierEvents(WatchHub):
 
 @attrs.frozen
 class Mutant:
-    """A broken rule: the class that breaks it, the property that catches it, the cluster in which.
+    """A class that breaks a rule, the property that catches it, and the cluster to run it in.
 
-    ``seed`` is the first that caught it when this was written.  Any change of what servers say to
-    each other moves it, so the tests look from there on.
+    ``seed`` is the first seed known to catch it.  Any change to the servers' messages can change that, so the
+    tests also try the following seeds.
     """
 
     broken: type
@@ -241,19 +241,19 @@ class Mutant:
     seed: int = 0
     size: int = 3
     profile: Profile = ROUGH
-    quiet: bool = True  # with the thesis' additions PreVote and CheckQuorum
-    pre_vote: bool = True  # if quiet
+    quiet: bool = True  # whether PreVote and CheckQuorum are enabled
+    pre_vote: bool = True  # ignored unless `quiet`
 
     @property
     def settings(self) -> Settings:
-        """The cluster."""
+        """The cluster to run the mutant in."""
         size, pre_vote = self.size + spare_hosts(self.profile), self.quiet and self.pre_vote
         settings = Settings(size=size, voters=self.size, pre_vote=pre_vote, check_quorum=self.quiet)
         return settings_with(self.broken, settings)
 
 
 def settings_with(broken: type, settings: Settings) -> Settings:
-    """``settings`` with a broken class in its place."""
+    """Return ``settings`` with the class ``broken`` replacing the part that it subclasses."""
     return attrs.evolve(settings, broken=broken)
 
 

@@ -1,8 +1,7 @@
-"""The network between the hosts: it loses, delays, repeats, reorders and parts.
+"""The simulated network, which drops, delays, duplicates and reorders messages, and can be partitioned.
 
-Harsher than TCP, on which messages arrive in order and once, or the connection
-breaks.  One promise is kept, since a transport has to: a forwarded proposal
-arrives at most once.
+It is harsher than TCP, which delivers messages once and in order, or else breaks the connection.  It keeps
+the one guarantee that rusd needs from a transport: a forwarded proposal arrives at most once.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ if TYPE_CHECKING:
     from tests.simulation.trace import Trace
 
 MIN_DELAY, MAX_DELAY = 1, 8
-"""Milliseconds, in good weather."""
+"""The latency without faults, in milliseconds."""
 
 
 @attrs.frozen
 class Weather:
-    """Chances between 0 and 1, and a delay in milliseconds that a slow message has on top."""
+    """The probability of each message fault, and the maximum extra delay of a slow message in ms."""
 
     drop: float = 0.0
     duplicate: float = 0.0
@@ -38,9 +37,9 @@ CALM = Weather()
 
 
 class SimulatedNetwork:
-    """Carries things from host to host; ``deliver(to, thing, number)`` is what happens at the other end.
+    """Carries payloads between hosts, and calls ``deliver(to, payload, number)`` when one arrives.
 
-    ``number`` is the thing's own in the trace.
+    ``number`` identifies the payload in the trace.
     """
 
     def __init__(
@@ -58,26 +57,26 @@ class SimulatedNetwork:
         self._deliver = deliver
         self.weather = CALM
         self.without_entries: set[tuple[int, int]] = set()  # links that lose the messages with entries
-        self._cuts: dict[int, frozenset[tuple[int, int]]] = {}  # one entry for each partition in force
+        self._cuts: dict[int, frozenset[tuple[int, int]]] = {}  # one entry for each active partition
         self._cut: frozenset[tuple[int, int]] = frozenset()
         self._cut_number = 0
 
     # -- faults -------------------------------------------------------------------
 
     def part(self, links: Collection[tuple[int, int]]) -> int:
-        """Cut ``links``, as (from, to); returns a number to mend them by."""
+        """Cut ``links``, which are (from, to) pairs, and return an id for :meth:`heal`."""
         self._cut_number += 1
         self._cuts[self._cut_number] = frozenset(links)
         self._note_cuts()
         return self._cut_number
 
     def mend(self, number: int) -> None:
-        """Undo one :meth:`part`; harmless if it is undone already."""
+        """Undo one :meth:`partition`.  Does nothing if it was already undone."""
         self._cuts.pop(number, None)
         self._note_cuts()
 
     def mend_all_cuts(self) -> None:
-        """Every link is whole."""
+        """Restore all links."""
         self._cuts.clear()
         self._note_cuts()
 
@@ -86,19 +85,19 @@ class SimulatedNetwork:
         self._trace.links(self._cut)
 
     def mend_all(self) -> None:
-        """Good weather, and every link whole."""
+        """Restore all links, and end all message faults."""
         self.mend_all_cuts()
         self.without_entries.clear()
         self.weather = CALM
 
     def is_cut(self, from_: int, to: int) -> bool:
-        """Whether nothing gets from one to the other now."""
+        """Return whether the link is cut in this direction."""
         return (from_, to) in self._cut
 
     # -- traffic --------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
-        """Send a copy: what the sender does to its log later must not reach the receiver."""
+        """Send a copy, so that later changes to the sender's log can't reach the receiver."""
         entries = [Entry(entry.term, entry.index, entry.type, entry.data) for entry in message.entries]
         message = message.replace(entries=entries)
         random = self._chance.stream(f"link {message.from_} {message.to}")
@@ -112,7 +111,7 @@ class SimulatedNetwork:
         self._carry(forward.from_, forward.to, forward)
 
     def carry(self, from_: int, to: int, thing: object, delay: int) -> None:
-        """Send what is large, and takes ``delay`` milliseconds more; it may come twice."""
+        """Send a large payload, which takes an extra ``delay`` milliseconds.  It may be duplicated."""
         if self._chance.stream(f"link {from_} {to}").random() < self.weather.duplicate:
             self._carry(from_, to, thing, delay)
         self._carry(from_, to, thing, delay)

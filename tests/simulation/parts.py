@@ -1,4 +1,4 @@
-"""What the real write loop is given in the simulation: a writer, an applier, a network and a clock.
+"""The simulated writer, applier, network and clock that the real write loop runs with.
 
 In the server, these parts use threads, tasks and sockets.  Here they use the scheduler, so time passes
 between their steps: a sync takes a while, and applying lags behind.
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Writer:
-    """Stands for :class:`~rusd.member.replica.writer.LogWriter`."""
+    """Replaces :class:`~rusd.member.replica.writer.LogWriter`."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -34,7 +34,7 @@ class Writer:
         return not self.is_busy and self._streak.holds(self._process.seconds)
 
     def write(self, ready: Ready) -> bool:
-        """Hand a batch to the disk, which is done at once or takes its time."""
+        """Write a batch.  Return True if it was synced immediately, or False if the sync finishes later."""
         process, host = self._process, self._process.host
         assert not self.is_busy, "only one batch is written at a time"
         if ready.entries:
@@ -65,7 +65,7 @@ class Writer:
 
 
 class Applying:
-    """Stands for :class:`~rusd.member.replica.apply_loop.ApplyLoop`, and checks what is applied."""
+    """Replaces :class:`~rusd.member.replica.apply_loop.ApplyLoop`, and checks what is applied."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -76,14 +76,14 @@ class Applying:
         self.is_due = False
 
     def note(self, ready: Ready) -> None:
-        """Raft has handed out ``ready``."""
+        """Check and remember the committed entries that Raft handed out in ``ready``."""
         self._world.safety.handed_out(self._process, ready.committed)
         self._handed += ready.committed
         if ready.snapshot is not None:
             self._process.handed_index = ready.snapshot.index
 
     def apply_committed(self) -> None:
-        """Apply at once, or lag behind."""
+        """Apply the committed entries, either immediately or after a random delay."""
         if self.is_due or not self._process.core.has_work:
             return
         if delay := self._chance.choice((0, 0, 0, 1, 3, 25)):
@@ -100,17 +100,18 @@ class Applying:
         self.apply()
 
     def apply(self) -> None:
-        """Apply a slice, answer its callers, and compare with what the log says."""
+        """Apply some entries, respond to their callers, and compare the results with the model."""
         process, core, safety = self._process, self._process.core, self._world.safety
         safety.observe(process)
         process.effect()
-        core.apply(self._chance.choice((1, 2, 5, 50)) * ENTRY_COST)  # so little that transactions need steps
+        # So small that transactions take several steps.
+        core.apply(self._chance.choice((1, 2, 5, 50)) * ENTRY_COST)
         applied = core.applied_index
         entries: list[Entry] = []
         while self._handed and self._handed[0].index <= applied:
             entries.append(self._handed.popleft())
         outcomes, process.recorder.outcomes = process.recorder.outcomes, []
-        # What an entry does shows before it counts as applied, if it is applied in steps.
+        # If an entry is applied in steps, its changes are visible before it counts as applied.
         published = [
             (revision, records) for index, revision, records in process.published if index <= applied
         ]
@@ -123,7 +124,7 @@ class Applying:
         self._state_moved()
 
     def install(self, snapshot: Snapshot) -> None:
-        """Load a snapshot, at once as in the server, or after a while in which a newer one may come."""
+        """Load a snapshot immediately, like the server, or after a delay in which a newer one may arrive."""
         if delay := self._chance.choice((0, 0, 5, 60)):
             self._process.later(delay, lambda: self._load(snapshot))
         else:
@@ -159,7 +160,7 @@ class Applying:
 
 
 class Peers:
-    """Stands for :class:`~rusd.member.peers.PeerTransport`."""
+    """Replaces :class:`~rusd.member.peers.PeerTransport`."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -178,7 +179,7 @@ class Peers:
             self._network.send(message)
 
     def forward(self, forwards: Iterable[Forward]) -> Sequence[Forward]:
-        """Return the proposals for a leader that is down, because there is no connection to it."""
+        """Send proposals, and return those whose leader is down, because there is no connection to it."""
         unsent = []
         for forward in forwards:
             self._process.effect()
@@ -200,7 +201,7 @@ class Clock:
 
 
 class NoLogLines:
-    """Stands for :class:`~rusd.member.replica.raft_log_lines.RaftLogLines`."""
+    """Replaces :class:`~rusd.member.replica.raft_log_lines.RaftLogLines`."""
 
     def log_changes(self) -> None:
         pass

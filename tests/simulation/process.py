@@ -1,8 +1,8 @@
-"""One life of one server: the real parts of a member, and the scheduler in place of Trio's tasks.
+"""One incarnation of a server: the real parts of a member, driven by the scheduler instead of Trio.
 
-The write loop, its outbox, the group commit and the leadership are the server's own.  This class stands for
-:class:`~rusd.member.replica.Replica` and the poller, which call them.  The process may be killed at each
-crash point of the write loop, and before each other effect (:meth:`Process.effect`).
+The write loop, its outbox, the group commit and the leadership logic are the server's real code.
+:class:`Process` replaces :class:`~rusd.member.replica.Replica` and the poller, which call them.  It can be
+killed at each crash point of the write loop, and before any other visible effect (:meth:`Process.effect`).
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ SEGMENT_BYTES = 32 * 1024
 REQUEST_TIMEOUT_SECONDS = 4.0
 POLLING_MILLISECONDS = 6
 READ_TIMEOUT_MILLISECONDS = 500
-"""After so long, a connection that loses packets breaks."""
+"""How long it takes for a connection that loses packets to break."""
 REMOVAL_MILLISECONDS = 1000
-"""From when a member applies its own removal to the end of its process."""
+"""The time between a member applying its own removal and its process exiting."""
 
 
 class Killed(Exception):  # noqa: N818 - it happens to a process
@@ -59,7 +59,7 @@ class Killed(Exception):  # noqa: N818 - it happens to a process
 
 
 class RecordingMachine:
-    """The state machine, with a note of each outcome."""
+    """A wrapper for the state machine that records each outcome."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
@@ -96,7 +96,7 @@ class RecordingMachine:
 
 
 class _Observer(Observer):
-    """Passes on what happens in the state machine, as the server's does."""
+    """Passes on the state machine's events, like the server's observer."""
 
     def __init__(self, process: Process) -> None:
         self._process = process
@@ -119,7 +119,7 @@ class _Observer(Observer):
 
 @functools.cache
 def _observed(core_class: type[Core]) -> type[Core]:
-    """Return a subclass that tells ``on_ready`` what it hands to the write loop."""
+    """Return a subclass that calls ``on_ready`` with each batch that has something to apply."""
 
     class Observed(core_class):
         on_ready: Callable[[Ready], None]
@@ -134,25 +134,25 @@ def _observed(core_class: type[Core]) -> type[Core]:
 
 
 class Process:
-    """Opens what is on the host's disk and runs until it dies.  Raises what a broken disk raises."""
+    """A server that recovers from its host's disk and runs until it is killed.  Disk errors propagate."""
 
     def __init__(self, host: SimulatedMachine, world: World) -> None:
         self.host = host
         self.world = world
         self.alive = True
         self.serving = False
-        self.retired = False  # no member any more: it serves nobody
+        self.retired = False  # removed from the cluster, so it serves no clients
         self.resumes_at = 0  # paused until then
-        self.acknowledged = (0, 0)  # (term, index) of the newest append response that left
+        self.acknowledged = (0, 0)  # (term, index) of the newest append response that was sent
         self.seen_commit = 0
-        self.handed_index = 0  # what Raft gave out to be applied
-        self.state_index = 0  # what was applied
-        self.published: list[tuple[int, int, Sequence[Record]]] = []  # by which entry, which revision
+        self.handed_index = 0  # the last index that Raft handed out to be applied
+        self.state_index = 0  # the last index that was applied
+        self.published: list[tuple[int, int, Sequence[Record]]] = []  # (entry index, revision, records)
         self.compactions: list[Compaction] = []
         self._backlog: list[Callable[[], None]] = []
         self.deposed_in = 0  # the term in which another leader was elected during a long pause
         self.pass_is_due = False  # whether the main task has been woken
-        self.pending_poll_ends = 0  # how many calls of end_polling() are to come
+        self.pending_poll_ends = 0  # the number of scheduled calls of end_polling()
         self._paused_at = 0
         self._chance = world.chance.stream(f"tasks {host.id}")
         self._promoted_in = 0
@@ -224,7 +224,7 @@ class Process:
         self.writer = class_of(parts.Writer)(self)
         self.applying = parts.Applying(self)
         core.on_ready = self.applying.note
-        self.status = core.status  # as the write loop has reported it
+        self.status = core.status  # as last reported by the write loop
         self.write_loop = class_of(WriteLoop)(
             core, self.writer, self.outbox, self.applying, self._status_changed, run=self._pass_crash_points
         )
@@ -249,7 +249,7 @@ class Process:
         for point in points:
             self.host.effect(point)
 
-    # -- time and chance ------------------------------------------------------------
+    # -- scheduling -----------------------------------------------------------------
 
     def __str__(self) -> str:
         return f"{self.host.id}.{self.host.boots}"
@@ -264,15 +264,15 @@ class Process:
         return self.node.role is Role.LEADER
 
     def effect(self) -> None:
-        """Something is about to be done that others can see, or a crash may come before."""
+        """Call this before each externally visible action.  The process may be killed here."""
         self.host.effect()
 
     def later(self, delay: int, action: Callable[[], None]) -> None:
-        """Do ``action`` in ``delay`` milliseconds, if this process lives."""
+        """Run ``action`` in ``delay`` milliseconds, if this process is still alive."""
         self.world.scheduler.after(delay, lambda: self.do(action))
 
     def do(self, action: Callable[[], None]) -> None:
-        """Do ``action`` as a task of the server would: now, or when the process goes on."""
+        """Run ``action`` as a server task would: now, or when the process resumes from a pause."""
         if not self.alive:
             return
         if self.resumes_at > self.world.scheduler.now:
@@ -295,7 +295,7 @@ class Process:
             self.core.check()
 
     def handle(self, action: Callable[[], None]) -> None:
-        """Give the core a request or a message with ``action``, and ask for a pass of the write loop."""
+        """Run ``action``, which passes a request or message to the core, and wake the write loop."""
         self.do(lambda: self._take_turn(action))
 
     def _take_turn(self, action: Callable[[], None]) -> None:
@@ -334,14 +334,14 @@ class Process:
         self.write_loop.start_pass()
 
     def pause(self, milliseconds: int) -> None:
-        """Stop the process; its clock goes on, and what reaches it waits."""
+        """Pause the process.  Its clock keeps running, and incoming work is queued."""
         if self.resumes_at <= self.world.scheduler.now:
             self._paused_at = self.world.scheduler.now
         self.resumes_at = max(self.resumes_at, self.world.scheduler.now + milliseconds)
         self.world.scheduler.after(milliseconds, self.resume)
 
     def resume(self) -> None:
-        """Go on, with all that has piled up, unless it is to wait longer."""
+        """Resume and run the queued work, unless the pause was extended."""
         if not self.alive or self.resumes_at > self.world.scheduler.now:
             return
         was_long = (
@@ -355,7 +355,7 @@ class Process:
         for action in backlog:
             self.do(action)
 
-    # -- in -------------------------------------------------------------------------
+    # -- inputs ---------------------------------------------------------------------
 
     def tick(self) -> None:
         """A heartbeat interval has passed."""
@@ -372,12 +372,12 @@ class Process:
             self._leave()
 
     def _leave(self) -> None:
-        """As :mod:`rusd.server.lifecycle` does; but some do not get that far, and stay."""
+        """Exit after a removal, like :mod:`rusd.server.lifecycle`.  Some servers never get that far."""
         if self.world.chance.stream(f"leaving {self.host.id}").random() < 0.6:
             self.world.scheduler.after(REMOVAL_MILLISECONDS, lambda: self.host.retire(self))
 
     def receive(self, thing: object) -> None:
-        """Something has come from another host."""
+        """Handle a payload from another host."""
         match thing:
             case Message():
                 self.node.step(thing)
@@ -387,13 +387,13 @@ class Process:
                 self.snapshots.receive(thing)
 
     def entries_lost(self, peer: int) -> None:
-        """The connection with the entries for ``peer`` has broken."""
+        """Report that the connection that carries the entries for ``peer`` broke."""
         self.node.report_unreachable(peer)
         if self.leadership.entries_lost(peer, READ_TIMEOUT_MILLISECONDS / 1000):
             self.world.coverage["leaders that gave way"] += 1
 
     def _get_ready_to_serve(self) -> None:
-        """As the server does, serve clients only once the state is as new as anybody's."""
+        """Like the real server, serve clients only after catching up with the cluster."""
         if self.serving or self.retired or self._asked_to_serve:
             return
         with contextlib.suppress(ReplicaError):
@@ -410,7 +410,7 @@ class Process:
     # -- leases ---------------------------------------------------------------------
 
     def _follow_leadership(self) -> None:
-        """As :class:`~rusd.server.background.leases.LeaseExpiry`: only a leader ends leases, by the log."""
+        """Expire leases through the log while leading, like the server's ``LeaseExpiry``."""
         if not self.leads:
             if self._promoted_in:
                 self._promoted_in = 0
@@ -433,7 +433,7 @@ class Process:
                 )
 
     def close(self) -> None:
-        """Let go of files and lock, as the operating system does for a process that is gone."""
+        """Release the files and the lock, as the operating system does when a process exits."""
         self.alive = False
         self.wal.close()
         self.data_dir.close()

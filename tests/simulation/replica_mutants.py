@@ -1,4 +1,4 @@
-"""Servers with a mistake in the write loop or one of its neighbours.
+"""Servers with a bug in the write loop or in a component that it works with.
 
 Most are the real method with one edit, so they follow the server's code when it changes.
 """
@@ -16,7 +16,7 @@ from rusd.raft import MessageType
 
 
 def edited(method, old: str, new: str):
-    """Return a copy of ``method`` with ``new`` in the place of ``old``."""
+    """Return a copy of ``method`` with ``old`` replaced by ``new`` in its source."""
     source = inspect.getsource(method)
     assert source.count(old) == 1, f"{method.__qualname__} has changed, so its mutant must change too"
     names = dict(method.__globals__)
@@ -117,7 +117,7 @@ class MissesPauses(Leadership):
 
 
 class AsksOnlyOnce(Leadership):
-    """Breaks this rule: a leader in doubt asks a majority, even if an earlier question has failed."""
+    """Breaks this rule: a leader in doubt asks a majority again, even if an earlier attempt failed."""
 
     def _settle(self, pauses, result, error) -> None:
         if error is None:

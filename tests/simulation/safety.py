@@ -1,8 +1,8 @@
-"""The safety properties, checked at every step and in time that does not grow with the log.
+"""The safety properties, checked after every step, at a cost that doesn't grow with the log.
 
-Each check looks at what is new: an entry appended, a commit index that moved, a
-message that leaves, an entry applied.  What was seen before is kept here, for the
-whole cluster and for its whole life: crashes do not make anybody forget.
+Each check looks only at what is new: an appended entry, an advanced commit index, an outgoing message or an
+applied entry.  The checker keeps the history of the whole cluster for the whole run, so a crash can't hide
+anything from it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 _REPLIES = frozenset({MessageType.VOTE_RESPONSE, MessageType.APPEND_RESPONSE, MessageType.HEARTBEAT_RESPONSE})
 
 FOUNDERS_TERM = 1
-"""Of the entries that every founder begins with, which are committed by that."""
+"""The term of the bootstrap entries.  They count as committed, because all initial members have them."""
 
 
 class ObservedLog(Log):
-    """A log that tells of what is appended to it and deleted from it."""
+    """A log that reports appends and truncations to the safety checker."""
 
     def __init__(
         self, process: Process, entries: Sequence[Entry], base_index: int, base_term: int, limit: int
@@ -55,7 +55,7 @@ def _work_left(process: Process) -> str:
     kept, node.expects_entries = (
         node.expects_entries,
         process.pending_poll_ends > 0,
-    )  # only then may a commit index wait
+    )  # only then may a commit index be held back
     has_ready, node.expects_entries = node.has_ready(), kept
     if has_ready:
         return "Raft has more to send, write or apply"
@@ -72,7 +72,7 @@ def _work_left(process: Process) -> str:
 
 
 class Safety:
-    """Everything that was ever appended, committed, led and applied in one cluster."""
+    """Checks each step against everything that was ever appended, committed, led and applied."""
 
     def __init__(self, model: Model, coverage: Coverage) -> None:
         self.model = model
@@ -82,16 +82,16 @@ class Safety:
         self.leaders: dict[int, int] = {}
         self.committed: list[tuple[int, int]] = [
             (0, 0)
-        ]  # by index: its term, and in which term it was committed
-        self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}  # and the term of the one before
+        ]  # by index: the entry's term, and the term in which it was committed
+        self._entries: dict[tuple[int, int], tuple[Entry, int]] = {}  # with the previous entry's term
         self._applied: list[Entry | None] = [None]
-        self._settled_terms: set[int] = set()  # whose leader has committed an entry of its own
+        self._settled_terms: set[int] = set()  # terms whose leader has committed its own entry
         self._configurations: dict[int, Configuration] = {}  # committed ones, by index
 
     # -- the log --------------------------------------------------------------------
 
     def appended(self, process: Process, entry: Entry, before: int) -> None:
-        """Log matching, by induction: equal entries are equal, and so are those before them."""
+        """Check log matching by induction: the same index and term imply the same entry and previous term."""
         known = self._entries.get((entry.index, entry.term))
         if known is None:
             if entry.type == EntryType.CONFIGURATION and entry.term != FOUNDERS_TERM:
@@ -105,7 +105,7 @@ class Safety:
             raise Violation(properties.LOG_MATCHING, f"{text}, elsewhere one of term {known[1]}")
 
     def truncated(self, process: Process, index: int) -> None:
-        """What was acknowledged to the leader of this term is not deleted in this term."""
+        """Check that entries acknowledged to this term's leader are not deleted in this term."""
         self.coverage["truncations"] += 1
         process.world.trace.note(process, f"deletes entries {index} to {process.node.log.last_index}")
         term, acknowledged = process.acknowledged
@@ -118,7 +118,7 @@ class Safety:
     # -- after each step --------------------------------------------------------------
 
     def observe(self, process: Process) -> None:
-        """Look at one server after it did something."""
+        """Check one server for a new leadership or a new commit index."""
         node = process.node
         if node.role is Role.LEADER and self.leaders.get(node.term) != node.id:
             self._elected(process)
@@ -126,7 +126,7 @@ class Safety:
             self._commits(process)
 
     def at_rest(self, process: Process) -> None:
-        """A step is over.  Unless the write loop is about to run, it has done all that it can."""
+        """Check a server after a step.  Unless its write loop is about to run, it must have no work left."""
         if process.deposed_in == process.node.term and process.leadership.is_certain():
             raise Violation(properties.CERTAINTY, f"{process} is certain to lead term {process.deposed_in}")
         if not process.pass_is_due and (what := _work_left(process)):
@@ -198,21 +198,21 @@ class Safety:
             raise Violation(properties.QUORUM, f"{text}, only {holders} of {sorted(voters)} hold it")
 
     def _configured(self, process: Process, entry: Entry) -> None:
-        """A leader appends a configuration, which must overlap with what may be in force elsewhere."""
+        """Check a new configuration.  Its majorities must overlap those that others may still use."""
         if entry.term not in self._settled_terms:
             text = f"{process} goes to a new configuration, nothing of its term {entry.term} is committed"
             raise Violation(properties.ONE_CHANGE, text)
-        # A leader that is outdated and does not know it yet is judged by what it can know.
+        # A leader that doesn't know yet that it was deposed is checked against what it can know.
         known = [index for index in self._configurations if self.committed[index][1] <= entry.term]
         new, old = decode_configuration(entry.data)[0].voters, self._configurations[max(known)].voters
         if len(new ^ old) > 1:
             text = f"{process} goes to voters {sorted(new)}, committed are {sorted(old)}"
             raise Violation(properties.ONE_CHANGE, text)
 
-    # -- what leaves ------------------------------------------------------------------
+    # -- outgoing messages ------------------------------------------------------------
 
     def sending(self, process: Process, message: Message) -> None:
-        """Whatever a message promises is on this server's stable storage."""
+        """Check that everything that a message promises is on the sender's stable storage."""
         durable = process.host.durable
         kind, term = message.type, message.term
         if kind in _REPLIES or kind is MessageType.REQUEST_VOTE:
@@ -238,10 +238,10 @@ class Safety:
             text = f"{process} votes for {candidate} in term {durable.term}, durable is {durable}"
             raise Violation(properties.STABLE_STORAGE, text)
 
-    # -- what is applied ----------------------------------------------------------------
+    # -- applied entries ----------------------------------------------------------------
 
     def handed_out(self, process: Process, entries: Sequence[Entry]) -> None:
-        """What Raft gives out to be applied is committed, durable here, and follows what went before."""
+        """Check that the entries that Raft hands out are committed, durable on this server, and in order."""
         for entry in entries:
             if entry.index != process.handed_index + 1:
                 text = f"{process} is given {entry.index} to apply after {process.handed_index}"
@@ -262,7 +262,7 @@ class Safety:
         outcomes: list[Outcome],
         published: list[tuple[int, Sequence[Record]]],
     ) -> None:
-        """One server has applied ``entries``, with these outcomes, and published these revisions."""
+        """Compare the ``outcomes`` and the ``published`` revisions of applied entries with the model."""
         model, durable = self.model, process.host.durable
         if process.core.applied_index > durable.last_index:
             text = f"{process} has applied {process.core.applied_index}, durable is {durable}"
@@ -288,7 +288,7 @@ class Safety:
             raise Violation(properties.STATE_MACHINE_SAFETY, text)
 
     def cut_short(self, process: Process, published: Sequence[tuple[int, int, Sequence[Record]]]) -> None:
-        """A snapshot takes the place of an entry applied in part: what that has shown by now is right."""
+        """Check the revisions that a partly applied entry published before a snapshot replaced it."""
         revision_at = self.model.revision_at
         for index, revision, records in published:
             if revision_at[index] == revision_at[index - 1]:
@@ -297,7 +297,7 @@ class Safety:
             self._compare_events(process, revision_at[index], [(revision, records)])
 
     def first_seen(self, entry: Entry) -> None:
-        """Something of what ``entry``, the next one, does can be seen: tell the model, if it doesn't know."""
+        """Apply ``entry`` to the model, unless it already has it, because the entry's effects are visible."""
         if entry.index < len(self._applied):
             return
         self._applied.append(entry)
@@ -322,7 +322,7 @@ class Safety:
             raise Violation(properties.STATE_MACHINE_SAFETY, text)
 
     def installed(self, process: Process, index: int) -> None:
-        """A server's whole state was replaced, or loaded after a restart: it is what the log made of it."""
+        """Compare the state that a server loaded from a snapshot, or at a restart, with the model."""
         model, machine = self.model, process.machine
         if index not in model.revision_at:
             raise Violation(

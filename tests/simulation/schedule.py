@@ -1,7 +1,7 @@
-"""What is done to a cluster, and when: a list of decisions, drawn from a seed.
+"""Generate a schedule from a seed: a list of timed requests and faults, called decisions.
 
-The list is all there is to a run, beside the seed of the small delays; so it can
-be run again, cut down, and read.
+The list, and the seed for the small random delays, fully determine a run.  So a run can be repeated, shrunk
+and read.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Arguments = tuple[object, ...]
 
 @attrs.frozen
 class Decision:
-    """At ``at`` milliseconds do ``what``, a method of :class:`tests.simulation.faults.Faults`."""
+    """At ``at`` milliseconds, call ``what``, a method of :class:`tests.simulation.faults.Faults`."""
 
     at: int
     what: str
@@ -28,7 +28,7 @@ class Decision:
 
 @attrs.frozen(kw_only=True)
 class Profile:
-    """How much of what: how often each thing happens in a second of simulated time."""
+    """A mix of requests and faults.  The floats are average rates per second of simulated time."""
 
     requests: float = 24.0
     crashes: float = 0.4
@@ -59,7 +59,7 @@ CHANGING = Profile(changes=0.8, crashes=0.15, transfers=0.2, partitions=0.2, rot
 SHRINKING = Profile(
     removals=0.7, crashes=0.2, everybody=0.02, partitions=0.3, cuts=0.2, pauses=0.1, transfers=0.25
 )
-"""Members go, one after the other, leaders by their own doing, until one is left."""
+"""Members are removed one by one, and leaders remove themselves, until one is left."""
 
 TURNING = Profile(
     requests=8.0,
@@ -74,7 +74,7 @@ TURNING = Profile(
     watchers=2,
     seconds=20,
 )
-"""One partition after the other, each with an old leader on the wrong side: logs diverge."""
+"""One partition after another, each with an old leader in the minority, so that the logs diverge."""
 
 AMBUSHING = Profile(
     requests=6.0,
@@ -106,7 +106,7 @@ CALM = Profile(
     slow_disks=0.05,
     snapshots=0.3,
 )
-"""Nothing goes wrong but that the network is slow and a disk is, now and then."""
+"""No faults, except that the network or a disk is occasionally slow."""
 
 PROFILES = {
     "calm": CALM,
@@ -131,7 +131,7 @@ REQUESTS = {
 
 
 def draw(seed: int, size: int, profile: Profile) -> list[Decision]:
-    """The schedule of ``seed`` for ``size`` servers, in order of time."""
+    """Return the schedule of ``seed`` for ``size`` servers, sorted by time."""
     decisions = _Drawing(random.Random(f"{seed}/schedule"), size, profile).decisions()
     return sorted(decisions, key=lambda decision: decision.at)
 
@@ -168,7 +168,10 @@ class _Drawing:
         return found
 
     def _times(self, rate: float) -> list[int]:
-        """Instants at about ``rate`` in a second; the first second is for the first election."""
+        """Return random times, about ``rate`` per second.
+
+        The first 600 ms are left for the first election.
+        """
         end = self._profile.seconds * 1000
         times: list[int] = []
         at = 600.0
@@ -177,14 +180,14 @@ class _Drawing:
         return times
 
     def _host(self) -> int:
-        """A server, or 0 for whichever leads then."""
+        """Return a server's number, or 0 for the leader at that time."""
         return 0 if self._chance.random() < 0.4 else self._chance.randint(1, self._size)
 
     def _milliseconds(self, low: int, high: int) -> int:
         return self._chance.randint(low, high)
 
     def _requests(self) -> list[Decision]:
-        """Mostly a trickle, sometimes a burst."""
+        """Return the requests: mostly a trickle, and sometimes a burst."""
         names, weights = list(REQUESTS), list(REQUESTS.values())
         found: list[Decision] = []
         for at in self._times(self._profile.requests / 3):
@@ -205,10 +208,10 @@ class _Drawing:
             for number in range(self._profile.watchers)
         ]
 
-    # -- faults: the arguments of each ------------------------------------------------
+    # -- the arguments of each fault --------------------------------------------------
 
     def _crash(self) -> Arguments:
-        """Whom; whether a disk operation or an effect is the last, and which; how torn; what survives."""
+        """Choose the host, what survives, and at which disk operation or effect the process dies."""
         survival = self._chance.choice((None, 0.0, 0.0, 0.3, 0.7, 1.0))
         by_disk = self._chance.random() < 0.5
         last = self._chance.choice((1, 1, 2, 3, 5, 9, 20) if by_disk else (1, 3, 4, 6, 8, 13, 45))
@@ -220,30 +223,30 @@ class _Drawing:
         return self._chance.choice((0.0, 0.0, 0.5)), self._milliseconds(50, 1000)
 
     def _partition(self) -> Arguments:
-        """A minority, often with the leader in it, is cut off."""
+        """Choose a minority to cut off, often with the leader in it."""
         side = self._chance.sample(range(1, self._size + 1), self._chance.randint(0, max(1, self._size // 2)))
         if not side or (len(side) < self._size // 2 and self._chance.random() < 0.5):
             side.append(0)
         return tuple(sorted(side)), self._milliseconds(300, 4000)
 
     def _rotate(self) -> Arguments:
-        """A new partition in place of all others: a leader and perhaps somebody else against the rest."""
+        """Choose the minority for a new partition: usually the leader, and perhaps other servers."""
         side = [0] if self._chance.random() < 0.7 else []
         side += self._chance.sample(range(1, self._size + 1), self._chance.randint(0, self._size // 2))
         return (tuple(sorted(set(side))), self._milliseconds(0, 12))
 
     def _ambush(self) -> Arguments:
-        """Who is cut off with the next leader, how long after its election, and with how much work."""
+        """Choose who is cut off with the next leader, how long after its election, and how many writes."""
         companions = self._chance.randint(0, self._size // 2 - 1) if self._size > 3 else 0
         side = self._chance.sample(range(1, self._size + 1), companions)
         return tuple(sorted({0, *side})), self._chance.choice((0, 3, 15, 25, 40)), self._milliseconds(0, 3)
 
     def _cut(self) -> Arguments:
-        """One direction of one link."""
+        """Choose one direction of one link."""
         return self._host(), self._host(), self._milliseconds(300, 3000)
 
     def _lose_entries(self) -> Arguments:
-        """From the leader to most of the others, or to all."""
+        """Choose the peers that get no entries from the leader: usually most or all of them."""
         peers = tuple(peer for peer in range(1, self._size + 1) if self._chance.random() < 0.8)
         return 0, peers, self._milliseconds(1000, 4000)
 
@@ -272,10 +275,10 @@ class _Drawing:
         )
 
     def _remove(self) -> Arguments:
-        """Whether the leader goes, and who else."""
+        """Choose whether the leader removes itself, and otherwise which voter is removed."""
         return self._chance.random() < 0.4, self._chance.getrandbits(20)
 
 
 def describe(decisions: Sequence[Decision]) -> str:
-    """One line for each decision."""
+    """Return one line for each decision."""
     return "\n".join(map(str, decisions))

@@ -1,4 +1,4 @@
-"""Simulated time: what happens next, and when.  Nothing here waits; time is a number that jumps."""
+"""Simulated time and randomness.  Nothing ever waits, because the clock jumps to the next event."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Action = Callable[[], None]
 
 
 class Scheduler:
-    """Actions in order of their time, in milliseconds; at one time, in the order they were asked for in."""
+    """Runs actions in order of their time, in milliseconds.  Ties run in the order of scheduling."""
 
     def __init__(self) -> None:
         self.now = 0
@@ -19,12 +19,12 @@ class Scheduler:
         self._sequence = 0
 
     def after(self, delay: int, action: Action) -> None:
-        """Do ``action`` in ``delay`` milliseconds."""
+        """Run ``action`` in ``delay`` milliseconds."""
         self._sequence += 1
         heapq.heappush(self._heap, (self.now + delay, self._sequence, action))
 
     def run_until(self, time: int) -> None:
-        """Do everything that is due up to ``time``."""
+        """Run all actions that are due up to ``time``."""
         heap = self._heap
         while heap and heap[0][0] <= time:
             self.now, _, action = heapq.heappop(heap)
@@ -34,10 +34,10 @@ class Scheduler:
 
 
 class Chance:
-    """Everything random, drawn from one seed, in a stream of its own for each purpose.
+    """All randomness of a run, derived from one seed, with a separate stream for each purpose.
 
-    So that with one decision less in a schedule the rest of it still meets much
-    the same delays and losses: that is what makes shrinking work.
+    With separate streams, removing one decision from a schedule barely changes the delays and losses in the
+    rest of the run.  Shrinking depends on that.
     """
 
     def __init__(self, seed: int) -> None:
@@ -45,7 +45,7 @@ class Chance:
         self._streams: dict[str, random.Random] = {}
 
     def stream(self, name: str) -> random.Random:
-        """The stream of that name; a text as seed is hashed the same way in every process."""
+        """Return the stream with this name.  A string seed gives the same numbers in every process."""
         if name not in self._streams:
             self._streams[name] = random.Random(f"{self.seed}/{name}")
         return self._streams[name]

@@ -1,4 +1,4 @@
-"""Snapshots of one process: taken now and then, sent to who fell behind, received and installed."""
+"""The snapshots of one process: taking them, sending them to lagging followers, and installing them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TRANSFER_MILLISECONDS = 60
 
 @attrs.frozen
 class Transfer:
-    """A snapshot file on its way, with the message that it belongs to."""
+    """A snapshot file in transit, with the Raft message that it belongs to."""
 
     message: Message
     header: bytes
@@ -29,30 +29,30 @@ class Transfer:
 
 
 class Snapshots:
-    """What :mod:`rusd.member.replica.snapshotter` and a peer's snapshot channel do, in small."""
+    """A simplified :mod:`rusd.member.replica.snapshotter`, together with the peers' snapshot channel."""
 
     def __init__(self, process: Process, last_index: int) -> None:
         self._process = process
         self._world = process.world
         self._last_index = last_index
         self._taking = False
-        self._unnoted: SnapshotMarker | None = None  # its file is durable, the log does not say so yet
+        self._unnoted: SnapshotMarker | None = None  # its file is durable, but the log doesn't record it yet
         self._owed: list[Message] = []  # to be sent once there is a new enough snapshot
 
     # -- taking -----------------------------------------------------------------------
 
     def applied(self) -> None:
-        """Take one if enough was applied since the last."""
+        """Take a snapshot if enough entries were applied since the last one."""
         if self._process.core.applied_index - self._last_index >= self._world.settings.snapshot_count:
             self.take()
 
     def tick(self) -> None:
-        """See to snapshots that are owed."""
+        """Take a snapshot if a follower is waiting for one."""
         if self._owed and not self._taking and self._unnoted is None:
             self.take()
 
     def take(self) -> None:
-        """Cut the state now, write it a little later, while other work goes on."""
+        """Capture the state now, and write it a little later, while other work continues."""
         process = self._process
         core = process.core
         index, term = core.applied_index, core.applied_term
@@ -79,7 +79,7 @@ class Snapshots:
         self._unnoted = marker
 
     def note(self) -> None:
-        """No batch is being written: tell the log of a finished snapshot, and cut it."""
+        """Record a finished snapshot in the log, and prune the log.  No batch may be in progress."""
         marker, self._unnoted = self._unnoted, None
         if marker is None or marker.index <= self._last_index:
             return
@@ -98,7 +98,7 @@ class Snapshots:
     # -- sending ------------------------------------------------------------------------
 
     def request(self, message: Message) -> None:
-        """Send a snapshot that reaches what ``message`` asks for, once there is one; only in its term."""
+        """Send a snapshot that is new enough for ``message`` once there is one, unless the term changed."""
         process = self._process
         node = process.node
         process.effect()
@@ -117,13 +117,13 @@ class Snapshots:
         transfer = Transfer(message.replace(snapshot=snapshot), header, chunks)
         self._world.coverage["snapshots sent"] += 1
         self._world.network.carry(message.from_, message.to, transfer, TRANSFER_MILLISECONDS)
-        # Whatever becomes of it, Raft has to be told when this end is done with it.
+        # Whether or not the snapshot arrives, Raft must be told when the sender is done with it.
         process.later(2 * TRANSFER_MILLISECONDS, lambda: process.node.report_snapshot(message.to))
 
     # -- receiving ----------------------------------------------------------------------
 
     def receive(self, transfer: Transfer) -> None:
-        """Make a received snapshot's file durable; only then may Raft hear of it."""
+        """Make a received snapshot's file durable, and only then tell Raft about it."""
         process = self._process
         snapshot = transfer.message.snapshot
         assert snapshot is not None
@@ -138,7 +138,7 @@ class Snapshots:
         process.node.step(transfer.message)
 
     def load(self, snapshot: Snapshot) -> None:
-        """The log begins after ``snapshot`` now, so let it be the state."""
+        """Replace the state with ``snapshot``, after which the log now starts."""
         process = self._process
         name = SnapshotName(snapshot.index, snapshot.term)
         with contextlib.closing(process.data_dir.read_snapshot(name)) as reader:

@@ -1,4 +1,4 @@
-"""A cluster to be told what to do, step by step: for stories with a point."""
+"""A simulated cluster that a test drives step by step, instead of following a random schedule."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.simulation.world import Settings, World
 
 
 class Stage:
-    """A cluster in good weather, with a leader and everybody serving.
+    """A cluster that starts without faults, with a leader and with all members serving.
 
     Every step may raise :class:`Violation`.
     """
@@ -54,48 +54,48 @@ class Stage:
 
     @property
     def followers(self) -> list[Process]:
-        """Who does not lead."""
+        """The processes that don't lead."""
         return [process for process in self.world.processes() if not process.leads]
 
     def process(self, me: int) -> Process:
-        """The process that runs on a host."""
+        """Return the process that runs on a host."""
         process = self.world.hosts[me].process
         assert process is not None
         return process
 
     def store(self, me: int) -> Store:
-        """The store of a host."""
+        """Return the store of a host."""
         return self.process(me).machine.store
 
     def ask(self, what: str, me: int, choice: int = 0, *, wait: int = 100) -> None:
-        """A client asks for something; by default its answer is waited for."""
+        """Send a client's request, and then let ``wait`` milliseconds pass for the response."""
         self.world.clients.ask(what, self.world.hosts[me], choice)
         self.wait(wait)
 
     def put(self, count: int = 1) -> None:
-        """Clients put one thing after the other at the leader."""
+        """Send ``count`` puts to the leader, one after another."""
         for number in range(count):
             self.ask("put", self.leader.host.id, 6 * number + number % 6 + 1, wait=30)
 
     def watch(self, *, start: int, patience: int = 20, at: int = 0) -> Watcher:
-        """Somebody watches everything from ``start``, at one host or wherever there is one."""
+        """Watch all keys from revision ``start``, at the host ``at``, or at any host if that is 0."""
         watcher = Watcher(self.world, 0, start=start, patience=patience, at=at)
         self.world.watchers.append(watcher)
         return watcher
 
     def isolate(self, me: int) -> int:
-        """Cut a host off; returns the number to mend it by."""
+        """Cut a host off, and return the partition's id for ``network.heal``."""
         others = [host for host in self.world.hosts if host != me]
         return self.world.network.part([(me, it) for it in others] + [(it, me) for it in others])
 
     def cut_power(self, me: int, *, survival: float = 0.0, down: int = 100) -> None:
-        """A host loses power, and with it what it was not told to sync."""
+        """Cut a host's power, so that it loses unsynced data."""
         host = self.world.hosts[me]
         host.crash_soon(Crash(survival, down))
         host.die()
 
     def snapshot_message(self, leader: Process, follower: Process) -> Message:
-        """With this a leader's Raft asks for any snapshot to be sent to a follower."""
+        """Return the message with which a leader's Raft requests any snapshot for a follower."""
         return Message(
             type=MessageType.INSTALL_SNAPSHOT,
             from_=leader.host.id,
@@ -105,6 +105,6 @@ class Stage:
         )
 
     def finish(self) -> None:
-        """All is well in the end."""
+        """End all faults, and check that the cluster recovers."""
         self.faults.end()
         Liveness(self.world, self.faults).check()

@@ -1,8 +1,7 @@
-"""The consistency bugs of etcd's own record, each as a story that a server with that bug does not survive.
+"""Known consistency bugs of etcd, each as a script that fails on a server with that bug.
 
-The list is the track record of etcd's robustness tests, and what reports on Raft
-implementations have found.  Each story is told twice: to a sound server, and to
-one with the bug.
+The list comes from the track record of etcd's robustness tests, and from reports on other Raft
+implementations.  Each script runs twice: on a correct server, and on one with the bug.
 """
 
 from __future__ import annotations
@@ -152,7 +151,7 @@ def test_a_starved_stream_loses_no_events() -> None:
 
 
 class CountsWhatIsLeft(Process):
-    """The revision is that of the newest change, compacted away or not."""
+    """Bug: after a restart, the revision is that of the newest key that still exists."""
 
     def _open(self) -> None:
         super()._open()
@@ -208,7 +207,7 @@ def test_a_restarted_server_answers_with_no_older_revision_than_before() -> None
 
 
 class _Forgetful(KeyIndex):
-    """An index that drops every tombstone up to the compacted revision, the one at it, too."""
+    """An index that drops all tombstones up to and including the compacted revision."""
 
     __slots__ = ()
 
@@ -303,7 +302,9 @@ def test_snapshots_that_come_one_after_the_other_are_installed_in_turn() -> None
 
 
 def test_a_transaction_that_reads_what_is_compacted_changes_nothing_on_any_server() -> None:
-    """Whether the removal of old history is done or not: it goes its own pace on every server."""
+    """It must not matter whether the old history is removed yet, because servers do that at their own
+    pace.
+    """
     outcomes = []
     for is_removed in (False, True):
         machine = StateMachine()
@@ -327,7 +328,7 @@ def test_a_transaction_that_reads_what_is_compacted_changes_nothing_on_any_serve
 
 
 def a_leader_is_paused(settings: Settings) -> None:
-    """What reaches it meanwhile waits in its sockets: reads, and word of a new leader, in any order."""
+    """Meanwhile, reads and the new leader's messages queue up in its sockets, in any order."""
     for seed in range(8):
         stage = Stage(settings, seed=seed)
         stage.put(3)
@@ -354,7 +355,7 @@ def test_a_leader_that_does_not_ask_again_after_a_pause_is_found_out(broken: typ
 
 
 def a_leader_is_paused_while_it_asks(settings: Settings) -> None:
-    """The answers to its question after the first pause reach it only after the second one."""
+    """The responses to its quorum check after the first pause reach it only after the second pause."""
     for seed in range(8):
         stage = Stage(settings, seed=seed)
         paused = stage.leader

@@ -1,4 +1,4 @@
-"""A server that breaks one rule is found out, by the property that names the rule."""
+"""Each server that breaks a rule is caught by the property that belongs to that rule."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.simulation.hunt import FIRST_SEED, MAX_SEEDS, Catch, hunt
 from tests.simulation.mutants import MUTANTS, Mutant
 
 MARGIN = 60
-"""Seeds looked at from the one that is known to catch it."""
+"""How many seeds to try, starting at the one that is known to catch the mutant."""
 
 each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.broken.__name__)
 
@@ -27,7 +27,7 @@ def test_a_broken_rule_is_found_out(mutant: Mutant) -> None:
 @pytest.mark.long
 @each_mutant
 def test_a_broken_rule_is_found_out_without_knowing_where_to_look(mutant: Mutant) -> None:
-    """From a place nobody has looked at before; prints how many seeds it took."""
+    """Start at seeds that were not used for tuning, and print how many it took."""
     catch = require_caught(mutant, range(FIRST_SEED, FIRST_SEED + MAX_SEEDS))
     print(f"{mutant.broken.__name__}: {catch.seeds} seeds")
 

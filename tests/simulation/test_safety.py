@@ -1,4 +1,4 @@
-"""What the judge of safety says of an entry that a snapshot cuts short."""
+"""The safety check for an entry that is only partly applied when a snapshot replaces it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def put(value: bytes, revision: int = 2) -> Record:
 
 @pytest.fixture
 def safety() -> Safety:
-    """Entry 1 has changed nothing, entry 2 has put a key."""
+    """Entry 1 changed nothing, and entry 2 put a key."""
     model = Model()
     model.revision_at |= {1: 1, 2: 2}
     model.revisions[2] = [change_of(put(b"v"))]

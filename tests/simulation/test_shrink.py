@@ -1,4 +1,4 @@
-"""Failing schedules are cut down to what matters, and their story can be read."""
+"""Failing schedules are shrunk to the decisions that matter, and their trace is readable."""
 
 from __future__ import annotations
 

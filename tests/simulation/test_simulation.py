@@ -1,14 +1,8 @@
 """Whole clusters under seeded faults: safety at every step, liveness once the faults stop.
 
-``python -m tests.simulation --seeds 0:1000`` runs as many seeds as one likes, and
-says how to see a failing one again.
+``python -m tests.simulation --seeds 0:1000`` runs any number of seeds, and prints how to reproduce a failure.
 
-To read how it is done: ``world`` puts the parts together; ``scheduler`` and
-``network`` are time and distance; ``host`` is a machine and ``process`` one life of
-a server on it, with ``parts`` and ``snapshots``; ``schedule`` draws what ``faults`` carries out;
-``clients`` and ``watchers`` ask and judge the answers by ``model``; ``safety``, with
-``durable``, looks at every step and ``liveness`` at the end, for the ``properties``;
-``mutants`` break rules, and ``trace`` explains what was found.
+See :mod:`tests.simulation.world` for how the simulation works.
 """
 
 from __future__ import annotations
@@ -28,7 +22,7 @@ FURTHER_SEEDS = [range(200, 202), pytest.param(range(202, 206), marks=pytest.mar
 
 
 def run(seeds: range, profile: str, nodes: int, additions: str = "") -> Coverage:
-    """Run them all; what they have been through."""
+    """Run all the seeds, and return their event counts."""
     kind = Kind(nodes, profile, additions)
     total = Coverage()
     for seed in seeds:
@@ -63,14 +57,14 @@ def test_clusters_of_other_sizes_are_safe_and_recover(nodes: int, seeds: range) 
 @pytest.mark.parametrize("seeds", FURTHER_SEEDS)
 @pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
 def test_clusters_are_safe_without_the_thesis_additions(profile: str, seeds: range) -> None:
-    """PreVote and CheckQuorum are there for calm; safety must not depend on them."""
+    """PreVote and CheckQuorum only make leaders more stable.  Safety must not depend on them."""
     run(seeds, profile, 3, " --plain")
 
 
 @pytest.mark.parametrize("seeds", FURTHER_SEEDS)
 @pytest.mark.parametrize("profile", ["rough", "turning", "changing"])
 def test_clusters_are_safe_and_recover_without_pre_vote(profile: str, seeds: range) -> None:
-    """As with ``--pre-vote=false``: a server whose term ran ahead has to be heard all the same."""
+    """With ``--pre-vote=false``, a server whose term ran ahead must still be able to rejoin."""
     run(seeds, profile, 3, " --no-pre-vote")
 
 

@@ -1,4 +1,4 @@
-"""A simulated run can be played in the page: its recording agrees with what the servers had in the end."""
+"""A simulated run can be played in the viewer, and its recording matches the servers' final state."""
 
 from __future__ import annotations
 

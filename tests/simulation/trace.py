@@ -1,4 +1,4 @@
-"""What happened, for people: lines of text, and a recording that :mod:`rusd.teaching.viewer` plays."""
+"""A readable record of a run: lines of text, and a recording that :mod:`rusd.teaching.viewer` plays."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ HEARTBEATS = frozenset({MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESPONSE})
 
 
 def name_of(host: int) -> str:
-    """How texts call a host."""
+    """Return the name of a host in traces."""
     return f"server{host}"
 
 
 class Trace:
-    """Collects what happens; :class:`Silence` collects nothing.
+    """Records the events of a run.  :class:`NullTrace` records nothing.
 
     ``tick_milliseconds`` is how long a tick takes on a healthy server.
     """
@@ -42,27 +42,27 @@ class Trace:
     # -- text -------------------------------------------------------------------------
 
     def note(self, who: object, text: str) -> None:
-        """Something happened to ``who``."""
+        """Add a line of text about ``who``."""
         self.lines.append(f"{self._now():>6} ms  {who}: {text}")
 
     # -- servers ------------------------------------------------------------------------
 
     def started(self, node: Node) -> None:
-        """A process runs, with this node."""
+        """Record that a process started with this node."""
         self._recorder.started(node)
 
     def stopped(self, host: int) -> None:
-        """The process of ``host`` is gone."""
+        """Record that the process of ``host`` stopped."""
         self._recorder.stopped(host)
 
     def did(self, node: Node) -> None:
-        """A server has done something."""
+        """Record the changes to a node after a step."""
         self._recorder.observe(node)
 
     # -- messages -------------------------------------------------------------------------
 
     def sent(self, from_: int, to: int, thing: object, arrival: int) -> int:
-        """Something leaves, and will arrive unless it is lost; returns its number."""
+        """Record a payload that will arrive at ``arrival`` unless it is lost, and return its number."""
         message = thing if isinstance(thing, Message) else getattr(thing, "message", None)
         if message is not None:
             return self._recorder.sent(message, arrival)
@@ -71,11 +71,11 @@ class Trace:
         return self._recorder.sent_other(from_, to, text, arrival)
 
     def lost(self, number: int) -> None:
-        """It will not arrive."""
+        """Record that a payload was lost."""
         self._recorder.dropped(number)
 
     def arrived(self, who: Process, thing: object, number: int) -> None:
-        """It has come over the network."""
+        """Record that a payload arrived."""
         self._recorder.arrived(number)
         if not isinstance(thing, Message):
             self.note(who, f"← {type(thing).__name__.lower()}")
@@ -83,13 +83,13 @@ class Trace:
             self.note(who, f"← {describe(thing)}")
 
     def links(self, cut: Iterable[tuple[int, int]]) -> None:
-        """These links are cut from now on, and no others."""
+        """Record the complete set of links that are now cut."""
         self._add("links", cut=sorted(map(list, cut)))
 
     # -- decisions, clients, properties ---------------------------------------------------------
 
     def decided(self, decision: Decision, action: Callable[..., None]) -> None:
-        """The schedule wants this now; ``action`` will do it."""
+        """Record a decision of the schedule, which ``action`` is about to run."""
         self.note("decision", f"{decision.what}{decision.arguments}")
         if decision.what == "ask":
             return
@@ -105,31 +105,31 @@ class Trace:
         self._events.append({"at": end, "kind": "fault", "id": self._faults, "ended": True})
 
     def asked(self, number: int, process: Process, what: str) -> None:
-        """A client asks for something."""
+        """Record a client's request."""
         self.note(process, f"request {number} is {what}")
         self._add("call", id=number, member=process.host.id, method=what, text=what)
 
     def proposed(self, number: int, request: Any) -> None:
-        """What the client asks for goes into the log."""
+        """Record that a request was proposed."""
         self._add("call", id=number, text=describe_request(request))
 
     def applied(self, number: int, index: int) -> None:
-        """It was applied, as this entry."""
+        """Record the index at which a request was applied."""
         self._add("call", id=number, index=index)
 
     def answered(self, number: int, answer: str, outcome: str = "ok") -> None:
-        """The client gets its answer."""
+        """Record the response to a request."""
         self._add("call", id=number, outcome=outcome, answer=answer)
 
     def violated(self, text: str) -> None:
-        """A property does not hold."""
+        """Record that a property was violated."""
         self._add("note", text=text, level="wrong")
 
     def _add(self, kind: str, **fields: Any) -> None:
         self._events.append({"at": self._now(), "kind": kind} | fields)
 
     def recording(self, title: str, hosts: Iterable[int]) -> dict[str, Any]:
-        """Return all events so far in the format of the page."""
+        """Return all events so far in the viewer's format."""
         last = self._now()
         events = [event for event in self._events if event["at"] <= last]
         return {
@@ -148,7 +148,7 @@ def _describe(entry: Entry) -> tuple[str, str]:
 
 
 class Silence(Trace):
-    """The same interface, and nothing kept: what most runs have."""
+    """A trace that records nothing.  Most runs use it."""
 
     def __init__(self) -> None:
         pass
@@ -197,7 +197,7 @@ class Silence(Trace):
 
 
 def describe(message: Message) -> str:
-    """A message in a line, with all its numbers."""
+    """Return a one-line description of a message."""
     parts = [f"{TYPES[message.type]} from {message.from_}, term {message.term}"]
     match message.type:
         case MessageType.APPEND_ENTRIES:

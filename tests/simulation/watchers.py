@@ -1,9 +1,8 @@
-"""Clients that watch: they lose their server now and then, go on at another, and may miss nothing.
+"""Watching clients.  They occasionally lose their server and resume at another, and must miss nothing.
 
-What a watcher hears is compared with the model as it arrives: ordered, unique,
-complete, whole per revision; a progress notification may only tell of a revision
-when everything up to it was delivered; after a compaction it may only miss what
-was compacted.
+Each response is compared with the model as it arrives.  Events must be ordered, unique, complete and grouped
+by revision.  A progress notification may report a revision only after all events up to it were delivered.
+After a compaction, a watcher may miss only the compacted events.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ RANGES = ((b"\0", b"\0"), (b"k0", b""), (b"k1", b"k4"), (b"k3", b"\0"))
 
 
 class Watcher:
-    """One watch, resumed for as long as the world stands.
+    """One watch, which is resumed until the run ends.
 
-    It has heard of everything before ``next``, 0 if it has not begun.  ``patience`` is the most
-    milliseconds between two looks at what there is for it: a large one starves the stream.
-    ``at`` is the only host it knows, 0 for all.
+    It has received all events before the revision ``next``, which is 0 if it hasn't started.  ``patience`` is
+    the maximum number of milliseconds between two polls of its stream, so a large value starves the stream.
+    ``at`` is the only host that it connects to, or 0 for any.
     """
 
     def __init__(self, world: World, number: int, *, start: int, patience: int, at: int = 0) -> None:
@@ -63,14 +62,14 @@ class Watcher:
         self._look_later()
 
     def hurry(self) -> None:
-        """Be patient no more."""
+        """Poll frequently from now on."""
         self._patience = 40
-        self._turn += 1  # the look that was planned, perhaps for much later, is not taken
+        self._turn += 1  # cancels the scheduled poll, which may be much later
         self._look_later()
 
     @property
     def is_up_to_date(self) -> bool:
-        """Whether nothing that concerns it is still to come."""
+        """Whether the watcher has received all events in its range."""
         model = self._world.model
         return self.next > 0 and not model.events(self._start, self._end, self.next, model.revision)
 
@@ -99,7 +98,7 @@ class Watcher:
         self._process = self._stream = None
         self._world.coverage["watches moved"] += 1
 
-    # -- what comes -----------------------------------------------------------------------
+    # -- responses ------------------------------------------------------------------------
 
     def _ask(self, process: Process) -> None:
         stream = self._stream

@@ -1,4 +1,15 @@
-"""A whole cluster in one process: hosts, network, clients, watchers, and all that is known about them."""
+"""A whole simulated cluster in one process: its hosts, network, clients and checkers.
+
+Start reading the simulation here.  :class:`World` connects these modules:
+
+* ``scheduler`` and ``network`` simulate time and message delivery.
+* ``host`` is a machine, and ``process`` is one incarnation of a server on it.  ``parts`` and ``snapshots``
+  replace the server's code that needs Trio.
+* ``schedule`` generates requests and faults from a seed, and ``faults`` runs them.
+* ``clients`` and ``watchers`` compare all responses with ``model``.
+* ``safety``, with ``durable``, checks the ``properties`` after every step, and ``liveness`` at the end.
+* ``mutants`` break rules on purpose, and ``trace`` explains a failure.
+"""
 
 from __future__ import annotations
 
@@ -29,11 +40,11 @@ from tests.simulation.watchers import Watcher
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """A cluster: ``size`` servers of which the first ``voters`` found it, and what they run."""
+    """The settings of a cluster with ``size`` servers, of which the first ``voters`` are initial members."""
 
     size: int = 3
     voters: int = 3
-    broken: type | None = None  # a subclass that takes the place of one part of each server
+    broken: type | None = None  # a subclass that replaces one part of each server
     pre_vote: bool = True
     check_quorum: bool = True
     election_ticks: int = 6
@@ -48,7 +59,7 @@ class Settings:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether healthy leaders are promised to stay: that takes both of the thesis' additions."""
+        """Whether a healthy leader is guaranteed to stay, which needs both PreVote and CheckQuorum."""
         return self.pre_vote and self.check_quorum
 
     @property
@@ -66,7 +77,7 @@ class World:
         self.trace = Trace(lambda: self.scheduler.now, settings.tick_milliseconds) if traced else Silence()
         self.chance = Chance(seed)
         self.coverage = Coverage()
-        # From one entry in an append to many.
+        # Vary the size of an append, from one entry to many.
         append_bytes = self.chance.stream("limits").choice((1, 100, 600, 5000))
         self.limits = ReplicationLimits(
             append_bytes=append_bytes, inflight_messages=6, inflight_bytes=4000, uncommitted_bytes=20_000
@@ -80,7 +91,7 @@ class World:
         self.hosts = {me: SimulatedMachine(self, me) for me in range(1, settings.size + 1)}
 
     def run(self, decisions: Sequence[Decision], *, seconds: int) -> None:
-        """Carry out ``decisions``, let faults stop, and see whether all is well.
+        """Run ``decisions`` for ``seconds``, then end all faults and check that the cluster recovers.
 
         Raises :class:`Violation`.
         """
@@ -100,21 +111,21 @@ class World:
         except (StorageError, FileNotFoundError) as error:
             raise Violation(properties.DURABILITY, f"{type(error).__name__}: {error}") from error
 
-    # -- looking ----------------------------------------------------------------------
+    # -- queries ----------------------------------------------------------------------
 
     def processes(self) -> list[Process]:
-        """Those that live."""
+        """Return the running processes."""
         return [host.process for host in self.hosts.values() if host.process is not None]
 
     def leaders(self) -> list[Process]:
-        """All that believe to lead, the newest first."""
+        """Return all processes that believe that they lead, highest term first."""
         leaders = [process for process in self.processes() if process.leads]
         return sorted(leaders, key=lambda process: -process.node.term)
 
-    # -- what hosts ask -----------------------------------------------------------------
+    # -- services for the hosts ---------------------------------------------------------
 
     def founding(self, me: int) -> tuple[HardState, list[Entry]]:
-        """What a new server's log begins with: the founders', or nothing for one that joins later."""
+        """Return a new server's initial state: the bootstrap entries, or nothing if it joins later."""
         if me > self.settings.voters:
             return HardState(), []
         members = [
@@ -129,10 +140,10 @@ class World:
         return bootstrap(members)
 
     def sync_delay(self, host: int) -> int:
-        """How long a sync takes on ``host``, in milliseconds."""
+        """Return how long the next sync takes on ``host``, in milliseconds."""
         return self.chance.stream(f"disk {host}").randint(1, 12) + self.hosts[host].slow_disk_by
 
-    # -- happenings -----------------------------------------------------------------------
+    # -- callbacks ------------------------------------------------------------------------
 
     def _deliver(self, to: int, thing: object, number: int) -> None:
         process = self.hosts[to].process
@@ -153,7 +164,7 @@ class World:
 
 
 def spare_hosts(profile: Profile) -> int:
-    """How many servers there should be that may join."""
+    """Return the number of extra servers that can join the cluster under this profile."""
     return 3 if profile.changes else 0
 
 
@@ -165,7 +176,7 @@ def simulate(
 ) -> World:
     """Run the schedule of ``seed``, or ``decisions`` with the small delays of ``seed``.
 
-    Raises :class:`Violation`, with the world as it was then in ``world``.
+    Raises :class:`Violation`.
     """
     settings = settings or Settings()
     world = World(seed, settings)
