@@ -80,7 +80,7 @@ def test_a_single_server_loses_no_acknowledged_write_in_a_power_cut() -> None:
     survives(a_write_and_a_power_cut, ALONE)
 
 
-def test_a_server_that_acknowledges_before_its_disk_is_done_is_found_out() -> None:
+def test_a_server_that_acknowledges_before_its_sync_is_caught() -> None:
     fails(a_write_and_a_power_cut, NeverSyncs, properties.DURABILITY, settings=ALONE)
 
 
@@ -98,7 +98,7 @@ def progress_is_asked_for_while_events_wait(settings: Settings) -> None:
 
 
 @pytest.mark.full
-def test_progress_comes_behind_the_events_it_tells_of() -> None:
+def test_progress_follows_the_events_that_it_covers() -> None:
     survives(progress_is_asked_for_while_events_wait)
     fails(progress_is_asked_for_while_events_wait, ProgressAheadOfEvents, properties.WATCH)
 
@@ -120,12 +120,12 @@ def a_watched_follower_comes_back_by_a_snapshot(settings: Settings) -> None:
     stage.until(lambda: watcher.is_up_to_date)
 
 
-def test_a_watch_goes_on_where_it_was_when_its_server_was_cut_off() -> None:
+def test_a_watch_resumes_where_it_was_after_its_server_was_cut_off() -> None:
     survives(a_watched_follower_comes_back_by_a_snapshot)
 
 
 @pytest.mark.parametrize("broken", [GoesBackInTime, SkipsEventsBeforeSnapshots])
-def test_a_watch_that_goes_back_or_skips_is_found_out(broken: type) -> None:
+def test_a_watch_that_repeats_or_skips_events_is_caught(broken: type) -> None:
     fails(a_watched_follower_comes_back_by_a_snapshot, broken, properties.WATCH)
 
 
@@ -198,7 +198,7 @@ def a_restarted_follower_is_asked(settings: Settings) -> None:
     assert stage.world.coverage["serializable reads"] >= 2
 
 
-def test_a_restarted_server_answers_with_no_older_revision_than_before() -> None:
+def test_the_revision_of_a_restarted_server_does_not_go_back() -> None:
     survives(a_restarted_follower_is_asked)
     fails(a_restarted_follower_is_asked, ServesAtOnce, properties.SERIALIZABLE)
 
@@ -238,7 +238,7 @@ def a_watch_begins_at_a_compacted_delete(settings: Settings) -> None:
     assert stage.world.coverage["watch events"] > 1
 
 
-def test_a_watch_from_the_compacted_revision_hears_of_the_delete_there() -> None:
+def test_a_watch_from_the_compacted_revision_gets_the_delete_at_that_revision() -> None:
     survives(a_watch_begins_at_a_compacted_delete, ALONE)
     with pytest.raises((Violation, AssertionError)):
         a_watch_begins_at_a_compacted_delete(settings_with(DropsTheLastTombstone, ALONE))
@@ -257,7 +257,7 @@ def a_watch_on_a_revision_to_come(settings: Settings) -> None:
     assert watcher.next > 20
 
 
-def test_a_watch_on_a_future_revision_hears_of_nothing_before_it() -> None:
+def test_a_watch_on_a_future_revision_gets_no_earlier_events() -> None:
     survives(a_watch_on_a_revision_to_come)
     fails(a_watch_on_a_revision_to_come, SendsEarlierEvents, properties.WATCH)
 
@@ -269,7 +269,7 @@ def progress_of_a_watch_to_come(settings: Settings) -> None:
     stage.wait(20_000)
 
 
-def test_a_watch_on_a_future_revision_is_told_of_no_progress_before_it() -> None:
+def test_a_watch_on_a_future_revision_gets_no_earlier_progress() -> None:
     survives(progress_of_a_watch_to_come)
     fails(progress_of_a_watch_to_come, SendsProgressTooEarly, properties.WATCH)
 
@@ -294,14 +294,14 @@ def snapshots_come_one_after_the_other(settings: Settings) -> None:
     assert stage.world.coverage["snapshots installed"] >= 1
 
 
-def test_snapshots_that_come_one_after_the_other_are_installed_in_turn() -> None:
+def test_snapshots_that_arrive_in_quick_succession_are_installed_in_order() -> None:
     survives(snapshots_come_one_after_the_other)
 
 
 # -- reading a compacted revision in a transaction (etcd issue 18667) ------------------------------
 
 
-def test_a_transaction_that_reads_what_is_compacted_changes_nothing_on_any_server() -> None:
+def test_a_transaction_that_reads_a_compacted_revision_changes_nothing_on_any_server() -> None:
     """It must not matter whether the old history is removed yet, because servers do that at their own
     pace.
     """
@@ -345,12 +345,12 @@ def a_leader_is_paused(settings: Settings) -> None:
 
 
 @pytest.mark.full
-def test_a_leader_that_was_paused_answers_no_stale_reads() -> None:
+def test_a_leader_that_was_paused_serves_no_stale_reads() -> None:
     survives(a_leader_is_paused)
 
 
 @pytest.mark.parametrize("broken", [ReadsUnconfirmed, ReadsAtOnce])
-def test_a_leader_that_does_not_ask_again_after_a_pause_is_found_out(broken: type) -> None:
+def test_a_leader_that_does_not_ask_again_after_a_pause_is_caught(broken: type) -> None:
     fails(a_leader_is_paused, broken, properties.LINEARIZABILITY)
 
 
@@ -372,7 +372,7 @@ def a_leader_is_paused_while_it_asks(settings: Settings) -> None:
         assert paused.deposed_in == paused.node.term
 
 
-def test_a_leader_does_not_trust_answers_from_before_its_latest_pause() -> None:
+def test_a_leader_does_not_trust_responses_from_before_its_latest_pause() -> None:
     survives(a_leader_is_paused_while_it_asks)
 
 
@@ -391,12 +391,12 @@ def voters_crash_after_they_have_voted(settings: Settings) -> None:
     stage.finish()
 
 
-def test_term_and_vote_outlast_a_crash() -> None:
+def test_term_and_vote_survive_a_crash() -> None:
     survives(voters_crash_after_they_have_voted)
 
 
 @pytest.mark.parametrize("broken", [ForgetsItsVote, ForgetsItsTerm, AnswersBeforeTheSync])
-def test_a_server_that_forgets_term_or_vote_is_found_out(broken: type) -> None:
+def test_a_server_that_forgets_its_term_or_vote_is_caught(broken: type) -> None:
     fails(voters_crash_after_they_have_voted, broken, properties.STABLE_STORAGE)
 
 
@@ -412,7 +412,7 @@ def the_disk_is_done_with_an_entry_that_was_replaced(node_class: type[Node]) -> 
     return node
 
 
-def test_what_the_disk_did_for_an_earlier_leader_is_not_acknowledged_to_the_next() -> None:
+def test_a_sync_for_an_earlier_leader_is_not_acknowledged_to_the_next() -> None:
     node = the_disk_is_done_with_an_entry_that_was_replaced(Node)
     assert node.log.persisted_index == 1
     ready = node.ready()
@@ -438,7 +438,7 @@ def an_old_append_comes_again(node_class: type[Node]) -> int:
     return node.last_index
 
 
-def test_an_old_append_takes_nothing_back() -> None:
+def test_a_repeated_old_append_deletes_no_entries() -> None:
     assert an_old_append_comes_again(Node) == 4
     assert an_old_append_comes_again(TruncatesWithoutConflict) < 4
 

@@ -20,13 +20,13 @@ def require_caught(mutant: Mutant, seeds: range) -> Catch:
 
 
 @each_mutant
-def test_a_broken_rule_is_found_out(mutant: Mutant) -> None:
+def test_a_broken_rule_is_caught(mutant: Mutant) -> None:
     require_caught(mutant, range(mutant.seed, mutant.seed + MARGIN))
 
 
 @pytest.mark.long
 @each_mutant
-def test_a_broken_rule_is_found_out_without_knowing_where_to_look(mutant: Mutant) -> None:
+def test_a_broken_rule_is_caught_with_fresh_seeds(mutant: Mutant) -> None:
     """Start at seeds that were not used for tuning, and print how many it took."""
     catch = require_caught(mutant, range(FIRST_SEED, FIRST_SEED + MAX_SEEDS))
     print(f"{mutant.broken.__name__}: {catch.seeds} seeds")

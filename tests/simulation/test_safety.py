@@ -28,13 +28,13 @@ def safety() -> Safety:
     return Safety(model, Coverage())
 
 
-def test_what_it_has_published_may_have_been_all_of_it(safety: Safety) -> None:
+def test_the_entry_may_have_published_all_its_changes(safety: Safety) -> None:
     safety.cut_short(PROCESS, [(2, 2, [put(b"v")])])
 
 
 @pytest.mark.parametrize(
     "published", [(2, 2, [put(b"other")]), (2, 3, [put(b"v", 3)]), (2, 2, []), (1, 1, [put(b"v", 1)])]
 )
-def test_what_it_has_published_must_be_right(safety: Safety, published: Any) -> None:
+def test_the_published_changes_must_be_correct(safety: Safety, published: Any) -> None:
     with pytest.raises(Violation):
         safety.cut_short(PROCESS, [published])

@@ -17,7 +17,7 @@ from tests.simulation.world import Settings
 MANY = [Decision(at, "ask", ("put", 1, at)) for at in range(100)]
 
 
-def test_what_does_not_matter_is_left_out() -> None:
+def test_irrelevant_decisions_are_removed() -> None:
     wanted = {MANY[7], MANY[8], MANY[93]}
     assert set(shrink(MANY, lambda some: wanted <= set(some))) == wanted
 
@@ -46,7 +46,7 @@ def test_a_failure_that_needs_no_decision_shrinks_to_none() -> None:
 
 
 @pytest.mark.full
-def test_a_failing_schedule_shrinks_to_a_story_that_fails_in_the_same_way() -> None:
+def test_a_failing_schedule_shrinks_to_one_that_fails_in_the_same_way() -> None:
     settings = settings_with(VotesForAnyLog, Settings(pre_vote=False, check_quorum=False))
     for seed in range(30):
         decisions = draw(seed, settings.size, ROUGH)
@@ -68,14 +68,14 @@ def test_a_failing_schedule_shrinks_to_a_story_that_fails_in_the_same_way() -> N
     assert sound is None
 
 
-def test_the_command_line_tells_what_it_ran(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_command_line_reports_what_it_ran(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "0:2", "--members", "3", "--seconds", "4"]) == 0
     out = capsys.readouterr().out
     assert "2 seeds, 0 failed" in out
     assert "elections" in out
 
 
-def test_the_command_line_tells_how_to_see_a_failure_again(
+def test_the_command_line_prints_how_to_reproduce_a_failure(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     arguments = ["--mutant", "ForgetsItsVote", "--seeds", "0:3", "--seconds", "3"]
@@ -90,6 +90,6 @@ def test_the_command_line_tells_how_to_see_a_failure_again(
     assert "decisions:" in story
 
 
-def test_a_clean_seed_has_no_story(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_clean_seed_has_no_trace(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seeds", "0", "--seconds", "3", "--trace"]) == 0
     assert "seed 0 is clean" in capsys.readouterr().out

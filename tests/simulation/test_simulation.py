@@ -69,7 +69,7 @@ def test_clusters_are_safe_and_recover_without_pre_vote(profile: str, seeds: ran
 
 
 @pytest.mark.long
-def test_the_schedules_go_where_bugs_are() -> None:
+def test_the_schedules_reach_the_situations_in_which_bugs_occur() -> None:
     """A clean run means little if nothing happened in it."""
     rough = run(range(300, 312), "rough", 3)
     changing = run(range(300, 306), "changing", 3)
@@ -118,7 +118,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.full
-def test_a_run_does_not_depend_on_how_this_process_hashes_text() -> None:
+def test_a_run_does_not_depend_on_the_hash_seed() -> None:
     """A seed that fails in one process must fail in the next."""
     script = (
         "from tests.simulation.world import simulate; w = simulate(5); print(w.scheduler.events, w.coverage)"

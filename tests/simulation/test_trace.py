@@ -32,7 +32,7 @@ def test_the_logs_of_a_recording_are_those_of_the_servers() -> None:
         assert max(logs[process.host.id]) == log.last_index
 
 
-def test_a_recording_tells_what_was_broken_and_that_each_message_arrived_or_not() -> None:
+def test_a_recording_has_the_violation_and_at_most_one_outcome_per_message() -> None:
     settings = settings_with(VotesForAnyLog, Settings(pre_vote=False, check_quorum=False))
     for seed in range(30):
         violation, world = attempt(seed, settings, ROUGH, draw(seed, settings.size, ROUGH), traced=True)
