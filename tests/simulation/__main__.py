@@ -40,20 +40,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("--seeds", default="0:100", help="first:last, the last not included; or one")
-    parser.add_argument("--members", "--nodes", type=int, default=3, help="servers that found the cluster")
-    parser.add_argument("--profile", choices=PROFILES, default="rough", help="what happens to the cluster")
-    parser.add_argument("--minutes", type=float, help="stop after so much time")
-    parser.add_argument("--seconds", type=int, help="of simulated time with faults in each run")
-    parser.add_argument("--plain", action="store_true", help="without PreVote and CheckQuorum")
-    parser.add_argument("--no-pre-vote", action="store_true", help="with CheckQuorum alone")
+    parser.add_argument("--seeds", default="0:100", help="one seed, or FIRST:LAST with LAST exclusive")
+    parser.add_argument("--members", "--nodes", type=int, default=3, help="the number of initial members")
+    parser.add_argument("--profile", choices=PROFILES, default="rough", help="the mix of faults")
+    parser.add_argument("--minutes", type=float, help="stop after this many minutes")
+    parser.add_argument("--seconds", type=int, help="simulated seconds of faults in each run")
+    parser.add_argument("--plain", action="store_true", help="disable PreVote and CheckQuorum")
+    parser.add_argument("--no-pre-vote", action="store_true", help="disable only PreVote")
     parser.add_argument("--mutant", choices=[mutant.broken.__name__ for mutant in MUTANTS])
     parser.add_argument(
         "--trace",
         nargs="?",
         const="-",
         metavar="FILE",
-        help="shrink the first seed, which fails, and tell it; in a FILE.html or FILE.json, it can be played",
+        help="shrink the first seed's failure and print its trace, or save it as FILE.html or FILE.json",
     )
     parser.add_argument("--keep-going", action="store_true", help="do not stop at the first failure")
     return parser
@@ -86,11 +86,11 @@ def _run(seeds: range, settings: Settings, profile: Profile, options: argparse.N
             total.update(simulate(seed, settings, profile).coverage)
         except Violation as violation:
             failed += 1
-            print(f"seed {seed}: {violation}\n    see it again: {_again(seed)}", flush=True)
+            print(f"seed {seed}: {violation}\n    to reproduce: {_again(seed)}", flush=True)
             if not options.keep_going:
                 break
     took = time.monotonic() - begin
-    print(f"{done} seeds, {failed} failed, {done / took:.1f} a second\n\n{total.report(done)}")
+    print(f"{done} seeds, {failed} failed, {done / took:.1f} per second\n\n{total.report(done)}")
     return 1 if failed else 0
 
 

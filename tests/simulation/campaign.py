@@ -132,11 +132,11 @@ class Campaign:
         small, large = self._sum("--nodes 3"), self._sum("--nodes 5")
         few = sum(count for options, count in self.schedules.items() if options.startswith("--nodes 3"))
         lines = [
-            f"{done:,} schedules in {self.cpu_seconds / 3600:.2f} hours of processor time, "
+            f"{done:,} schedules in {self.cpu_seconds / 3600:.2f} hours of CPU time, "
             f"{len(self.failures)} failed; seeds {FIRST_SEED} to {self.next_seed - 1}, "
             f"each in {len(self.schedules)} kinds of cluster.",
             "",
-            "| | in all | per schedule | 3 servers | 5 servers |",
+            "| | total | per schedule | 3 servers | 5 servers |",
             "|---|--:|--:|--:|--:|",
         ]
         for name in TOLD:
@@ -160,9 +160,9 @@ def _ratio(coverage: Coverage, schedules: int, name: str) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Return the exit status: 1 if a property was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.campaign", description=__doc__)
-    parser.add_argument("--file", type=Path, required=True, help="what is known so far; made if need be")
-    parser.add_argument("--cpu-hours", type=float, default=2.0, help="stop when so much is used in all")
-    parser.add_argument("--report", action="store_true", help="only tell what has been reached")
+    parser.add_argument("--file", type=Path, required=True, help="the progress file; created if needed")
+    parser.add_argument("--cpu-hours", type=float, default=2.0, help="stop at this total CPU time")
+    parser.add_argument("--report", action="store_true", help="only print the results so far")
     options = parser.parse_args(arguments)
     campaign = Campaign.load(options.file)
     saved = time.monotonic()

@@ -210,18 +210,20 @@ class Clients:
         values = [change.value for _, change in changes if change is not None]
         wrote = outcome[0] == "put" or (outcome[0] == "txn" and outcome[2] is True)
         if wrote and asked.value not in values:
-            text = f"{asked.text} is answered by {process} with revision {revision}, which is {changes}"
+            text = f"{process} answers {asked.text} with revision {revision}, which contains {changes}"
             raise Violation(properties.ONCE, text)
         if wrote and revision == asked.floor:
-            text = f"{asked.text} is answered by {process} with {revision}, known before it was asked"
+            text = f"{process} answers {asked.text} with revision {revision}, which predates the request"
             raise Violation(properties.LINEARIZABILITY, text)
 
     def _told(self, process: Process, asked: Asked, revision: int) -> None:
         self._world.trace.note(process, f"answers {asked.text} with revision {revision}")
         self._world.trace.answered(asked.number, f"revision {revision}")
         if revision < asked.floor:
-            text = f"{asked.text} is answered by {process} as of revision {revision}"
-            raise Violation(properties.LINEARIZABILITY, f"{text}, {asked.floor} was known when it was asked")
+            text = f"{process} answers {asked.text} with revision {revision}"
+            raise Violation(
+                properties.LINEARIZABILITY, f"{text}, but a client had already seen {asked.floor}"
+            )
         self.newest = max(self.newest, revision)
 
     def _found(
@@ -246,7 +248,7 @@ class Clients:
         expected = self._world.model.range(*where, revision)
         if found != expected:
             what = properties.SERIALIZABLE if serializable else properties.LINEARIZABILITY
-            raise Violation(what, f"{asked.text} at {process} finds {found}, {revision} has {expected}")
+            raise Violation(what, f"{asked.text} at {process} finds {found}; {revision} has {expected}")
         host = process.host
         if revision < host.served_revision:
             text = f"{process} answers with revision {revision} after {host.served_revision}"
@@ -278,7 +280,7 @@ class Clients:
         self._world.coverage["leases expired"] += 1
         _, until = self.leases.pop(lease, (0, 0))
         if self._world.scheduler.now < until:
-            text = f"lease {lease} is revoked at {self._world.scheduler.now} and was good until {until}"
+            text = f"lease {lease} is revoked at {self._world.scheduler.now} but was valid until {until}"
             raise Violation(properties.LEASE, text)
 
     def revoked(self, lease: int) -> None:

@@ -10,7 +10,7 @@ class Coverage(Counter[str]):
 
     def report(self, schedules: int) -> str:
         """Return a table of each event's count, in total and per schedule."""
-        lines = [f"{'':34}{'in all':>12}{'a schedule':>12}"]
+        lines = [f"{'':34}{'total':>12}{'per run':>12}"]
         lines += [
             f"{name:34}{self[name]:>12}{self[name] / max(schedules, 1):>12.2f}" for name in sorted(self)
         ]

@@ -118,7 +118,7 @@ class SimulatedMachine:
         if self.process is not process:
             return
         self.world.coverage["members gone for good"] += 1
-        self.world.trace.note(process, "ends, removed")
+        self.world.trace.note(process, "exits because it was removed")
         self._is_retired = True
         process.close()
         self.process = None
@@ -144,7 +144,9 @@ class SimulatedMachine:
         writing, self.writing = self.writing, None
         possible = self.durable.outcomes(writing)
         if self.boots > 1 and self.durable.term and not any(each.agrees_with(found) for each in possible):
-            raise Violation(properties.DURABILITY, f"{self.id} finds {found}, possible were {possible}")
+            raise Violation(
+                properties.DURABILITY, f"{self.id} recovered {found}, but expected one of {possible}"
+            )
         self.durable = found
 
     # -- time -----------------------------------------------------------------------

@@ -65,8 +65,8 @@ def row(mutant: Mutant, catch: Catch) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Return the exit status: 1 if a mutant was not caught."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.hunt", description=__doc__)
-    parser.add_argument("--first", type=int, default=FIRST_SEED, help="the seed to begin at")
-    parser.add_argument("--most", type=int, default=MAX_SEEDS, help="seeds to try")
+    parser.add_argument("--first", type=int, default=FIRST_SEED, help="the first seed")
+    parser.add_argument("--most", type=int, default=MAX_SEEDS, help="the number of seeds to try per mutant")
     options = parser.parse_args(arguments)
     print(
         "| mutant | the correct rule, which the mutant breaks"

@@ -56,7 +56,9 @@ class Liveness:
             leader.pause(LATE_TICKS * self._world.settings.tick_milliseconds)
             self._stay_calm(leader, "although it was only paused for a moment")
             if not leader.leadership.is_certain():
-                raise Violation(properties.PROGRESS, f"{leader} still doubts that it leads, so no lease ends")
+                raise Violation(
+                    properties.PROGRESS, f"{leader} still doubts that it leads, so no lease expires"
+                )
             if len(leader.node.configuration.voters) > 2:
                 self._come_back(leader)
                 if self._world.chance.seed % 8 == 0:  # because it takes long
@@ -118,12 +120,14 @@ class Liveness:
             if done and all(watcher.is_up_to_date for watcher in world.watchers):
                 return
         if clients.answered < answered + 2:
-            raise Violation(properties.PROGRESS, f"{leader} answers nothing")
+            raise Violation(properties.PROGRESS, f"{leader} does not respond")
         if not self._all_caught_up(leader):
             states = [f"{p}: {p.core.applied_index}" for p in world.processes()]
-            raise Violation(properties.CAUGHT_UP, f"of {world.model.index}, applied are {', '.join(states)}")
+            raise Violation(
+                properties.CAUGHT_UP, f"of {world.model.index} entries, applied: {', '.join(states)}"
+            )
         late = [watcher.next for watcher in world.watchers if not watcher.is_up_to_date]
-        raise Violation(properties.PROGRESS, f"watchers stand at {late}, the store at {world.model.revision}")
+        raise Violation(properties.PROGRESS, f"watchers are at {late}, the store at {world.model.revision}")
 
     def _all_caught_up(self, leader: Process) -> bool:
         applied = self._world.model.index

@@ -105,7 +105,7 @@ class Model:
         decoded = proposal.decode(entry.data)
         request_id = proposal.read_head(entry.data)[1:4]
         if request_id in self.request_ids:
-            text = f"proposal {request_id} stands at {self.request_ids[request_id]} and at {entry.index}"
+            text = f"proposal {request_id} is at {self.request_ids[request_id]} and at {entry.index}"
             raise Violation(properties.ONCE, text)
         self.request_ids[request_id] = entry.index
         if decoded.term not in {0, entry.term}:

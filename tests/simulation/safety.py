@@ -60,9 +60,9 @@ def _work_left(process: Process) -> str:
     if has_ready:
         return "Raft has more to send, write or apply"
     if core.forwards:
-        return "proposals wait to be forwarded"
+        return "proposals are waiting to be forwarded"
     if not process.applying.is_due and core.has_work:
-        return "entries or reads wait for the applier"
+        return "entries or reads are waiting for the applier"
     if process.status != (node.role, node.term, node.leader_id):
         return "the new role, term or leader was not reported"
     is_taken_in = not process.writer.is_busy and core.installing is None  # the newest configuration
@@ -101,8 +101,8 @@ class Safety:
         if known[0] is not entry and known[0] != entry:
             raise Violation(properties.LOG_MATCHING, f"{process}: {entry}, elsewhere {known[0]}")
         if known[1] != before:
-            text = f"{process}: before entry {entry.index} of term {entry.term} stands one of term {before}"
-            raise Violation(properties.LOG_MATCHING, f"{text}, elsewhere one of term {known[1]}")
+            text = f"{process}: entry {entry.index} of term {entry.term} follows one of term {before}"
+            raise Violation(properties.LOG_MATCHING, f"{text}, but elsewhere one of term {known[1]}")
 
     def truncated(self, process: Process, index: int) -> None:
         """Check that entries acknowledged to this term's leader are not deleted in this term."""
@@ -110,9 +110,7 @@ class Safety:
         process.world.trace.note(process, f"deletes entries {index} to {process.node.log.last_index}")
         term, acknowledged = process.acknowledged
         if term == process.node.term and index <= acknowledged:
-            text = (
-                f"{process} deletes entry {index}, but has acknowledged up to {acknowledged} in term {term}"
-            )
+            text = f"{process} deletes entry {index}, but acknowledged up to {acknowledged} in term {term}"
             raise Violation(properties.ACKNOWLEDGED, text)
 
     # -- after each step --------------------------------------------------------------
@@ -128,9 +126,9 @@ class Safety:
     def at_rest(self, process: Process) -> None:
         """Check a server after a step.  Unless its write loop is about to run, it must have no work left."""
         if process.deposed_in == process.node.term and process.leadership.is_certain():
-            raise Violation(properties.CERTAINTY, f"{process} is certain to lead term {process.deposed_in}")
+            raise Violation(properties.CERTAINTY, f"{process} is sure it leads term {process.deposed_in}")
         if not process.pass_is_due and (what := _work_left(process)):
-            raise Violation(properties.NO_WORK_LEFT, f"{process} rests, but {what}")
+            raise Violation(properties.NO_WORK_LEFT, f"{process} is idle, but {what}")
 
     def _elected(self, process: Process) -> None:
         node = process.node
@@ -147,7 +145,7 @@ class Safety:
         self._require_complete(process, index)
         voters = node.configuration.voters | node.configuration_at(node.commit_index).voters
         if node.id not in voters:
-            raise Violation(properties.LEADER_VOTES, f"{process} leads and is none of {sorted(voters)}")
+            raise Violation(properties.LEADER_VOTES, f"{process} leads but is not in {sorted(voters)}")
 
     def _require_complete(self, process: Process, index: int) -> None:
         node, term = process.node, self.committed[index][0]
@@ -168,7 +166,7 @@ class Safety:
                 if self.committed[index][0] != term:
                     text = f"{process} commits entry {index} of term {term}"
                     raise Violation(
-                        properties.STATE_MACHINE_SAFETY, f"{text}, committed is {self.committed[index][0]}'s"
+                        properties.STATE_MACHINE_SAFETY, f"{text}, instead of term {self.committed[index][0]}"
                     )
                 continue
             self.committed.append((term, node.term))
@@ -200,13 +198,13 @@ class Safety:
     def _configured(self, process: Process, entry: Entry) -> None:
         """Check a new configuration.  Its majorities must overlap those that others may still use."""
         if entry.term not in self._settled_terms:
-            text = f"{process} goes to a new configuration, nothing of its term {entry.term} is committed"
+            text = f"{process} changes the configuration before committing an entry of term {entry.term}"
             raise Violation(properties.ONE_CHANGE, text)
         # A leader that doesn't know yet that it was deposed is checked against what it can know.
         known = [index for index in self._configurations if self.committed[index][1] <= entry.term]
         new, old = decode_configuration(entry.data)[0].voters, self._configurations[max(known)].voters
         if len(new ^ old) > 1:
-            text = f"{process} goes to voters {sorted(new)}, committed are {sorted(old)}"
+            text = f"{process} changes the voters to {sorted(new)}, but the committed ones are {sorted(old)}"
             raise Violation(properties.ONE_CHANGE, text)
 
     # -- outgoing messages ------------------------------------------------------------
@@ -223,19 +221,21 @@ class Safety:
             self._require_vote(process, durable, process.host.id)
         if kind is MessageType.APPEND_RESPONSE and not message.reject and process.node.term == term:
             if durable.last_index < message.index:
-                text = f"{process} acknowledges {message.index}, durable is {durable}"
+                text = f"{process} acknowledges {message.index}, but has synced only {durable}"
                 raise Violation(properties.STABLE_STORAGE, text)
             known, index = process.acknowledged
             process.acknowledged = (term, max(message.index, index) if known == term else message.index)
 
     def _require_term(self, process: Process, durable: Durable, message: Message) -> None:
         if durable.term < message.term:
-            text = f"{process} sends {message.type.name} in term {message.term}, durable is {durable}"
+            text = (
+                f"{process} sends {message.type.name} in term {message.term}, but has synced only {durable}"
+            )
             raise Violation(properties.STABLE_STORAGE, text)
 
     def _require_vote(self, process: Process, durable: Durable, candidate: int) -> None:
         if durable.vote != candidate:
-            text = f"{process} votes for {candidate} in term {durable.term}, durable is {durable}"
+            text = f"{process} votes for {candidate} in term {durable.term}, but has synced only {durable}"
             raise Violation(properties.STABLE_STORAGE, text)
 
     # -- applied entries ----------------------------------------------------------------
@@ -249,11 +249,11 @@ class Safety:
             process.handed_index = entry.index
             if entry.index > process.node.commit_index:
                 raise Violation(
-                    properties.APPLIED, f"{process} is given {entry.index}, not committed, to apply"
+                    properties.APPLIED, f"{process} is given the uncommitted entry {entry.index} to apply"
                 )
             if not process.host.durable.holds(entry.index, entry.term):
                 text = f"{process} is given {entry.index} of term {entry.term} to apply"
-                raise Violation(properties.APPLIED, f"{text}, durable is {process.host.durable}")
+                raise Violation(properties.APPLIED, f"{text}, but has synced only {process.host.durable}")
 
     def applied(
         self,
@@ -265,7 +265,7 @@ class Safety:
         """Compare the ``outcomes`` and the ``published`` revisions of applied entries with the model."""
         model, durable = self.model, process.host.durable
         if process.core.applied_index > durable.last_index:
-            text = f"{process} has applied {process.core.applied_index}, durable is {durable}"
+            text = f"{process} has applied {process.core.applied_index}, but has synced only {durable}"
             raise Violation(properties.APPLIED, text)
         for entry in entries:
             if entry.index != process.state_index + 1:
@@ -274,7 +274,7 @@ class Safety:
             process.state_index = entry.index
             if entry.index < len(self._applied):
                 if self._applied[entry.index] != entry:
-                    text = f"{process} applies {entry}, elsewhere {self._applied[entry.index]} was"
+                    text = f"{process} applies {entry}, but others applied {self._applied[entry.index]}"
                     raise Violation(properties.STATE_MACHINE_SAFETY, text)
             else:
                 self.first_seen(entry)
@@ -307,7 +307,7 @@ class Safety:
 
     def _compare(self, process: Process, entry: Entry, expected: Outcome, outcome: Outcome) -> None:
         if outcome != expected:
-            text = f"{process} applies entry {entry.index} with {outcome}, it should be {expected}"
+            text = f"{process} applies entry {entry.index} with {outcome}, expected {expected}"
             raise Violation(properties.STATE_MACHINE_SAFETY, text)
 
     def _compare_events(
@@ -318,7 +318,7 @@ class Safety:
             number, records = published.pop(0)
             found = (number, [change_of(record) for record in records])
         if found != (revision, self.model.revisions[revision]):
-            text = f"{process} publishes {found}, it should be {revision}: {self.model.revisions[revision]}"
+            text = f"{process} publishes {found}, expected {revision}: {self.model.revisions[revision]}"
             raise Violation(properties.STATE_MACHINE_SAFETY, text)
 
     def installed(self, process: Process, index: int) -> None:
@@ -326,7 +326,8 @@ class Safety:
         model, machine = self.model, process.machine
         if index not in model.revision_at:
             raise Violation(
-                properties.STATE_MACHINE_SAFETY, f"{process} has a snapshot of {index}, not applied"
+                properties.STATE_MACHINE_SAFETY,
+                f"{process} has a snapshot of {index}, which no server applied",
             )
         revision, compacted = model.revision_at[index], model.compacted_at[index]
         store = machine.store
@@ -334,7 +335,7 @@ class Safety:
         expected = model.range(b"\0", b"\0", revision)
         states = (store.current_revision, store.compact_revision, found)
         if states != (revision, compacted, expected):
-            text = f"{process} loads {states} at {index}, it should be {(revision, compacted, expected)}"
+            text = f"{process} loads {states} at {index}, expected {(revision, compacted, expected)}"
             raise Violation(properties.STATE_MACHINE_SAFETY, text)
         process.state_index = index
         process.world.trace.note(process, f"has the state of entry {index}")

@@ -45,7 +45,7 @@ class Stage:
             self.wait(10)
             if done():
                 return
-        raise AssertionError("it never came to that")
+        raise AssertionError("the condition never became true")
 
     @property
     def leader(self) -> Process:

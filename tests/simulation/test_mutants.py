@@ -15,7 +15,7 @@ each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: muta
 
 def require_caught(mutant: Mutant, seeds: range) -> Catch:
     catch = hunt(mutant, seeds)
-    assert catch.seed is not None, f"{mutant} went unnoticed, but for {catch.others}"
+    assert catch.seed is not None, f"{mutant} was not caught; other failures: {catch.others}"
     return catch
 
 

@@ -143,7 +143,7 @@ class Watcher:
         found = [(event.kv.mod_revision, _change(event)) for event in response.events]
         expected = model.events(self._start, self._end, self.next, last)
         if found != expected or response.header.revision < last:
-            text = f"{self._name} at {self.next} hears from {process} {found}, it should be {expected}"
+            text = f"{self._name} at {self.next} gets {found} from {process}, expected {expected}"
             raise Violation(properties.WATCH, text)
         if self._prev_kv:
             self._check_previous(process, response)
@@ -157,17 +157,17 @@ class Watcher:
             key = event.kv.key
             before = dict(self._world.model.range(key, b"", event.kv.mod_revision - 1)).get(key)
             if _value(event.prev_kv) != before:
-                text = f"{self._name} hears from {process} of {event}, before it was {before}"
+                text = f"{self._name} gets {event} from {process}, but the previous value was {before}"
                 raise Violation(properties.WATCH, text)
 
     def _hear_progress(self, process: Process, revision: int) -> None:
         missing = self._world.model.events(self._start, self._end, self.next, revision)
         if revision < self.next - 1:
-            text = f"{self._name} has heard of everything to {self.next - 1}, or begins there"
-            raise Violation(properties.WATCH, f"{text}; {process} tells of progress to {revision}")
+            text = f"{self._name} has all events up to {self.next - 1}, or starts there"
+            raise Violation(properties.WATCH, f"{text}; {process} reports progress to {revision}")
         if missing:
-            text = f"{self._name} at {self.next} hears from {process} of progress to {revision}"
-            raise Violation(properties.WATCH, f"{text}, but not of {missing}")
+            text = f"{self._name} at {self.next} gets progress to {revision} from {process}"
+            raise Violation(properties.WATCH, f"{text}, but not {missing}")
         self._world.coverage["progress notifications"] += 1
         self.next = max(self.next, revision + 1)
 
