@@ -1,6 +1,6 @@
 # An image that can replace etcd's: it has the commands "etcd", "etcdctl" and "etcdutl", and the same working
-# directory and ports.  It takes the same flags, variables and configuration files, and converts data that etcd
-# has left in /var/lib/etcd/default.etcd.  compose.yaml starts a cluster of three.
+# directory and ports.  It takes the same flags, variables and configuration files, and converts etcd's data
+# in /var/lib/etcd/default.etcd.  compose.yaml starts a cluster of three.
 #
 # The tests run its steps without Docker.  It has never been built with Docker, so the manual does not offer it.
 #

@@ -21,7 +21,7 @@ from setuptools.command.build_ext import build_ext
 COMPILER = ["mypy==2.4.1", "sortedcontainers-stubs", "types-protobuf", "types-psutil", "types-PyYAML"]
 
 C_FLAGS = ["-fvisibility=hidden", "-fno-plt"] if sys.platform == "linux" else []
-"""Let C functions call each other directly, and not through the dynamic linker's table.
+"""Let C functions call each other directly, rather than through the dynamic linker's table.
 
 This saves 3 % of the CPU time of a call (benchmarks "get" and "txn"), and 0.6 MB of code.
 """
@@ -50,8 +50,8 @@ ACYCLIC_DEALLOCATOR = re.compile(
 def repair_deallocators(c_files: list[str]) -> None:
     """Free the instances of ``acyclic`` classes without Python's "trashcan".
 
-    The trashcan puts off the freeing of objects that are nested more than 50 deep, as in a nested Txn.  It
-    links them through the header of the garbage collector.  These instances have none, but mypyc 2.4.1 uses
+    The trashcan defers freeing objects that are nested more than 50 deep, as in a nested Txn.  It
+    links them through their garbage collector header.  These instances have none, but mypyc 2.4.1 uses
     the trashcan for them too, which overwrites the memory before them.
     """
     repaired = 0
@@ -75,7 +75,7 @@ COMMON_INCLUDES = (
 class PrecompiledHeaders:
     """Lets GCC read the headers that most C files share only once.  The machine code stays the same.
 
-    They have some megabytes, which take longer to parse than a typical module.
+    These headers are several megabytes long, and take longer to parse than a typical module.
     """
 
     def __init__(self, compile_files: Callable[..., list[str]], folder: Path) -> None:
@@ -83,7 +83,7 @@ class PrecompiledHeaders:
         self._folder = folder
 
     def flags_for(self, source: str, settings: dict[str, object]) -> list[str]:
-        """Return the flags with which ``source`` uses a precompiled header.  Make it if it is missing."""
+        """Return the flags that make ``source`` use a precompiled header.  Build the header if needed."""
         text = Path(source).read_text(encoding="utf-8")
         for number, includes in enumerate(COMMON_INCLUDES):
             if sys.platform == "linux" and text.startswith(includes):
@@ -94,7 +94,7 @@ class PrecompiledHeaders:
         return []
 
     def _precompile(self, header: Path, includes: str, settings: dict[str, object]) -> None:
-        source = header.with_suffix(".c")  # setuptools compiles no file with another ending
+        source = header.with_suffix(".c")  # setuptools refuses to compile a .h file
         source.write_text(includes)
         [made] = self._compile_files([str(source)], extra_preargs=["-x", "c-header"], **settings)
         shutil.move(made, f"{header}.gch")

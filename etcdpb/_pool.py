@@ -6,7 +6,7 @@ can be taken only once.  The modules here register in a pool of their own, so
 that they can be imported beside any of those, whichever comes first.  That
 holds for all of protobuf's implementations: C (upb), C++ and Python.
 
-Two things follow.  A message of this package is not an instance of the class
+This has two consequences.   A message of this package is not an instance of the class
 with the same name in another package; and ``google.protobuf.Any`` and JSON of
 extensions, which look names up in the default pool, don't find these messages
 (etcd's API uses neither).
@@ -38,8 +38,9 @@ CLASSES: dict[str, type[Message]] = {}
 
 
 def build_descriptors(file: FileDescriptor, namespace: dict[str, Any]) -> None:
-    """Put the descriptors of all messages of ``file`` into ``namespace``, where the Python implementation
-    wants to write on them; with the other one nobody looks.
+    """Put the descriptors of all messages in ``file`` into ``namespace``.
+
+    With the Python implementation, the generated code modifies them there.  Otherwise they are unused.
     """
     if not descriptor._USE_C_DESCRIPTORS:
         from google.protobuf.internal.builder import BuildMessageAndEnumDescriptors

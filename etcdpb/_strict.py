@@ -13,11 +13,11 @@ from google.protobuf.internal import api_implementation
 from google.protobuf.message import DecodeError, Message
 
 MAX_DEPTH = 100
-"""How many messages may be around another one in upb."""
+"""The maximum number of messages that may enclose another one in upb."""
 
 
 def parse_like_upb(kind: Any) -> None:
-    """Replace the methods with which the class ``kind`` of a message parses bytes."""
+    """Replace the parsing methods of the message class ``kind``."""
     merge = kind.MergeFromString
     is_python = api_implementation.Type() == "python"
 

@@ -3,7 +3,7 @@
 Run as ``python etcdpb/generate.py [TARGET]`` with the ``grpcio-tools`` release
 that ``tox.ini`` pins (``tox -e protos``) and purerpc installed.  TARGET is the
 directory that holds, or will hold, the ``etcdpb`` package; it defaults to the
-one this script stands in.
+one that contains this package.
 
 The modules load with every protobuf from 3.20 on.  They only hand it a serialized
 descriptor, whose format never changes, and ``_pool`` makes the classes.  So
@@ -23,12 +23,12 @@ PACKAGE = Path(__file__).resolve().parent
 PROTOS = ("auth", "health", "kv", "rpc", "rusd", "v3election", "v3lock")
 WITH_SERVICES = ("health", "rpc", "v3election", "v3lock")
 
-# Generated text is nobody's style; each tool is told so in its own words.
+# Exempt the generated code from each linter, with that linter's own comment.
 MODULE_HEADER = "# Generated from {name}.proto by generate.py; do not edit.\n# ruff: noqa\n# fmt: off\n"
 UNTYPED_CODE = "# mypy: ignore-errors\n"
 UNTYPED_STUB = '# mypy: disable-error-code="type-arg"\n'  # protoc writes a bare Mapping
 
-# What protoc writes → what registers in etcdpb's own pool instead of protobuf's default one.
+# Replacements that make protoc's output register in etcdpb's own pool instead of the default one.
 OWN_POOL = {
     "from google.protobuf import descriptor_pool as _descriptor_pool\n": "from etcdpb import _pool\n",
     "_descriptor_pool.Default().AddSerializedFile(": "_pool.POOL.AddSerializedFile(",
@@ -48,7 +48,7 @@ VERSION_CHECK = re.compile(
 def generate(target: Path) -> list[Path]:
     """Write the modules of all protos into ``target/etcdpb``; return their paths.
 
-    Raises :class:`subprocess.CalledProcessError` if protoc refuses, and
+    Raises :class:`subprocess.CalledProcessError` if protoc fails, and
     :class:`ValueError` if its output is not of the form expected here.
     """
     with tempfile.TemporaryDirectory() as scratch:
@@ -79,7 +79,7 @@ def _run_protoc(output: Path) -> None:
 
 
 def _finished(directory: Path) -> dict[str, str]:
-    """File name → final text of everything protoc wrote into ``directory``."""
+    """Return the final text of each file that protoc wrote into ``directory``, by file name."""
     texts: dict[str, str] = {}
     for path in sorted(directory.iterdir()):
         name = re.sub(r"(_pb2|_grpc)\.pyi?$", "", path.name)
@@ -93,7 +93,7 @@ def _finished(directory: Path) -> dict[str, str]:
 
 
 def _with_own_pool(name: str, text: str) -> str:
-    """``text`` registering in etcdpb's pool.  Raises :class:`ValueError` if it is not of the known form."""
+    """Rewrite ``text`` to register in etcdpb's pool.  Raises :class:`ValueError` if it looks unexpected."""
     for default, own in OWN_POOL.items():
         if text.count(default) != 1:
             raise ValueError(f"{name}: protoc registers its descriptors in an unknown way")

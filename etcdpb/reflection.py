@@ -1,4 +1,4 @@
-"""Questions about descriptors that each release of protobuf answers in another way.
+"""Reads descriptors in a way that works across protobuf releases.
 
 rusd runs on protobuf 3.20 to 7, so that installing it leaves the protobuf of the program under test alone.
 """
@@ -54,4 +54,4 @@ is_repeated: Callable[[FieldDescriptor], bool] = (
     if hasattr(kv_pb2.KeyValue.DESCRIPTOR.fields[0], "is_repeated")
     else _has_label_repeated
 )
-"""Return whether a field is a list or a map.  Protobuf 6.31 has replaced ``label`` with ``is_repeated``."""
+"""Return whether a field is a list or a map.  Protobuf 6.31 replaced ``label`` with ``is_repeated``."""

@@ -1,4 +1,4 @@
-"""Cut the power of a server again and again, and check that no acknowledged write is lost.
+"""Repeatedly cut a server's power, and check that no acknowledged write is lost.
 
 The server uses a simulated disk.  Its ``crash`` method returns the disk as it is after a power cut:
 it has only the data that was synced.  Run it with ``python examples/power_cut.py``.

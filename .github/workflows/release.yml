@@ -129,7 +129,7 @@ jobs:
           if-no-files-found: error
 
   github:
-    # Wait for the wheels for macOS, but publish however their job has ended.
+    # Wait for the wheels for macOS, but publish even if their job fails.
     if: >-
       !cancelled() && github.event_name == 'push'
       && needs.wheels.result == 'success' && needs.archive.result == 'success' && needs.image.result == 'success'
@@ -148,7 +148,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
 
   pypi:
-    # Without !cancelled(), a failure of any earlier job, also that for macOS, would skip this one.
+    # Without !cancelled(), a failure of any earlier job, including the one for macOS, would skip this one.
     if: ${{ !cancelled() && needs.github.result == 'success' && vars.PUBLISH_TO_PYPI == 'true' }}
     needs: github
     runs-on: ubuntu-latest

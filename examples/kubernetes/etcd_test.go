@@ -1,6 +1,6 @@
 package widgets
 
-// What the operator's tests rely on: faults hit only their object, and a reset is fast.
+// The operator's tests rely on two things: a fault hits only its object, and a reset is fast.
 
 import (
 	"fmt"

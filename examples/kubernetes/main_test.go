@@ -24,7 +24,7 @@ import (
 	"rusd/rusdtest"
 )
 
-// What all tests share. They are nil if there is no kube-apiserver.
+// All tests share these. They are nil if there is no kube-apiserver.
 var (
 	shared    *rusdtest.Envtest
 	apiServer *rest.Config

@@ -33,7 +33,7 @@ func (o operator) Reconcile(ctx context.Context, request reconcile.Request) (rec
 	if err := o.writeConfigMap(ctx, widget); err != nil {
 		return reconcile.Result{}, err
 	}
-	// An update that has failed may have been applied. Without this check, its rollout would count twice.
+	// A failed update may have been applied. Without this check, its rollout would count twice.
 	if widget.Status.ObservedGeneration == widget.Generation {
 		return reconcile.Result{}, nil
 	}

@@ -81,7 +81,7 @@ func TestTheOperatorCatchesUpAfter410Gone(t *testing.T) {
 	}
 }
 
-// watchFrom returns the error with which a watch of the widgets from this version begins, or nil.
+// watchFrom watches the widgets from this version, and returns the watch's initial error, or nil.
 func watchFrom(t *testing.T, version string) error {
 	from := &client.ListOptions{Raw: &metav1.ListOptions{ResourceVersion: version}}
 	watcher, err := live.Watch(t.Context(), &WidgetList{}, from)

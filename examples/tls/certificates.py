@@ -1,6 +1,6 @@
 """Make a certificate authority (CA), and certificates that it signs.
 
-Each certificate is a pair of files: NAME.crt may be known to everyone, and NAME.key must stay secret.
+Each certificate is a pair of files: NAME.crt is public, and NAME.key must stay secret.
 All are valid for a year.
 """
 

@@ -1,7 +1,7 @@
 """Start a cluster of three members that use TLS, for clients and among themselves.
 
 Members and clients all have certificates, and check those of the others ("mutual TLS").  Run this in the
-virtual environment that scripts/serve has made:
+virtual environment that scripts/serve creates:
 
     .venv/bin/python examples/tls/cluster.py [FOLDER [PORT]]
 
@@ -21,7 +21,7 @@ from certificates import Authority
 
 FIRST_PORT = int(sys.argv[2]) if len(sys.argv) > 2 else 12379
 MEMBERS = {name: FIRST_PORT + 2 * index for index, name in enumerate("abc")}
-"""The port of each member for clients.  The next port is for the other members."""
+"""Each member's client port.  Its peer port is the next one."""
 
 
 def main() -> None:
@@ -81,7 +81,7 @@ def start(name: str, folder: Path) -> subprocess.Popen[bytes]:
 
 
 def wait_until_ready(folder: Path, members: list[subprocess.Popen[bytes]]) -> None:
-    """Wait until all members serve clients.  Exits if one has ended instead."""
+    """Wait until all members serve clients.  Exit if a member dies first."""
     while not all((folder / f"{name}.ready").exists() for name in MEMBERS):
         for name, member in zip(MEMBERS, members, strict=True):
             if member.poll() is not None:

@@ -32,7 +32,7 @@ type operator struct {
 
 // AddOperator lets a manager run the operator.
 func AddOperator(runner manager.Manager) error {
-	// New Pods need no event, because Reconcile comes back by itself after it has created them.
+	// New Pods need no event, because Reconcile requeues itself after creating them.
 	notNew := builder.WithPredicates(predicate.Funcs{CreateFunc: func(event.CreateEvent) bool { return false }})
 	return builder.ControllerManagedBy(runner).For(&widgets.Widget{}).Owns(&corev1.Pod{}, notNew).
 		Complete(operator{runner.GetClient()})
@@ -64,13 +64,13 @@ func (o operator) Reconcile(ctx context.Context, request reconcile.Request) (rec
 
 func namesToCreate(widget *widgets.Widget, cached int) (names []metav1.ObjectMeta) {
 	if os.Getenv("BUG") == "1" {
-		// A cache that lags lacks the Pods of the last round, so they are created again under new names.
+		// A stale cache is missing the Pods of the last reconcile, so they are created again under new names.
 		for range replicas - cached {
 			names = append(names, metav1.ObjectMeta{GenerateName: widget.Name + "-"})
 		}
 		return names
 	}
-	// With fixed names, the API server refuses the Pods that exist, whatever the cache has.
+	// With fixed names, the API server rejects Pods that already exist, even if the cache is stale.
 	for number := range replicas {
 		names = append(names, metav1.ObjectMeta{Name: fmt.Sprint(widget.Name, "-", number)})
 	}

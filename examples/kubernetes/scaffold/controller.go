@@ -11,7 +11,7 @@ import (
 	"example.com/widgets"
 )
 
-// WidgetReconciler notes in the status of a widget that it has seen the spec. It has no bug.
+// WidgetReconciler records in a widget's status that it has seen the spec. It has no bug.
 type WidgetReconciler struct {
 	client.Client
 	Scheme *runtime.Scheme
