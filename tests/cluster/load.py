@@ -1,7 +1,8 @@
-"""Writers on a cluster of real processes: always so many puts under way, and what was acknowledged is kept.
+"""Writers for a cluster of real processes.  They keep a fixed number of puts in flight.
 
-A key belongs to one writer, who puts its values one after the other.  A put that was not answered may be
-carried out any time later, so its key is never touched again, and nothing is said of it at the end.
+Each key belongs to one writer, which puts its values one after another and remembers the last acknowledged
+one.  A put that got no response may still be applied at any later time, so its key is never written again,
+and is not checked at the end.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ PAGE = 10_000
 
 @attrs.define
 class Pace:
-    """How many puts there were in how many seconds."""
+    """A number of puts, and the time that they took."""
 
     puts: int
     seconds: float
@@ -44,7 +45,7 @@ class Pace:
 
 
 class Load:
-    """Writers, each on ``keys`` keys with values of ``value_bytes``; they prefer the member ``target``."""
+    """Writers that each cycle through ``keys`` keys.  They prefer the member with the index ``target``."""
 
     def __init__(self, cluster: Cluster, *, target: int, keys: int, value_bytes: int) -> None:
         self.target = target
@@ -66,20 +67,20 @@ class Load:
                 nursery.start_soon(self._connection)
 
     async def measure(self, seconds: float) -> Pace:
-        """The pace of the next so many seconds."""
+        """Return the write rate during the next ``seconds``."""
         puts, start = self.puts, trio.current_time()
         await trio.sleep(seconds)
         return Pace(self.puts - puts, trio.current_time() - start)
 
     async def more(self, puts: int) -> Pace:
-        """Wait until so many more have been acknowledged."""
+        """Wait until ``puts`` more puts have been acknowledged."""
         before, start = self.puts, trio.current_time()
         while self.puts - before < puts:
             await trio.sleep(0.1)
         return Pace(self.puts - before, trio.current_time() - start)
 
     async def _connection(self) -> None:
-        """Writers on one connection; when one of their calls fails, on a new one, perhaps elsewhere."""
+        """Run writers on one connection.  If a call fails, reconnect, possibly to another member."""
         tries = 0
         while True:
             member = self._choose(tries)
@@ -109,7 +110,8 @@ class Load:
                 request = rpc_pb2.PutRequest(key=key, value=value).SerializeToString()
                 try:
                     await client.unary(PUT, request, timeout=CALL_SECONDS)
-                except BaseException:  # cancelled: its neighbour's call has failed, or it is all over
+                # Also when cancelled, because another writer failed or the test is over.
+                except BaseException:
                     self.unanswered += 1
                     self.acknowledged.pop(key, None)
                     raise
@@ -118,7 +120,7 @@ class Load:
 
 
 class Calls:
-    """Single questions to single members."""
+    """Single calls to individual members, each on a new connection."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -126,7 +128,7 @@ class Calls:
         self._log = make_logger(Silence(), self._environment.clock)
 
     async def ask(self, member: Member, path: str, request: bytes) -> bytes:
-        """Raises :class:`StatusError`, and :class:`OSError` if nobody is there."""
+        """Make a unary call.  Raises :class:`StatusError`, or :class:`OSError` if the member is down."""
         async with connect(self._environment, "127.0.0.1", member.client_port, self._log) as client:
             return await client.unary(path, request, timeout=30)
 
@@ -135,14 +137,14 @@ class Calls:
         return rpc_pb2.StatusResponse.FromString(answer)
 
     async def applied(self, member: Member) -> int:
-        """How far its state is; 0 while nobody answers."""
+        """Return the member's applied index, or 0 if it doesn't respond."""
         try:
             return (await self.status(member)).raftAppliedIndex
         except (StatusError, OSError):
             return 0
 
     async def leader(self) -> int:
-        """Which member leads, once those that run agree."""
+        """Wait until the running members agree on a leader, and return its index."""
         while True:
             running = [member for member in self._cluster.members if member.running]
             try:
@@ -155,7 +157,7 @@ class Calls:
             await trio.sleep(0.1)
 
     async def hashes(self, revision: int, members: Sequence[Member]) -> tuple[set[int], set[int]]:
-        """What these members' histories hash to, and from which revisions on they know them."""
+        """Return the members' distinct hashes at ``revision``, and their distinct compact revisions."""
         request = rpc_pb2.HashKVRequest(revision=revision).SerializeToString()
         hashes, compacted = set(), set()
         for member in members:
@@ -166,7 +168,7 @@ class Calls:
         return hashes, compacted
 
     async def everything(self, member: Member) -> dict[bytes, bytes]:
-        """All keys with their values, read page by page, linearizably."""
+        """Return all keys and values, with a linearizable read in pages."""
         found: dict[bytes, bytes] = {}
         key, revision = b"\0", 0
         while True:
@@ -184,7 +186,7 @@ class Calls:
 async def writing(
     cluster: Cluster, target: int, *, keys: int = 100, value_bytes: int = 100
 ) -> AsyncIterator[Load]:
-    """Writers at work; after it they have ended, and what they know is final."""
+    """Run writers during the block.  Afterwards, ``acknowledged`` no longer changes."""
     load = Load(cluster, target=target, keys=keys, value_bytes=value_bytes)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load.run)

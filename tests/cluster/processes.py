@@ -1,4 +1,4 @@
-"""Waiting for clusters of real processes, and judging them at the end."""
+"""Helpers that wait for clusters of real processes, and check them at the end."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from chaos.members.cluster import Cluster, Member
 from tests.cluster.load import Calls, Load
 
 NEAR = 2_000
-"""Entries behind a leader under load that are no more than what is on its way."""
+"""A follower counts as caught up within this many entries, because under load that many may be in flight."""
 PATIENCE_SECONDS = 240.0
 
 
 def events(member: Member, message: str) -> list[dict[str, Any]]:
-    """What a member has logged under that heading, in all its lives."""
+    """Return the log records with this message, from all runs of the member."""
     lines = (json.loads(line) for line in member.log_path.read_text().splitlines() if line.startswith("{"))
     return [line for line in lines if line["msg"] == message]
 
 
 async def until(condition: Callable[[], Awaitable[bool]], what: str) -> float:
-    """Wait for what nobody announces; how many seconds it took."""
+    """Poll until ``condition`` is true, and return how many seconds that took."""
     start = trio.current_time()
     with trio.move_on_after(PATIENCE_SECONDS):
         while not await condition():
@@ -33,7 +33,7 @@ async def until(condition: Callable[[], Awaitable[bool]], what: str) -> float:
 
 
 async def caught_up(calls: Calls, member: Member, leader: Member) -> float:
-    """Wait until a member has what its leader has."""
+    """Wait until a member has caught up with its leader, and return how many seconds that took."""
 
     async def near() -> bool:
         own, its = await calls.applied(member), await calls.applied(leader)
@@ -43,7 +43,7 @@ async def caught_up(calls: Calls, member: Member, leader: Member) -> float:
 
 
 async def check_that_all_agree(calls: Calls, cluster: Cluster, load: Load) -> None:
-    """Nothing acknowledged is lost, and all members have the same history; nobody writes any more."""
+    """Check that no acknowledged write is lost and all histories match.  The writers must have stopped."""
     members = [member for member in cluster.members if member.belongs]
     for member in members:
         found = await calls.everything(member)
@@ -52,7 +52,7 @@ async def check_that_all_agree(calls: Calls, cluster: Cluster, load: Load) -> No
     hashes: set[int] = set()
 
     async def hashed() -> bool:
-        """They compare only between members that have compacted to the same revision."""
+        """Hashes are comparable only if all members have compacted to the same revision."""
         nonlocal hashes
         revision = (await calls.status(members[0])).header.revision
         hashes, compacted = await calls.hashes(revision, members)

@@ -1,4 +1,4 @@
-"""A sleep of gofail stops only the work that has reached its point, as in etcd."""
+"""As in etcd, a gofail sleep blocks only the work that reaches its failpoint."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SLEEP = '1*sleep("4s")'
 
 
 def gofail(*names):
-    """Return crash points by the name of their machine, which sleep like those of a process."""
+    """Return crash points for each machine name.  They sleep like those of a real process."""
     return {name: CrashPoints(sleep=lambda seconds: seconds) for name in names}
 
 
@@ -152,7 +152,7 @@ async def test_the_leader_sleeps_for_the_leases_of_a_follower_and_keeps_leading(
 async def test_an_idle_leader_that_sleeps_is_replaced(autojump_clock, point):
     points = gofail("a", "b", "c")
     async with running_cluster("a", "b", "c", points=points) as cluster:
-        await trio.sleep(10)  # until the writes of the start are over
+        await trio.sleep(10)  # until the startup writes are done
         leader, followers = await cluster.leader(), await cluster.followers()
         points[leader.name].enable({point: '1*sleep("10s")'})
         with trio.fail_after(9):
@@ -207,7 +207,7 @@ async def test_a_member_that_sleeps_with_a_received_snapshot_serves_and_catches_
         await cluster.agree()
 
 
-PROBES = {  # what etcd 3.7.4 answers while a sync hangs
+PROBES = {  # what etcd 3.7.4 responds while a sync hangs
     "/livez": 200,
     "/readyz": 503,
     "/readyz?exclude=linearizable_read": 200,

@@ -1,4 +1,4 @@
-"""What becomes of writes, reads and members while leaders come and go."""
+"""What happens to writes, reads and members when the leader changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rusd.store.state import RequestKind
 from tests.support.cluster import Cluster, Machine, running_cluster
 
 HEALTHY_SECONDS = 6.0
-"""Until a cluster counts as healthy enough to change its members."""
+"""How long a cluster needs to count as healthy enough for a membership change."""
 
 
 async def roles(cluster: Cluster) -> tuple[Machine, list[Machine]]:
@@ -44,7 +44,7 @@ async def test_followers_may_have_a_write_on_disk_before_their_leader(autojump_c
             await cluster.until(lambda: other.state.store.get(b"k") is not None)  # two disks are a majority
             log = leader.replica.core.node.log
             assert log.persisted_index < log.last_index
-            await trio.sleep(2)  # heartbeats go on, until the disk counts as hung
+            await trio.sleep(2)  # heartbeats continue until the disk counts as hung
             assert (leader.replica.is_leader, leader.replica.term) == (True, term)
         leader.thread_seconds = lambda: 0.0
         await cluster.agree()
@@ -70,7 +70,7 @@ async def test_only_a_streak_of_writes_defers_the_commit_index_and_never_to_a_fo
         before = channel.sent_bytes
         while channel.sent_bytes == before:
             await trio.lowlevel.checkpoint()
-        leader.replica.begin_turns()  # as the poller does, before it reads the followers' answers
+        leader.replica.begin_turns()  # as the poller does before it reads the followers' responses
         await trio.testing.wait_all_tasks_blocked()
         before = channel.sent_bytes
         leader.replica.end_turns()
@@ -80,7 +80,7 @@ async def test_only_a_streak_of_writes_defers_the_commit_index_and_never_to_a_fo
         leader.replica.end_pass()
         await trio.testing.wait_all_tasks_blocked()
         assert other.state.store.get(b"k") is not None
-        assert trio.current_time() == began  # so no heartbeat has told it
+        assert trio.current_time() == began  # so it didn't learn that from a heartbeat
 
 
 async def test_a_write_without_a_quorum_waits_for_the_next_leader(autojump_clock: MockClock) -> None:
@@ -203,7 +203,7 @@ async def test_a_single_member_grows_to_three_and_can_be_lost(autojump_clock: Mo
 
 
 async def test_a_cluster_shrinks_to_one_member_that_goes_on_alone(autojump_clock: MockClock) -> None:
-    """First leaders remove themselves, and the last one removes its only peer."""
+    """The first two leaders remove themselves, and the last one removes its only peer."""
     async with running_cluster("a", "b", "c", "d", strict_reconfig_check=False) as cluster:
         for left in (3, 2, 1):
             leader, followers = await roles(cluster)

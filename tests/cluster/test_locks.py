@@ -1,4 +1,4 @@
-"""The service Lock in a cluster that is in trouble."""
+"""The Lock service in a cluster with faults."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ async def test_without_a_quorum_simultaneous_calls_time_out_together(autojump_cl
     async with running_cluster("a", "b") as cluster:
         machine = cluster["a"]
         await cluster.stop("b")
-        with trio.fail_after(15):  # twice the time for a request
+        with trio.fail_after(15):  # twice the request timeout
             async with trio.open_nursery() as nursery:
                 for _ in range(200):
                     nursery.start_soon(lock)

@@ -1,4 +1,4 @@
-"""A member that has lost entries which it had confirmed."""
+"""A member that lost entries after it had acknowledged them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def test_a_replaced_entry_that_has_come_back_is_never_committed(autojump_c
         receive(
             MessageType.APPEND_ENTRIES, old, term, index=last, log_term=term, entries=[Entry(term, last + 1)]
         )
-        # The next leader has replaced this entry, and the follower has confirmed that, and lost it.
+        # The next leader replaced this entry.  The follower acknowledged that, and then lost the change.
         receive(MessageType.HEARTBEAT, new, term + 1, commit=last + 1)
         assert node.commit_index == last
         receive(MessageType.APPEND_ENTRIES, new, term + 1, index=last + 1, log_term=term + 1, commit=last + 1)

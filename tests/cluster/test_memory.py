@@ -1,10 +1,10 @@
-"""What the others hold in memory while a peer is gone and writes go on.
+"""The memory of the other members while a peer is down and writes continue.
 
-A leader keeps log for a peer that is slow, up to 400,000 entries or 128 MiB; for one that it has not heard of
-for two election timeouts it keeps no more than for nobody, 5,000 entries or 16 MiB.  Nothing else may
-grow: few keys are written, and history is compacted.
+For a slow peer, a leader keeps up to 400,000 log entries or 128 MiB.  For a peer that has been silent for two
+election timeouts, it keeps only the usual 5,000 entries or 16 MiB.  Nothing else may grow, because few keys
+are written and the history is compacted.
 
-``RUSD_TEST_GONE_SECONDS`` says for how long; the issue asks for 600.
+``RUSD_TEST_GONE_SECONDS`` sets how long the peer is down.  Use 600 for a thorough run.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from tests.cluster.processes import caught_up, check_that_all_agree
 SECONDS = float(os.environ.get("RUSD_TEST_GONE_SECONDS", "60"))
 SAMPLES = 20
 WARM_SECONDS = 15.0
-"""Until the first compactions are done, and each process has found its size."""
+"""Time for the first compactions to finish, and for each process to reach its steady size."""
 MIB = 1024 * 1024
 LOG_BYTES = 16 * MIB
 HISTORY_SECONDS = 10
 FLAGS = ("--auto-compaction-mode=periodic", f"--auto-compaction-retention={HISTORY_SECONDS}s")
 VALUE_BYTES = 256
 BYTES_A_WRITE = 2 * VALUE_BYTES + 512
-"""What a write takes while it is history, or an entry of the log: generously."""
+"""A generous estimate of the memory that a write takes in the history or in the log."""
 
 
 def resident(member: Member) -> int:
-    """Bytes of a member's resident memory."""
+    """Return a member's resident memory in bytes."""
     assert member.process is not None
     pages = int(Path(f"/proc/{member.process.pid}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
@@ -65,7 +65,7 @@ async def test_memory_stays_bounded_while_a_peer_is_gone(how: str, tmp_path: Pat
                 )
                 curve.append(sizes)
                 fastest = max(fastest, pace.rate)
-            # Compaction runs every so many seconds and leaves as many.
+            # Compaction runs every HISTORY_SECONDS, and keeps that much history.
             room = 2 * LOG_BYTES + 2 * HISTORY_SECONDS * fastest * BYTES_A_WRITE
             for member, sizes in zip(watched, zip(*curve, strict=True), strict=True):
                 early, late = max(sizes[: SAMPLES // 2]), max(sizes[SAMPLES // 2 :])

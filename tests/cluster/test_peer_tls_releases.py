@@ -1,4 +1,4 @@
-"""Switching peer TLS while one member runs the last release that needed a call in each direction for it."""
+"""Switching peer TLS while one member runs the last release that needed a connection in each direction."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.scripts import call, status
 
 @pytest.mark.long
 def test_tls_is_switched_if_the_older_member_is_the_first_with_tls_and_the_last(tmp_path: Path) -> None:
-    """While it listens without TLS, that release doesn't answer over the connection of an https peer."""
+    """While it listens without TLS, that release doesn't respond over an https peer's connection."""
     authority = Authority(tmp_path)
     issued = authority.issue("member")
     certificates = [

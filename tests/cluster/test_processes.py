@@ -1,6 +1,7 @@
-"""Clusters of real processes under load: members that were away for long, that come, and that go.
+"""Clusters of real processes under load, whose members return after a long absence, join and leave.
 
-Speeds are printed (``pytest -s``), never judged: machines differ, and other tests run beside these.
+Speeds are printed (``pytest -s``) but never checked, because machines differ and other tests run at the same
+time.
 """
 
 from __future__ import annotations
@@ -53,10 +54,10 @@ async def test_a_member_that_missed_200_000_writes_catches_up_by_a_snapshot_unde
 
 
 class Reconfiguration:
-    """Changes of the membership, asked of one member.
+    """Membership changes, requested through one member.
 
-    A cluster under load refuses some for a while, and a call that fails may have been carried out: so each is
-    tried until the list of members shows it.
+    A cluster under load may refuse a change for a while, and a call that fails may still take effect.  So
+    each change is retried until the member list shows it.
     """
 
     def __init__(self, calls: Calls, through: Member) -> None:
@@ -64,7 +65,7 @@ class Reconfiguration:
         self._through = through
 
     async def add(self, url: str, *, learner: bool) -> int:
-        """The new member's id."""
+        """Add a member, and return its id."""
         request = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=learner)
         listed = await self._until("MemberAdd", request, lambda listed: url in listed)
         return listed[url].ID

@@ -1,4 +1,4 @@
-"""Clusters of whole servers survive random faults, and the random scripts of an operator."""
+"""Clusters of complete servers survive random faults, and an operator's random scripts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members on links that are slow, or on which only one of two members can make connections."""
+"""Members on slow links, and on links where only one side can open connections."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ LARGE_BUFFERS = 4 * 1024 * 1024
 
 
 class Links(MemoryTransport):
-    """A network whose links between members a test can slow down, and on which some members can't call."""
+    """A network whose links a test can slow down, and on which some members can't open connections."""
 
     def __init__(self, buffer_bytes=64 * 1024):
         super().__init__(buffer_bytes=buffer_bytes, bandwidth=lambda: self.rate, latency=lambda: self.delay)
         self.rate, self.delay = math.inf, 0.0
-        self.barred = set()  # (calling machine, peer port)
-        self.drops = False  # whether barred attempts get no answer, instead of a refusal
+        self.barred = set()  # (connecting machine, peer port)
+        self.drops = False  # whether barred connections time out instead of being refused
         self.loses = lambda _machine, _data: False  # as with TCP, nothing arrives behind a lost packet
         self.swallowing = set()  # peer ports; the next large packet to each is lost
         self.silent = set()  # peer ports to which all packets are lost
@@ -336,7 +336,7 @@ async def test_a_member_that_has_lost_its_data_can_not_take_part_through_its_ans
         leader, (lost, other) = await cluster.leader(), await cluster.followers()
         await cluster.agree()
         await cluster.stop(lost.name)
-        # It can't call, so no member tells it that it has lost its data.
+        # It can't open connections, so no member tells it that it lost its data.
         links.barred = {(lost.name, peer_port(name)) for name in "abc"}
         cluster.add_machine(lost.name)
         blank = await cluster.launch(lost.name)

@@ -1,4 +1,4 @@
-"""Snapshots for members that fell behind: they catch up while writes go on, whatever breaks on the way."""
+"""Snapshots for lagging members, which must catch up despite faults and while writes continue."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LOG_ENTRIES = 10
 
 
 def forgetful_cluster(*names: str, **settings: Any) -> AbstractAsyncContextManager[Cluster]:
-    """Run a cluster that keeps only a few log entries for members that are away."""
+    """Run a cluster that keeps only a few log entries for members that are down."""
     return running_cluster(*names, snapshot_count=15, snapshot_catchup_entries=LOG_ENTRIES, **settings)
 
 
@@ -37,9 +37,9 @@ async def write(machine: Machine, count: int, first: int = 0) -> None:
 
 
 async def leave_behind(cluster: Cluster, *, running: bool = False) -> tuple[Machine, Machine]:
-    """Write more than the leader's log keeps, without one of its followers.  Return both.
+    """Write more than the leader's log keeps while one follower is absent.  Return leader and follower.
 
-    The follower is stopped, or, if it is to go on ``running``, isolated.
+    The follower is stopped.  With ``running``, it is only isolated.
     """
     leader, (absent, _) = await cluster.leader(), await cluster.followers()
     if running:
@@ -49,7 +49,8 @@ async def leave_behind(cluster: Cluster, *, running: bool = False) -> tuple[Mach
     progress = leader.replica.progress[absent.id]
     await cluster.until(lambda: not (progress.active or progress.was_active))
     await write(leader, 4 * LOG_ENTRIES)
-    cluster.network.reset_connections(leader.name, absent.name)  # else it gets what is on its way
+    # Otherwise it would get the entries in flight.
+    cluster.network.reset_connections(leader.name, absent.name)
     return leader, absent
 
 
@@ -72,7 +73,7 @@ async def test_a_member_that_was_away_for_long_catches_up_while_writes_go_on(
         assert installed(absent) == 1
         assert absent.state.leases.keys(lease) == [b"leased"]
         assert await absent.put(b"k") == absent.state.store.current_revision
-        # It finds what it was sent on its own disk.
+        # After a restart, it finds the snapshot on its own disk.
         await cluster.crash(absent.name, survival=0.0)
         await cluster.start(absent.name)
         await cluster.agree()
@@ -128,7 +129,7 @@ async def test_a_transfer_that_breaks_is_begun_again(autojump_clock: MockClock) 
     damages: list[Callable[[list[bytes]], list[bytes]]] = [
         lambda chunks: chunks[:1] + chunks[2:],  # one is missing
         lambda chunks: [chunks[0], chunks[1][:-1], *chunks[2:]],  # one is too short
-        lambda chunks: [chunks[0], chunks[1], *chunks[1:]],  # one comes twice
+        lambda chunks: [chunks[0], chunks[1], *chunks[1:]],  # one is duplicated
     ]
     async with forgetful_cluster("a", "b", "c") as cluster:
         leader, absent = await leave_behind(cluster)

@@ -49,7 +49,7 @@ async def test_a_broken_invariant_ends_the_server_and_not_its_caller(autojump_cl
             commit=follower.replica.core.node.last_index + 100,
         )
         follower.replica.receive([commit])
-        follower.replica.receive([commit])  # is ignored, because the server is about to end
+        follower.replica.receive([commit])  # ignored, because the server is about to exit
         await follower.ended.wait()
         assert follower.failure is not None
         with pytest.RaisesGroup(InvariantViolation, flatten_subgroups=True):

@@ -1,6 +1,6 @@
-"""Play seeded runs with an operator: ``python -m tests.cluster.seeded 0:2000``.
+"""Run seeded cluster tests with a simulated operator: ``python -m tests.cluster.seeded 0:2000``.
 
-Prints one line for each seed that fails.  For a single seed, it prints the error with the whole story.
+Prints one line for each seed that fails.  With a single seed, it prints the error with the whole trace.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The faults of a seeded run.  Each one ends by itself, unless it is cancelled."""
+"""The faults of a seeded run.  Each one heals by itself, unless it is cancelled."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Faults:
         self._random = world.random
 
     async def play(self) -> None:
-        """Cause one fault after the other, until cancelled."""
+        """Inject one fault after another, until cancelled."""
         faults = (
             self._part,
             self._part_one_way,
@@ -63,7 +63,7 @@ class Faults:
         await self._heal_after(0.5, 4.0)
 
     async def _crash(self) -> None:
-        """Kill a member; now and then all of them."""
+        """Kill a member, or occasionally all of them."""
         world, chance = self._world, self._random
         for machine in list(world.members) if chance.random() < 0.15 else [chance.choice(world.members)]:
             await world.kill(machine)
@@ -76,7 +76,7 @@ class Faults:
                 await self._world.start(machine)
 
     async def _lose_the_leaders_writes(self) -> None:
-        """Let the leader take many writes that it can't commit, so that its log is shorter afterwards."""
+        """Let the leader accept many writes that it can't commit, so that its log is truncated later."""
         leader = self._world.leader()
         if leader is None:
             return
@@ -90,7 +90,7 @@ class Faults:
         await self._restart_after(0)
 
     async def _storm(self) -> None:
-        """Let messages take long, and connections break."""
+        """Delay messages, and break connections."""
         self._world.tell("storm")
         self._world.latency = 0.3
         for _ in range(self._random.randint(2, 10)):

@@ -1,4 +1,4 @@
-"""Clients that write, read and watch keys.  The checkers of ``rusd chaos`` judge their history."""
+"""Clients that write, read and watch keys.  The checkers of ``rusd chaos`` verify their history."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ WATCHERS = 3
 
 
 class Keys:
-    """The keys that begin with "k".  With ``is_shared``, other clients change other keys."""
+    """The workload on the keys that start with "k".  ``is_shared`` means that other clients write too."""
 
     def __init__(self, world: World, *, is_shared: bool) -> None:
         self._world = world
@@ -34,7 +34,7 @@ class Keys:
             self._recorder.add(Run(0, 0, 0.0, (), (), "rusd", endpoints=("in memory",)))
         self._values = (f"v{number}" for number in itertools.count(1))
         self._processes = itertools.count(CLIENTS)
-        self._watched = dict.fromkeys(range(WATCHERS), 1)  # the last revision that each watcher has got
+        self._watched = dict.fromkeys(range(WATCHERS), 1)  # the last revision that each watcher received
 
     async def use(self, max_pause_seconds: float) -> None:
         """Write and read until cancelled."""
@@ -68,7 +68,7 @@ class Keys:
             await self._world.pause(max_pause_seconds)
 
     async def _send(self, process: int, machine: Machine, request: Put | Range) -> int:
-        """Send a request of the client ``process``, record it, and return the revision of the answer."""
+        """Send a request as the client ``process``, record it, and return the response's revision."""
         now, number = self._world.now, self._recorder.next_id()
         operation = Operation(number, process, _index(machine), "random", request, now(), None, UNKNOWN)
         path, message, _ = to_message(request)
@@ -83,7 +83,7 @@ class Keys:
         return int(answer.header.revision)
 
     async def _watch(self, number: int) -> None:
-        """Record what one member after the other publishes."""
+        """Watch at one member after another, and record the events."""
         for session in itertools.count(1):
             await trio.sleep(0.05)
             machine = await self._world.any_member()
@@ -103,7 +103,7 @@ class Keys:
         await world.root.renew(machine)
 
     async def check(self, voters: Sequence[Machine]) -> None:
-        """Record the end of the run, and judge the history.  No other client may write any more."""
+        """Record the end of the run, and check the history.  All other writers must have stopped."""
         world, revision = self._world, 0
 
         async def all_have_the_last_write() -> bool:

@@ -1,6 +1,7 @@
-"""Clients that lock, campaign and give up.
+"""Clients that call Lock and Campaign, and sometimes give up.
 
-The oracle: a queue holds only calls that still wait or have won, and a winner is the first of its queue.
+The oracle: a lock's queue contains only calls that are still waiting or have won, and the winner is first in
+its queue.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Attempt:
 
     @property
     def can_clean_up(self) -> bool:
-        """Whether that server still runs, and can't have missed the call's write in a snapshot."""
+        """Whether the server is still running, and can't have missed the call's write in a snapshot."""
         return self.machine.server is self.server and _snapshots(self.machine) == self.snapshots
 
 
@@ -46,7 +47,7 @@ def _snapshots(machine: Machine) -> int:
 
 
 class Locks:
-    """Each client takes a new lease, which outlives the run, and may try several times with it."""
+    """Clients that each take a new lease, which outlives the run, and may try several times with it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -87,7 +88,7 @@ class Locks:
         self._given_up[key] = attempts
 
     async def _call(self, machine: Machine, method: str, request: Message) -> StatusError | None:
-        """Make a call that is cancelled or has a deadline.  Return its error, or None if it has won."""
+        """Make a call that may be cancelled or time out.  Return its error, or None if it won."""
         patience = self._random.uniform(0, self._random.choice((0.03, 0.5, 6.0)))
         timeout = self._random.choice((patience, None))
         with trio.move_on_after(patience if timeout is None else math.inf):
@@ -105,7 +106,10 @@ class Locks:
             assert queue[:1] == [key], f"{key!r} has won, but the queue is {queue}"
 
     async def _may_have_won(self, machine: Machine, name: bytes, key: bytes, failure: StatusError) -> bool:
-        """Return whether the answer may have been on its way when the client gave up.  No server knows."""
+        """Return whether the response may have been in flight when the client gave up.
+
+        No server can tell.
+        """
         if machine.client is None:
             return True
         if failure.code not in (Code.CANCELLED, Code.DEADLINE_EXCEEDED):
@@ -131,7 +135,7 @@ class Locks:
         return [kv.key for kv in sorted(kvs, key=lambda kv: kv.create_revision)]
 
     async def check(self, majority: Sequence[Machine]) -> None:
-        """Wait until the calls that have ended at these members have no keys."""
+        """Wait until the calls that were abandoned at these members have no keys left."""
         given_up, left = dict(self._given_up), []
 
         def must_go(key: bytes) -> bool:

@@ -1,7 +1,7 @@
 """An operator who adds, starts, promotes, removes and replaces members.
 
-The oracle: a connected majority of the listed voters accepts writes, and so does a cluster that lacks only
-members which were never started.
+The oracle: a connected majority of the listed voters accepts writes.  So does a cluster whose only missing
+members were never started.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ REFUSALS = (
 
 @attrs.frozen
 class Listed:
-    """A line of the member list.  ``id`` is 0 if the call that added the member had no answer."""
+    """An entry of the member list.  ``id`` is 0 if the call that added the member got no response."""
 
     machine: Machine
     id: int
@@ -47,11 +47,11 @@ MemberList = tuple[Listed, ...]
 
 
 class _GiveUp(Exception):  # noqa: N818
-    """The outcome of a change is unknown, so the script can't go on."""
+    """The outcome of a change is unknown, so the script can't continue."""
 
 
 class Operator:
-    """Changes the members.  ``write(machine)`` writes a key, or raises :class:`StatusError`."""
+    """Changes the membership.  ``write(machine)`` writes a key, or raises :class:`StatusError`."""
 
     def __init__(
         self, world: World, write: Callable[[Machine], Awaitable[object]], tls: PeerTls | None = None
@@ -61,7 +61,7 @@ class Operator:
         self._random = world.random
         self._write = write
         self._listed: MemberList = tuple(Listed(machine, machine.id) for machine in world.members)
-        self._maybe_listed: MemberList | None = None  # the list if a change without an answer was made
+        self._maybe_listed: MemberList | None = None  # the list if an unanswered change took effect
         self._is_excused = False
         self._names = (f"n{number}" for number in itertools.count(len(world.members)))
         self._free_names: list[str] = []
@@ -71,7 +71,7 @@ class Operator:
         return _voters(self._listed)
 
     def flags(self, machine: Machine) -> dict[str, Any]:
-        """Return the settings with which a member joins.  One that has data ignores them."""
+        """Return the settings with which a member joins.  A member that has data ignores them."""
         names = {each.machine.name for each in self._random.choice(self._lists)} | {machine.name}
         urls = ",".join(f"{name}={self._tls.url(self._world.cluster[name])}" for name in sorted(names))
         return {"initial_cluster": urls, "initial_cluster_state": "existing"} | self._tls.flags(machine)
@@ -130,7 +130,7 @@ class Operator:
         request = rpc_pb2.MemberRemoveRequest(ID=gone.id)
         if not await self._change(f"remove {gone.machine.name}", "MemberRemove", request, after):
             return False
-        if self._random.random() < 0.7:  # otherwise it is forgotten, and may be restarted
+        if self._random.random() < 0.7:  # otherwise the operator forgets it, and it may be restarted
             await self._retire(gone.machine)
         return True
 
@@ -139,7 +139,7 @@ class Operator:
             await self._add()
 
     async def _change(self, what: str, method: str, request: Message, after: MemberList) -> Any:
-        """Ask a member for a change.  Return the answer, or None if the change was refused."""
+        """Ask a member for a change.  Return the response, or None if the change was refused."""
         world = self._world
         serving = [machine for machine in self.voters if machine.client is not None]
         if not serving:
@@ -147,7 +147,7 @@ class Operator:
         machine = self._random.choice(serving)
         world.tell(f"{what}, through {machine.name}")
         new = max(_count_new(self._listed), _count_new(after))
-        # If the members that run are too few to give several new ones their votes, etcd is down.
+        # If too few members are running to give several new ones their votes, etcd is unavailable too.
         self._is_excused |= new > 1
         try:
             answer = await world.root.call(machine, f"Cluster/{method}", request)
@@ -177,7 +177,7 @@ class Operator:
     # -- the oracle -------------------------------------------------------------------
 
     async def leave_a_bare_majority(self) -> list[Machine]:
-        """End the faults for a majority of the voters, and take all other members away.
+        """End the faults for a majority of the voters, and kill or cut off all other members.
 
         Return that majority once each of its members has accepted a write.
         """
@@ -206,7 +206,7 @@ class Operator:
         world.calm_down()
         if self._maybe_listed is not None:
             await world.eventually("a member tells whether the last change was made", self._read_list)
-        elif set(self.voters) - set(world.members):  # the cluster has served without these, so it must go on
+        elif set(self.voters) - set(world.members):  # the cluster worked without them, so it still must
             await self._expect_writes([machine for machine in self.voters if machine in world.members])
         listed = [each.machine for each in self._listed]
         for machine in [machine for machine in world.members if machine not in listed]:
@@ -218,7 +218,7 @@ class Operator:
         return self.voters
 
     def _choose_majority(self) -> list[Machine] | None:
-        """Return as few members as are a majority of each possible list.  The leader is the last choice."""
+        """Return a smallest set that is a majority of each possible list.  The leader is chosen last."""
         candidates = [
             machine for machine in self.voters if all(machine in _voters(each) for each in self._lists)
         ]
@@ -243,7 +243,7 @@ class Operator:
         return True
 
     async def _read_list(self) -> bool:
-        """Find out whether the change without an answer was made."""
+        """Find out whether the change that got no response took effect."""
         assert self._maybe_listed is not None
         world = self._world
         for each in self._listed:

@@ -1,6 +1,6 @@
-"""An operator who switches TLS between the members on or off, one member at a time.
+"""An operator who switches peer TLS on or off, one member at a time.
 
-The oracle: after each member's turn, all voters accept writes.
+The oracle: after each member is switched, all voters accept writes.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ def certificate_flags() -> Iterator[dict[str, Any]]:
 
 
 class PeerTls:
-    """Switches the members' TLS.  ``certificates`` are from :func:`certificate_flags`."""
+    """Switches the members' TLS.  ``certificates`` comes from :func:`certificate_flags`."""
 
     def __init__(self, world: World, certificates: dict[str, Any]) -> None:
         self._world = world
         self._certificates = certificates
         self._is_on = False
-        self._switched: set[Machine] = set()  # in the switch that is under way
+        self._switched: set[Machine] = set()  # in the current switch
         self._all_have_certificates = False
 
     def url(self, machine: Machine) -> str:
@@ -61,11 +61,11 @@ class PeerTls:
         return self._is_on != (machine in self._switched)
 
     async def switch(self, faults: Faults, bring_all_back: Callable[[], Awaitable[object]]) -> None:
-        """Switch all members, which must run.  ``bring_all_back`` waits until all voters accept writes."""
+        """Switch all members, which must be running.  ``bring_all_back`` waits until all accept writes."""
         world, chance = self._world, self._world.random
         order = chance.choice((UPDATE_FIRST, RESTART_FIRST, URLS_FIRST))
         machines = chance.sample(world.members, len(world.members))
-        # A member without certificates can't call one with TLS.  In these orders, it would have to.
+        # A member without certificates can't connect to one that uses TLS, which these orders require.
         needs_certificates = order == (RESTART_FIRST if self._is_on else URLS_FIRST)
         world.tell(f"switch peer TLS {'off' if self._is_on else 'on'}: {order}")
         await self._hand_out(needs_certificates or chance.random() < 0.3, machines, bring_all_back)
@@ -85,7 +85,7 @@ class PeerTls:
                 await world.pause(2)
                 await self._update(machine)
             await bring_all_back()
-            # While URLs and listeners differ, a connection that breaks can't be made again, as on etcd.
+            # As on etcd, a broken connection can't be reestablished while URLs and listeners differ.
             if order != URLS_FIRST and chance.random() < 0.5:
                 with trio.move_on_after(3):
                     await faults.play()
@@ -95,7 +95,7 @@ class PeerTls:
     async def _hand_out(
         self, to_all: bool, machines: Sequence[Machine], bring_all_back: Callable[[], Awaitable[object]]
     ) -> None:
-        """Decide whether members without TLS have certificates, and restart those that lack them."""
+        """Set whether members without TLS have certificates, and restart those that now need them."""
         must_restart = to_all and not self._all_have_certificates and not self._is_on
         self._all_have_certificates = to_all
         for machine in machines if must_restart else ():

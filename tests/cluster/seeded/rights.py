@@ -1,7 +1,7 @@
-"""An administrator who switches access control on and off and changes rights, and a user who tries them.
+"""An administrator who toggles access control and changes permissions, and a user who tests them.
 
-The oracle: a fresh login works at every member.  A right that was never withdrawn is never denied, and no
-call that begins after a withdrawal can use it.  A running watch goes on.
+The oracle: a fresh login works at every member.  A permission that was never revoked is never denied, and no
+call that starts after a revocation can use it.  A running watch keeps running.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ ALREADY_DONE = ("permission is not granted to the role", "role is not granted to
 
 @attrs.define
 class Change:
-    """A call that gives a setting its ``value``.  Without an answer, it may take effect at any later time."""
+    """A call that changes a setting to ``value``.
+
+    Without a response, it may take effect at any time later.
+    """
 
     value: object
     began: float
@@ -42,7 +45,7 @@ class Change:
 
 
 class Settings:
-    """The values that each setting can have had at any time.  A setting is None until it is changed."""
+    """The values that each setting may have had at any time.  A setting is None until it is changed."""
 
     def __init__(self) -> None:
         self.changes: defaultdict[Hashable, list[Change]] = defaultdict(lambda: [Change(None, -2, -1)])
@@ -53,7 +56,7 @@ class Settings:
         return {change.value for change in changes if change.began <= ended and change.ended > latest_start}
 
     def allowed(self, key: bytes, kind: object, began: float, ended: float) -> set[bool]:
-        """Return whether the user's role has given this kind of access to ``key``: always, never, or both."""
+        """Return whether the user had this kind of access to ``key`` in the interval: True, False or both."""
         covering = [(start, end) for start, end in RANGES if key == start or start <= key < end]
         gives = [
             {value in (kind, READWRITE) for value in self.possible(one, began, ended)} for one in covering
@@ -64,11 +67,11 @@ class Settings:
         return {False} if has_role == {False} or all(one == {False} for one in gives) else {True, False}
 
     def was_enabled(self, began: float, ended: float) -> bool:
-        """Return whether access control has surely been on for all of this time."""
+        """Return whether access control was certainly enabled during the whole interval."""
         return self.possible(ENABLED, began, ended) == {True}
 
     def was_disabled_between(self, began: float, ended: float) -> bool:
-        """Return whether access control has surely been switched off in this time."""
+        """Return whether access control was certainly switched off within the interval."""
         return any(not one.value and began < one.began and one.ended < ended for one in self.changes[ENABLED])
 
 
@@ -78,10 +81,10 @@ class Rights:
         self._random = world.random
         self._settings = Settings()
         self._tokens: list[tuple[str, float]] = []  # with the time at which each was received
-        self._watches: dict[Machine, int] = {}  # the last revision that the watch at each member has got
+        self._watches: dict[Machine, int] = {}  # the last revision received at each member
 
     async def prepare(self) -> None:
-        """Create the users, and give "alice" all rights.  There must be no fault yet."""
+        """Create the users, and give "alice" all permissions.  Call this before the first fault."""
         machine = self._world.members[0]
         await add_role(machine, "app")
         await add_user(machine, "root", PASSWORD, ("root",))
@@ -92,14 +95,14 @@ class Rights:
         await self._switch(self._random.random() < 0.7)
 
     async def use(self) -> None:
-        """Change the rights and try them, until cancelled."""
+        """Change the permissions and test them, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._administer)
             for _ in range(2):
                 nursery.start_soon(self._try_rights)
 
     async def use_closely(self, changes: int) -> None:
-        """Change permissions, and try the rights without a pause while each change is under way."""
+        """Change permissions, and test them continuously while each change is in progress."""
 
         async def keep_trying() -> None:
             async with trio.open_nursery() as calls:
@@ -107,7 +110,8 @@ class Rights:
                     calls.start_soon(self._try_a_key, await self._world.any_member(), *self._tokens[-1])
                     await self._world.pause(0.008)
 
-        ranges = self._random.sample(RANGES, 2)  # with more, another one would usually give the same right
+        # With more, another range would usually grant the same access.
+        ranges = self._random.sample(RANGES, 2)
         for key_range in RANGES:
             if key_range not in ranges:
                 await self._set_permission(key_range, None)
@@ -220,7 +224,7 @@ class Rights:
             )
 
     async def _try_to_remove_a_member(self, machine: Machine) -> None:
-        """Ask for the removal of a member that does not exist.  Only an administrator may learn that."""
+        """Try to remove a member that doesn't exist.  Only an administrator may be told that it doesn't."""
         began = self._world.now()
         token = self._random.choice(("", self._tokens[-1][0]))
         try:
@@ -239,7 +243,7 @@ class Rights:
             try:
                 await send(user, "KV/Range", rpc_pb2.RangeRequest(key=KEYS[0]), token)
             except StatusError as error:
-                # After a second, the token may have expired, or the member may have got a snapshot.
+                # After a second, the token may have expired, or the member may have received a snapshot.
                 is_fresh = machine.server is server and world.now() - began < 1
                 if is_fresh and token and self._settings.was_enabled(began, world.now()):
                     is_refused = error.message.endswith("invalid auth token")
@@ -248,7 +252,7 @@ class Rights:
     # -- watches, and the end of the faults ---------------------------------------------
 
     async def watch(self) -> None:
-        """Keep a watch of the user at some members, until cancelled."""
+        """Keep the user's watches open at random members, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
                 machine = await self._world.any_member()
@@ -274,13 +278,13 @@ class Rights:
                             confirmed_at = trio.current_time()
                         self._watches[machine] = answer.events[-1].kv.mod_revision if answer.events else 1
         del self._watches[machine]
-        is_running = trio.current_time() > confirmed_at + 0.5  # until then, that refusal may be on its way
+        is_running = trio.current_time() > confirmed_at + 0.5  # until then, a refusal may be in flight
         await trio.sleep(0.1)
         is_same_server = machine.client is not None and machine.server is server
         assert not (is_running and is_same_server), f"{machine.name} has ended a running watch"
 
     async def check(self, majority: Sequence[Machine]) -> None:
-        """Check the logins and the watches at these members, which have no fault any more."""
+        """Check the logins and the watches at these members, whose faults must be over."""
         world = self._world
 
         async def logins_work() -> bool:

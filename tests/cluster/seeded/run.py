@@ -1,7 +1,7 @@
-"""A cluster of whole servers under load and faults, all of them chosen by one seed.
+"""Runs of complete servers under load and faults, which are all chosen by one seed.
 
-Everything is real but the network, the disks and the clock.  A run that fails raises :class:`AssertionError`,
-with the story of the run in a note.
+Everything is real except the network, the disks and the clock.  Unlike ``tests.simulation``, these runs
+include the code that uses Trio.  A failing run raises :class:`AssertionError`, with its trace in a note.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def play(run: Callable[..., Awaitable[Any]], seed: int, *arguments: Any) -> Any:
 
 
 async def run_with_faults(seed: int, size: int, seconds: float) -> Keys:
-    """Let ``size`` members, which stay the same, have faults for ``seconds`` of simulated time."""
+    """Inject faults into a cluster of ``size`` fixed members for ``seconds`` of simulated time."""
     world = World(seed)
     keys = Keys(world, is_shared=False)
     with _story_of(world):
@@ -52,17 +52,17 @@ async def run_with_faults(seed: int, size: int, seconds: float) -> Keys:
 
 
 async def run_with_operator(seed: int) -> Keys:
-    """Let an operator change the members and the rights, during faults and while clients use locks.
+    """Let an operator change members and permissions, during faults and while clients use locks.
 
-    Each round ends right after a step of the operator.  Then all members but a bare majority are taken away.
-    A round may begin with switching peer TLS.
+    Each round ends right after one of the operator's steps.  Then all members except a bare majority are
+    taken down.  A round may start by switching peer TLS.
     """
     world = World(seed)
     chance = world.random
     keys, locks, rights = Keys(world, is_shared=True), Locks(world), Rights(world)
     snapshot_count = chance.choice((10, 80, 10_000))
     is_strict = chance.random() < 0.2
-    # As on etcd, a snapshot needs a call from the leader, which may be impossible in the middle of a switch.
+    # As on etcd, the leader must connect to send a snapshot, which may be impossible during a switch.
     switches_tls = snapshot_count == 10_000
     with _story_of(world), certificate_flags() as certificates:
         async with (
@@ -94,7 +94,8 @@ async def run_with_operator(seed: int) -> Keys:
                             await tls.switch(Faults(world, keys), operator.bring_all_back)
                         async with trio.open_nursery() as faults:
                             faults.start_soon(Faults(world, keys).play)
-                            await world.pause(6 if is_strict else 2)  # the check wants 5 s without a fault
+                            # The strict check needs 5 s without a fault.
+                            await world.pause(6 if is_strict else 2)
                             await operator.work(chance.randint(1, 4))
                             faults.cancel_scope.cancel()
                         majority = await operator.leave_a_bare_majority()
@@ -116,7 +117,7 @@ async def run_with_operator(seed: int) -> Keys:
 async def run_with_administrator(seed: int) -> None:
     """Let an administrator change permissions while messages arrive in pieces.
 
-    A state that clients must not see may last only a millisecond, so the other runs would seldom meet it.
+    A state that clients must not see may last only a millisecond, so the other runs would rarely hit it.
     """
     world = World(seed)
     rights = Rights(world)

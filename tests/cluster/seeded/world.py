@@ -1,4 +1,4 @@
-"""What the parts of a seeded run share: the machines, the random numbers, and clients that log in."""
+"""The state that the parts of a seeded run share: machines, random numbers and logged-in clients."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.cluster import Cluster, Machine, running_cluster
 
 CALL_SECONDS = 4.0
 RECOVERY_SECONDS = 40.0
-"""So long after the last fault, everything that the oracles ask for must hold."""
+"""All oracles must be satisfied within this time after the last fault."""
 LATENCY_SECONDS = 0.02
 DISK_SECONDS = 0.003
 PASSWORD = "p"
@@ -47,7 +47,7 @@ class World:
     """A cluster in memory.
 
     ``members`` are the machines that were started and not retired.  They may be down, or may have been
-    removed from the cluster.  ``flags(machine)`` returns the settings for the next start of one.
+    removed from the cluster.  ``flags(machine)`` returns the settings for a machine's next start.
     """
 
     cluster: Cluster
@@ -68,7 +68,7 @@ class World:
         chance = random.Random(self.random.random())
 
         def latency() -> float:
-            """Delay only some messages, because each delay costs the run several passes of Trio."""
+            """Delay only some messages, because each delay costs several passes of Trio's event loop."""
             return chance.uniform(0, self.latency) if chance.random() < 0.2 else 0.0
 
         async with running_cluster(
@@ -90,7 +90,7 @@ class World:
         return self._time
 
     def tell(self, event: str) -> None:
-        """Add a line to the story that a failed run shows."""
+        """Add a line to the trace that a failed run prints."""
         self.story.append(f"{trio.current_time():7.3f} {event}")
 
     async def pause(self, max_seconds: float) -> None:
@@ -102,7 +102,7 @@ class World:
         return [machine for machine in self.members if machine.client is not None]
 
     async def any_member(self) -> Machine:
-        """Wait until a machine serves, and return one of those that do."""
+        """Wait until some machines are serving, and return a random one."""
         while not (serving := self.serving()):
             await trio.sleep(0.1)
         return self.random.choice(serving)
@@ -112,7 +112,7 @@ class World:
         return max(leading, key=lambda machine: machine.replica.term, default=None)
 
     async def start(self, machine: Machine) -> None:
-        """Start the server of ``machine`` unless it runs.  Raises the error if it had no reason to end."""
+        """Start the server unless it is running.  If it exited without a valid reason, raise its error."""
         if machine.is_running:
             return
         if machine.failure is not None and not self._had_to_end(machine, machine.failure):
@@ -129,7 +129,7 @@ class World:
             await machine.crash(self.random.choice((1.0, 0.5, 0.0)))
 
     def calm_down(self) -> None:
-        """End the faults of the network and the disks."""
+        """End all network and disk faults."""
         self.cluster.network.heal()
         self.latency = LATENCY_SECONDS
         for machine in self.members:
@@ -143,14 +143,14 @@ class World:
             failure = failure.exceptions[0]
         if isinstance(failure, RemovedError):
             return machine in self.leaving
-        # A member that joins ends if no other one answers, or if those that do have another list.
+        # A joining member exits if no other member responds, or if they have a different member list.
         reasons = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with current")
         return isinstance(failure, StartError) and machine.server is None and str(failure).startswith(reasons)
 
     # -- oracles ----------------------------------------------------------------------
 
     async def eventually(self, promise: str, holds: Callable[[], Awaitable[bool]]) -> None:
-        """Ask until ``holds`` returns True.  Raises :class:`AssertionError` if that takes too long."""
+        """Poll until ``holds`` returns True.  Raises :class:`AssertionError` if that takes too long."""
         with trio.move_on_after(RECOVERY_SECONDS):
             while True:
                 with suppress(StatusError):
