@@ -96,7 +96,7 @@ async def test_a_write_without_a_quorum_waits_for_the_next_leader(autojump_clock
         assert await other.value(b"k") == b""
 
 
-async def test_a_write_to_a_follower_that_does_not_miss_its_leader_yet_succeeds(
+async def test_a_write_to_a_follower_that_has_not_noticed_the_loss_of_its_leader_succeeds(
     autojump_clock: MockClock,
 ) -> None:
     async with running_cluster("a", "b", "c") as cluster:
@@ -166,7 +166,7 @@ async def test_the_only_member_is_always_certain(autojump_clock: MockClock) -> N
 # -- transfers of leadership ------------------------------------------------------------------------
 
 
-async def test_a_transfer_to_a_member_that_is_gone_fails_and_writes_go_on(autojump_clock: MockClock) -> None:
+async def test_a_transfer_to_a_stopped_member_fails_and_writes_continue(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (gone, _) = await roles(cluster)
         await cluster.stop(gone.name)
@@ -202,7 +202,7 @@ async def test_a_single_member_grows_to_three_and_can_be_lost(autojump_clock: Mo
         assert await cluster["c"].put(b"k") == 102
 
 
-async def test_a_cluster_shrinks_to_one_member_that_goes_on_alone(autojump_clock: MockClock) -> None:
+async def test_a_cluster_shrinks_to_one_member_that_continues_alone(autojump_clock: MockClock) -> None:
     """The first two leaders remove themselves, and the last one removes its only peer."""
     async with running_cluster("a", "b", "c", "d", strict_reconfig_check=False) as cluster:
         for left in (3, 2, 1):

@@ -36,7 +36,7 @@ def test_a_cluster_survives_an_operator(seed: int) -> None:
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=FULL if seed < 2 else LONG) for seed in range(100)]
 )
-def test_no_client_sees_half_a_change_of_rights(seed: int) -> None:
+def test_no_client_sees_a_partial_change_of_permissions(seed: int) -> None:
     play(run_with_administrator, seed)
 
 
@@ -62,7 +62,7 @@ def test_stale_reads_and_different_hashes_fail_a_run(monkeypatch: pytest.MonkeyP
         survive(1, 0.0)
 
 
-def test_the_oracle_of_rights_knows_what_a_change_under_way_leaves_sure() -> None:
+def test_the_permission_oracle_allows_both_outcomes_only_during_a_change() -> None:
     settings = Settings()
     settings.changes[HAS_ROLE].append(Change(True, 0, 1))
     settings.changes[ALL] += [Change(READWRITE, 2, 3), Change(READ, 5, 6), Change(None, 8)]

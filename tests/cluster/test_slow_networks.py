@@ -127,7 +127,7 @@ async def test_a_member_that_catches_up_gets_each_entry_once(autojump_clock, buf
 
 @pytest.mark.full
 @pytest.mark.parametrize("buffer_bytes", [64 * 1024, LARGE_BUFFERS])
-async def test_a_snapshot_that_moves_is_never_begun_again(autojump_clock, buffer_bytes):
+async def test_a_snapshot_that_makes_progress_is_never_restarted(autojump_clock, buffer_bytes):
     links = Links(buffer_bytes)
     settings = {"snapshot_count": 5, "snapshot_catchup_entries": 1}
     async with running_cluster("a", "b", "c", network=links, **settings) as cluster:
@@ -158,7 +158,7 @@ async def test_entries_are_not_sent_again_because_the_heartbeats_have_lost_their
 
 
 @pytest.mark.parametrize("names", ["abc", "abcde"])
-async def test_a_leader_whose_large_packets_are_lost_gives_way(autojump_clock, names):
+async def test_a_leader_whose_large_packets_are_lost_steps_down(autojump_clock, names):
     links = Links()
     async with running_cluster(*names, network=links) as cluster, trio.open_nursery() as nursery:
         leader, (follower, *_) = await cluster.leader(), await cluster.followers()
@@ -214,7 +214,7 @@ async def test_a_loss_that_a_new_connection_has_repaired_does_not_count_later(au
         assert (leader.replica.is_leader, leader.replica.term) == (True, term)
 
 
-async def test_a_silent_follower_is_called_about_once_a_second(autojump_clock, peer_tls):
+async def test_a_silent_follower_is_redialed_about_once_a_second(autojump_clock, peer_tls):
     links = Links()
     async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
         silent, _ = await cluster.followers()
@@ -225,7 +225,7 @@ async def test_a_silent_follower_is_called_about_once_a_second(autojump_clock, p
         assert 8 <= links.calls <= 14
 
 
-async def test_a_follower_whose_bytes_were_swallowed_returns_to_both_others(autojump_clock, peer_tls):
+async def test_a_follower_whose_bytes_were_dropped_reconnects_to_both_peers(autojump_clock, peer_tls):
     links = Links()
     async with running_cluster("a", "b", "c", network=links, **peer_tls) as cluster:
         leader, (cut, other) = await cluster.leader(), await cluster.followers()
@@ -240,7 +240,7 @@ async def test_a_follower_whose_bytes_were_swallowed_returns_to_both_others(auto
 
 @pytest.mark.parametrize("one_way", [False, True])
 @pytest.mark.parametrize("seconds", [7, 9])
-async def test_a_swallowed_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds, one_way):
+async def test_a_dropped_handshake_does_not_delay_the_next(autojump_clock, peer_tls, seconds, one_way):
     links = Links()
     async with running_cluster("a", "b", network=links, **peer_tls) as cluster:
         links.barred = {("b", peer_port("a"))} if one_way else set()
@@ -276,7 +276,7 @@ async def test_members_that_are_far_apart_connect_with_tls(autojump_clock, peer_
         pytest.param({("a", "b"), ("b", "c"), ("c", "a")}, id="calls go in a circle"),
     ],
 )
-async def test_two_members_work_together_if_one_can_call_the_other(autojump_clock, barred):
+async def test_two_members_work_together_if_one_can_connect_to_the_other(autojump_clock, barred):
     links = Links()
     links.barred = {(caller, peer_port(called)) for caller, called in barred}
     async with running_cluster("a", "b", "c", network=links) as cluster:
@@ -302,7 +302,7 @@ async def test_a_firewall_causes_no_election_when_the_peer_opens_a_stream_again(
 
 @pytest.mark.full
 @pytest.mark.parametrize("can_be_called", [True, False])
-async def test_a_late_member_gets_a_snapshot_whichever_side_can_call(autojump_clock, can_be_called):
+async def test_a_late_member_gets_a_snapshot_whichever_side_can_connect(autojump_clock, can_be_called):
     links = Links()
     links.barred = {("c", peer_port(name)) if can_be_called else (name, peer_port("c")) for name in "ab"}
     founders = ",".join(f"{name}=http://127.0.0.1:{peer_port(name)}" for name in "abc")
@@ -330,7 +330,7 @@ async def test_large_values_pass_each_other_on_one_connection(autojump_clock):
         assert not complaints(cluster)
 
 
-async def test_a_member_that_has_lost_its_data_can_not_take_part_through_its_answers(autojump_clock):
+async def test_a_member_that_lost_its_data_cannot_take_part_through_its_responses(autojump_clock):
     links = Links()
     async with running_cluster("a", "b", "c", network=links) as cluster:
         leader, (lost, other) = await cluster.leader(), await cluster.followers()

@@ -59,7 +59,7 @@ def installed(machine: Machine) -> int:
     return len(machine.sink.events("applied snapshot"))
 
 
-async def test_a_member_that_was_away_for_long_catches_up_while_writes_go_on(
+async def test_a_member_that_was_down_for_long_catches_up_while_writes_continue(
     autojump_clock: MockClock,
 ) -> None:
     async with forgetful_cluster("a", "b", "c") as cluster:
@@ -125,7 +125,7 @@ class Chunks:
         raise StopAsyncIteration
 
 
-async def test_a_transfer_that_breaks_is_begun_again(autojump_clock: MockClock) -> None:
+async def test_a_transfer_that_breaks_is_restarted(autojump_clock: MockClock) -> None:
     damages: list[Callable[[list[bytes]], list[bytes]]] = [
         lambda chunks: chunks[:1] + chunks[2:],  # one is missing
         lambda chunks: [chunks[0], chunks[1][:-1], *chunks[2:]],  # one is too short

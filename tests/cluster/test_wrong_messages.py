@@ -38,7 +38,7 @@ async def test_wrong_messages_are_dropped_and_logged_once(autojump_clock: MockCl
         assert len(follower.sink.events("dropped an invalid message")) == 1
 
 
-async def test_a_broken_invariant_ends_the_server_and_not_its_caller(autojump_clock: MockClock) -> None:
+async def test_a_broken_invariant_stops_the_server_and_not_its_caller(autojump_clock: MockClock) -> None:
     async with running_cluster("a", "b", "c") as cluster:
         leader, (follower, _) = await cluster.leader(), await cluster.followers()
         commit = Message(
