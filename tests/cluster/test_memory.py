@@ -56,7 +56,7 @@ async def test_memory_stays_bounded_while_a_peer_is_gone(how: str, tmp_path: Pat
             else:
                 cluster.pause(gone.index)
             curve, fastest = [before], 0.0
-            print(f"\n{how}: seconds, puts a second, MiB of the leader, of the follower")
+            print(f"\n{how}: seconds, puts per second, MiB of the leader, of the follower")
             for number in range(1, SAMPLES + 1):
                 pace = await load.measure(SECONDS / SAMPLES)
                 sizes = [resident(member) for member in watched]
@@ -69,8 +69,8 @@ async def test_memory_stays_bounded_while_a_peer_is_gone(how: str, tmp_path: Pat
             room = 2 * LOG_BYTES + 2 * HISTORY_SECONDS * fastest * BYTES_A_WRITE
             for member, sizes in zip(watched, zip(*curve, strict=True), strict=True):
                 early, late = max(sizes[: SAMPLES // 2]), max(sizes[SAMPLES // 2 :])
-                assert late <= sizes[0] + room, f"{member.name} has grown"
-                assert late <= early + room / 4, f"{member.name} goes on growing"
+                assert late <= sizes[0] + room, f"{member.name} grew"
+                assert late <= early + room / 4, f"{member.name} keeps growing"
 
             if how == "killed":
                 cluster.launch(gone.index)

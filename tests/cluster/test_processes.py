@@ -38,17 +38,17 @@ async def test_a_member_that_missed_200_000_writes_catches_up_by_a_snapshot_unde
         absent = cluster.members[(leader.index + 1) % 3]
         async with writing(cluster, leader.index, keys=1_000) as load:
             await load.more(5_000)
-            print(f"\nall three there: {await load.measure(5)}")
+            print(f"\nall three up: {await load.measure(5)}")
             await cluster.kill(absent.index)
-            print(f"one away: {await load.more(MISSED - 5_000)}")
-            print(f"one away, at the end: {await load.more(5_000)}")
+            print(f"one down: {await load.more(MISSED - 5_000)}")
+            print(f"one down, at the end: {await load.more(5_000)}")
 
             puts = load.puts
             cluster.launch(absent.index)
             seconds = await caught_up(calls, absent, leader)
             while_catching_up = (load.puts - puts) / seconds
-            print(f"catching up: {seconds:.1f} s, {while_catching_up:.0f} puts a second meanwhile")
-            print(f"all three there: {await load.measure(5)}")
+            print(f"catching up: {seconds:.1f} s, {while_catching_up:.0f} puts per second meanwhile")
+            print(f"all three up: {await load.measure(5)}")
         assert len(events(absent, "applied snapshot")) >= 1
         await check_that_all_agree(calls, cluster, load)
 
@@ -121,7 +121,7 @@ async def test_members_come_and_go_and_are_replaced_under_load(tmp_path: Path) -
 
             await load.more(5_000)
             await change.remove(leaving)
-            await until(lambda: _ended(leaving), "a removed member ends")
+            await until(lambda: _ended(leaving), "a removed member exits")
             await cluster.leaves(leaving.index)
             await load.more(5_000)
 

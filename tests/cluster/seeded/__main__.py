@@ -18,7 +18,9 @@ def first_cause(error: BaseException) -> BaseException:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.cluster.seeded", description=__doc__)
     parser.add_argument("seeds", help="a seed, or FIRST:END")
-    parser.add_argument("--rights", action="store_true", help="change only permissions, and watch closely")
+    parser.add_argument(
+        "--rights", action="store_true", help="change only permissions, and test access during each change"
+    )
     options = parser.parse_args()
     run = run_with_administrator if options.rights else run_with_operator
     first, _, end = options.seeds.partition(":")

@@ -58,7 +58,7 @@ class Faults:
 
     async def _part_one_way(self) -> None:
         deaf = self._random.choice(self._names)
-        self._world.tell(f"{deaf} hears nothing")
+        self._world.tell(f"{deaf} receives nothing")
         self._world.cluster.network.part((other, deaf) for other in self._names if other != deaf)
         await self._heal_after(0.5, 4.0)
 

@@ -103,7 +103,7 @@ class Locks:
         await self._world.pause(self._random.choice((0.1, 3.0)))
         with suppress(StatusError):
             queue = await self._keys(await self._world.any_member(), name + b"/")
-            assert queue[:1] == [key], f"{key!r} has won, but the queue is {queue}"
+            assert queue[:1] == [key], f"{key!r} won, but the queue is {queue}"
 
     async def _may_have_won(self, machine: Machine, name: bytes, key: bytes, failure: StatusError) -> bool:
         """Return whether the response may have been in flight when the client gave up.
@@ -148,7 +148,7 @@ class Locks:
             return not left
 
         try:
-            await self._world.eventually("calls that have ended have no keys", none_is_left)
+            await self._world.eventually("abandoned calls have no keys", none_is_left)
         except AssertionError as error:
             for key in left:
                 error.add_note(f"{key!r}: {[f'{one.method} at {one.machine.name}' for one in given_up[key]]}")

@@ -205,7 +205,7 @@ class Operator:
         world.tell("all are back")
         world.calm_down()
         if self._maybe_listed is not None:
-            await world.eventually("a member tells whether the last change was made", self._read_list)
+            await world.eventually("a member reports whether the last change was made", self._read_list)
         elif set(self.voters) - set(world.members):  # the cluster worked without them, so it still must
             await self._expect_writes([machine for machine in self.voters if machine in world.members])
         listed = [each.machine for each in self._listed]

@@ -19,9 +19,9 @@ from tests.cluster.seeded.faults import Faults
 from tests.cluster.seeded.world import World
 from tests.support.cluster import Machine
 
-UPDATE_FIRST = "each member gets its URL, and then its restart"
-RESTART_FIRST = "each member gets its restart, and then its URL"
-URLS_FIRST = "all members get their URLs, and then their restarts"
+UPDATE_FIRST = "for each member, update its URL and then restart it"
+RESTART_FIRST = "for each member, restart it and then update its URL"
+URLS_FIRST = "update all URLs, and then restart each member"
 
 
 @contextmanager

@@ -211,16 +211,16 @@ class Rights:
         except StatusError as error:
             if error.message.endswith(DENIED):
                 allowed = settings.allowed(key, kind, began, world.now())
-                assert False in allowed, f"a right that was never withdrawn is denied: {what}"
+                assert False in allowed, f"a permission that was never revoked is denied: {what}"
             elif error.message.endswith(NO_LOGIN) and (token, received) == self._tokens[-1]:
                 with suppress(StatusError):
                     await self._try_a_fresh_login(machine, [machine])
             return
         if settings.was_enabled(began, world.now()):
             assert token, f"a call without a login succeeds: {what}"
-            assert not settings.was_disabled_between(received, began), f"a login that has ended works: {what}"
+            assert not settings.was_disabled_between(received, began), f"an invalidated token works: {what}"
             assert True in settings.allowed(key, kind, began, world.now()), (
-                f"a withdrawn right is used: {what}"
+                f"a revoked permission still works: {what}"
             )
 
     async def _try_to_remove_a_member(self, machine: Machine) -> None:
@@ -232,7 +232,7 @@ class Rights:
         except StatusError as error:
             is_obeyed = error.message.endswith("member not found")
             is_guarded = self._settings.was_enabled(began, self._world.now())
-            assert not (is_obeyed and is_guarded), f"{machine.name} obeys a client that is no administrator"
+            assert not (is_obeyed and is_guarded), f"{machine.name} lets a non-administrator remove members"
 
     async def _try_a_fresh_login(self, machine: Machine, users: Sequence[Machine]) -> None:
         """Log in at ``machine``, and use the token at ``users`` right away.  Raises :class:`StatusError`."""
@@ -247,7 +247,7 @@ class Rights:
                 is_fresh = machine.server is server and world.now() - began < 1
                 if is_fresh and token and self._settings.was_enabled(began, world.now()):
                     is_refused = error.message.endswith("invalid auth token")
-                    assert not is_refused, f"{user.name} refuses a token that {machine.name} has just issued"
+                    assert not is_refused, f"{user.name} rejects a token that {machine.name} just issued"
 
     # -- watches, and the end of the faults ---------------------------------------------
 
@@ -281,7 +281,7 @@ class Rights:
         is_running = trio.current_time() > confirmed_at + 0.5  # until then, a refusal may be in flight
         await trio.sleep(0.1)
         is_same_server = machine.client is not None and machine.server is server
-        assert not (is_running and is_same_server), f"{machine.name} has ended a running watch"
+        assert not (is_running and is_same_server), f"{machine.name} cancelled a running watch"
 
     async def check(self, majority: Sequence[Machine]) -> None:
         """Check the logins and the watches at these members, whose faults must be over."""
