@@ -31,7 +31,7 @@ from rusd.teaching.course.interface import (
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.membership import Members, MembershipChecker, is_majority
 from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, UP_TO_DATE, Broken
-from rusd.teaching.course.wording import describe, label, name, names, position
+from rusd.teaching.course.wording import describe, label, name, position
 
 Disk = Mapping[str, Any]
 """The contents of a disk.  Each save creates a new object, so an existing one never changes."""
@@ -181,7 +181,12 @@ class Auditor:
                     self._note(self._keeps_vote, server, disk, request.term, candidate)
                 elif request.term > 1:
                     self._note(
-                        self._keeps_term, server, disk, request.term, request.leader, "confirms entries to"
+                        self._keeps_term,
+                        server,
+                        disk,
+                        request.term,
+                        request.leader,
+                        "acknowledges entries from",
                     )
 
     def _compare_logs(self, voter: int, candidate: int, term: int) -> None:
@@ -197,8 +202,10 @@ class Auditor:
         if (request := self._confirmed.get(voter)) and request.term == self._requests[voter].term < term:
             kept.append(request.last)
         if kept and (theirs := self._candidates.get((candidate, term), max(kept))) < max(kept):
-            text = f"{name(voter)} votes for {name(candidate)}, whose log ends with {position(*theirs)}"
-            raise Broken(UP_TO_DATE, f"{text}, although it has stored the entry {position(*max(kept))}")
+            text = f"{name(voter)} votes for {name(candidate)}, whose log ends at {position(*theirs)}"
+            raise Broken(
+                UP_TO_DATE, f"{text}, although {name(voter)} has stored the entry {position(*max(kept))}"
+            )
 
     def _is_safe(self, last: tuple[int, int], term: int) -> bool:
         """Return whether an entry was committed by this term, so that no later leader can replace it."""
@@ -238,7 +245,7 @@ class Auditor:
         if safe := [last for last, term in confirmed if self._is_safe(last, term)]:
             self._note(self._keeps_committed, server, disk, max(safe))
         if request and request.term == self._requests[server].term:
-            self._note(self._keeps_entry, server, disk, request, "has confirmed")
+            self._note(self._keeps_entry, server, disk, request, "acknowledged")
 
     def committed(
         self, server: int, entry: Entry, disks: Mapping[int, Disk], *, term: int, is_figure_8: bool
@@ -281,20 +288,20 @@ class Auditor:
         # This is the best log that a candidate can have, because it has no entry of its own term yet.
         request = RequestVote(term, rival, _FAR if term > 1 else 0, term - 1)
         if self._accepts(server, disk, rival, request):
-            act = "acts as the leader of" if candidate == server else f"has voted for {name(candidate)} in"
-            text = f"{name(server)} {act} term {term}, but a copy that starts from its disk"
-            raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in this term")
+            act = "acts as the leader of" if candidate == server else f"voted for {name(candidate)} in"
+            text = f"{name(server)} {act} term {term}, but a copy started from its disk"
+            raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in the same term")
 
     def _keeps_term(self, server: int, disk: Disk, term: int, receiver: int, act: str) -> None:
         old = self._other(server, receiver)
         if self._accepts(server, disk, old, AppendEntries(term - 1, old, 0, 0, [], 0)):
-            text = f"{name(server)} {act} {name(receiver)} in term {term}, but a copy that starts from"
-            raise Broken(SAVE_FIRST, f"{text} its disk follows a leader of term {term - 1}")
+            text = f"{name(server)} {act} {name(receiver)} in term {term}, but a copy started from"
+            raise Broken(SAVE_FIRST, f"{text} its disk accepts an AppendEntries from term {term - 1}")
 
-    def _keeps_entry(self, server: int, disk: Disk, request: _Request, act: str = "confirms") -> None:
+    def _keeps_entry(self, server: int, disk: Disk, request: _Request, act: str = "acknowledges") -> None:
         if self._lacks(server, disk, request.last):
             what = "the snapshot" if request.reply is InstallSnapshotReply else "the entries"
-            text = f"{name(server)} {act} {what} up to {position(*request.last)} to {name(request.leader)}"
+            text = f"{name(server)} {act} {what} up to {position(*request.last)} from {name(request.leader)}"
             raise Broken(SAVE_FIRST, f"{text}, but {_got(self._vote_request(server, request.last))}")
 
     def _counts_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
@@ -307,7 +314,7 @@ class Auditor:
 
     def _keeps_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
         if self._lacks(server, disk, last):
-            text = f"{name(server)} has saved the entry {position(*last)}, which is committed"
+            text = f"{name(server)} saved the entry {position(*last)}, which is committed"
             raise Broken(SAVE_FIRST, f"{text}, but after this save {_got(self._vote_request(server, last))}")
 
     def _is_durable(
@@ -325,7 +332,8 @@ class Auditor:
         text = f"{name(server)} applies {label(entry)} as entry {entry.index}, but it is not on a majority"
         raise Broken(
             COMMITMENT,
-            f"{text} of the disks: copies of {names(lacking)} vote for a candidate whose log ends before it",
+            f"{text} of the disks. A copy started from the disk of {' or '.join(map(name, sorted(lacking)))}"
+            " votes for a candidate whose log ends before this entry",
             entry=entry,
             is_figure_8=is_figure_8,
         )
@@ -380,9 +388,9 @@ class Auditor:
 def _got(request: RequestVote) -> str:
     """Describe a vote wrongly granted by a server's copy, and list the possible causes."""
     return (
-        "a copy that starts from its disk votes for a candidate whose log ends before that. The copy got"
-        f" {describe(request)}. So its log lacks entries, or ends with entries of an earlier term that it"
-        " should have deleted, or the copy compares the logs wrongly"
+        "a copy started from its disk votes for a candidate whose log ends before that entry. The copy"
+        f" received {describe(request)}. Either the saved log is missing entries, or it ends with entries"
+        " from an earlier term that should have been deleted, or the logs are compared incorrectly"
     )
 
 

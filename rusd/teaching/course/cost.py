@@ -16,9 +16,9 @@ from rusd.teaching.learn.terminal import Painter, wrap
 SITUATION = "steady-load"
 _MANY_TIMES = 5
 _CAUSES = {
-    "messages": "Does it send in every tick, or answer each reply with another request?",
-    "entries": "Does the leader send entries again that a follower has confirmed?",
-    "saves": "Does it save although nothing has changed, for example in each tick?",
+    "messages": "Does it send messages on every tick, or answer each reply with another request?",
+    "entries": "Does the leader resend entries that a follower has already acknowledged?",
+    "saves": "Does it save when nothing has changed, for example on every tick?",
 }
 
 
@@ -50,7 +50,7 @@ def lines(program: Code, stage: Stage, painter: Painter) -> Iterator[str]:
     """Return a table of costs, with a warning for any that far exceed the reference solution's."""
     own = per_command(program, stage)
     usual = per_command(Program("solution.py", mistakes.source()), stage)
-    yield "    for each command" + "".join(f"{what:>10}" for what in _CAUSES)
+    yield "    per command     " + "".join(f"{what:>10}" for what in _CAUSES)
     for title, costs in (("your Raft", own), ("the solution", usual)):
         yield f"    {title:16}" + "".join(f"{each:10.1f}" for each in costs.values())
     for what, cause in _CAUSES.items():

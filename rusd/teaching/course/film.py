@@ -41,17 +41,17 @@ def record(story: Story, path: str) -> dict[str, Any]:
     opening = story.opening.title
     if broken is not None:
         promise = broken.promise
-        opening = f"This run breaks a promise. {promise.name} ({promise.source}): {promise.text} {opening}"
+        opening = f"This run violates a rule. {promise.name} ({promise.source}): {promise.text} {opening}"
     film.show(story.opening, opening, story.opening)
     for number, (before, scene) in enumerate(
         zip([story.opening, *story.scenes], story.scenes, strict=False), 1
     ):
         film.show(scene, f"Step {number} of {len(story.scenes)}. {scene.title}", before)
     if broken is None:
-        film.emit("note", text="All promises were kept.", level="info")
+        film.emit("note", text="No rule was violated.", level="info")
     else:
         place = f" ({broken.trace[-1].removeprefix('| ').partition(': ')[0]})" if broken.trace else ""
-        text = f"The promise “{broken.promise.name}” is broken: {broken}{place}."
+        text = f"The rule “{broken.promise.name}” is violated: {broken}{place}."
         clues = [clue for clue, _ in story.clues()]
         film.emit("note", text=text, level="wrong", blames=_blamed(story, broken), clues=clues)
     film.end()

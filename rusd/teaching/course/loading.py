@@ -29,12 +29,12 @@ MODULE = "learners_raft"
 _TURN = "__rusd_turn__"
 _SHOWN_FRAMES = 6
 _REFUSED = {
-    "has no threads: each method does its work and returns": (
+    "has no threads: each method must do its work and return": (
         "_thread asyncio concurrent multiprocessing subprocess threading trio"
     ),
     "has no sockets: use host.send()": "select selectors socket",
-    "has no clock: count the calls of on_tick()": "datetime sched time",
-    "must do the same in each run: use the module random": "secrets uuid",
+    "has no clock: count the calls to on_tick()": "datetime sched time",
+    "must be deterministic: use the random module": "secrets uuid",
 }
 
 
@@ -155,7 +155,9 @@ class Program(Code):
         self.call(exec, self._code, vars(module))
         found = vars(module).get("Raft")
         if not isinstance(found, type):
-            raise CodeError(f"{self.path} has no class Raft: `rusd course start FOLDER` writes a skeleton")
+            raise CodeError(
+                f"{self.path} has no class Raft: run `rusd course start FOLDER` to create a skeleton"
+            )
         return found
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
@@ -216,7 +218,7 @@ def _read(path: str) -> str:
     except OSError as error:
         raise CodeError(f"cannot read {path}: {error.strerror}") from error
     except (SyntaxError, UnicodeError):
-        raise CodeError(f"{path} is no Python source in UTF-8") from None
+        raise CodeError(f"{path} is not a UTF-8 Python source file") from None
 
 
 def _count_turns(tree: ast.AST) -> None:
@@ -236,7 +238,7 @@ def _turn_at(node: ast.stmt | ast.expr) -> ast.expr:
 
 
 def _no_input(*_: object) -> NoReturn:
-    raise EOFError("a Raft of this course cannot wait for input(): use breakpoint() and `check --debug`")
+    raise EOFError("your Raft cannot wait for input(): use breakpoint() and `check --debug`")
 
 
 def _importer(own_random: ModuleType, beside: Beside) -> Callable[..., ModuleType]:
@@ -245,7 +247,7 @@ def _importer(own_random: ModuleType, beside: Beside) -> Callable[..., ModuleTyp
             return own_random
         for reason, names in _REFUSED.items():
             if name.partition(".")[0] in names.split():
-                raise ImportError(f"a Raft of this course cannot import {name}, because it {reason}")
+                raise ImportError(f"your Raft cannot import {name}, because it {reason}")
         return beside.import_module(name, *arguments, **keywords)
 
     return import_module

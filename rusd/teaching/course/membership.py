@@ -91,8 +91,8 @@ class MembershipChecker:
         if frozenset(members_of(entry.command)) in self._next(before):
             return ""
         return (
-            f"the change {label(entry)} follows a configuration of {names(before)}. A change must add or"
-            f" remove one server, as an operator has asked, and leave at least {FEWEST_MEMBERS} members"
+            f"the change {label(entry)} follows a configuration with {names(before)}. A change must add or"
+            f" remove one server that an operator asked for, and leave at least {FEWEST_MEMBERS} members"
         )
 
     def change(self, leader: int, entry: Entry, holders: Callable[[Entry], Set[int]]) -> str:
@@ -106,7 +106,7 @@ class MembershipChecker:
         self._changes[entry] = True
         if problem := self.follows(entry, before):
             return problem
-        text = f"{name(leader)} has appended {label(entry)}"
+        text = f"{name(leader)} appended {label(entry)}"
         for earlier in self._log(index, term):
             if earlier.term != entry.term:
                 break
@@ -114,7 +114,7 @@ class MembershipChecker:
                 return ""
             if members_of(earlier.command):
                 return f"{text}, although its previous change {label(earlier)} is not committed"
-        return f"{text}, although it has committed no entry of its own term"
+        return f"{text}, although it has not committed an entry from its own term"
 
 
 Roster = MembershipChecker  # its name in earlier releases

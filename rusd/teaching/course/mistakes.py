@@ -71,7 +71,7 @@ MISTAKES = (
     # -- elections
     Mistake(
         1,
-        "handle_request_vote does not look at votedFor, so a server votes twice in a term.",
+        "handle_request_vote does not check votedFor, so a server votes twice in a term.",
         {"self.votedFor in (None, request.candidateId) and ": ""},
     ),
     Mistake(
@@ -81,7 +81,7 @@ MISTAKES = (
     ),
     Mistake(
         1,
-        "on_message lets a vote of an earlier term through, and the candidate counts it.",
+        "on_message accepts a vote from an earlier term, and the candidate counts it.",
         {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, RequestVoteReply):"},
     ),
     Mistake(
@@ -96,7 +96,7 @@ MISTAKES = (
     ),
     Mistake(
         1,
-        "enter_term keeps votedFor, so a vote of an earlier term blocks the later ones.",
+        "enter_term keeps votedFor, so a vote from an earlier term blocks votes in later terms.",
         {"self.currentTerm, self.votedFor = term, None": "self.currentTerm = term"},
     ),
     Mistake(
@@ -106,7 +106,7 @@ MISTAKES = (
     ),
     Mistake(
         1,
-        "A heartbeat does not reset the election timer, so the followers depose each leader.",
+        "A heartbeat does not reset the election timer, so the followers depose every leader.",
         {"self.role = FOLLOWER\n        self.reset_election_timer()\n": "self.role = FOLLOWER\n"},
     ),
     Mistake(
@@ -116,7 +116,7 @@ MISTAKES = (
     ),
     Mistake(
         1,
-        "enter_term takes over the later term, but a leader does not step down.",
+        "enter_term adopts the higher term, but a leader does not step down.",
         {"self.role = FOLLOWER\n        self.currentTerm,": "self.currentTerm,"},
     ),
     # -- replication
@@ -130,17 +130,18 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "is_up_to_date compares only the last terms.  If they are equal, the longer log must win.",
+        "is_up_to_date compares only the last terms. If they are equal, the longer log must win.",
         {_UP_TO_DATE: "request.lastLogTerm >= last_term"},
     ),
     Mistake(
         2,
-        "is_up_to_date wants a later term and a longer log, so two servers can refuse each other forever.",
+        "is_up_to_date requires both a later term and a longer log, so two servers can reject each other"
+        " forever.",
         {_UP_TO_DATE: "request.lastLogTerm >= last_term and request.lastLogIndex >= self.last_index"},
     ),
     Mistake(
         2,
-        "The follower checks that it has an entry at prevLogIndex, but not the term of this entry.",
+        "The follower checks that it has an entry at prevLogIndex, but does not check that entry's term.",
         {_FITS: "if request.prevLogIndex <= self.last_index:"},
     ),
     Mistake(
@@ -150,7 +151,7 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "store cuts the log even without a conflict, so a late AppendEntries deletes newer entries.",
+        "store truncates the log even without a conflict, so a late AppendEntries deletes newer entries.",
         {"if not self.has(entry.index, entry.term)]": "if entry.index > self.base]"},
     ),
     Mistake(
@@ -160,8 +161,8 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "The follower commits up to the end of its log, and not only up to the last entry of the request."
-        "  (It is no mistake that this leader sends one entry at a time.)",
+        "The follower commits up to the end of its log, instead of only up to the last entry of the request."
+        " (This leader also sends one entry at a time, which is not a mistake.)",
         {
             "min(request.leaderCommit, match)": "min(request.leaderCommit, self.last_index)",
             "self.log[previous - self.base :]": "self.log[previous - self.base :][:1]",
@@ -175,7 +176,7 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "on_message lets the AppendEntries of a deposed leader through.",
+        "on_message accepts an AppendEntries from a deposed leader.",
         {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntries):"},
     ),
     Mistake(
@@ -202,10 +203,10 @@ MISTAKES = (
         {"self.votedFor = self.me\n        self.persist()\n": "self.votedFor = self.me\n"},
     ),
     # -- figure 8
-    Mistake(4, "The leader commits an entry of an earlier term by counting its copies.", {_OWN_TERM: ""}),
+    Mistake(4, "The leader commits an entry from an earlier term by counting its replicas.", {_OWN_TERM: ""}),
     Mistake(
         4,
-        "The leader checks the term of its last entry, and not of the entry that a majority has.",
+        "The leader checks the term of its last entry, instead of the entry that a majority has stored.",
         {_OWN_TERM: " and self.term_at(self.last_index) == self.currentTerm"},
     ),
     # -- fast repair
@@ -220,17 +221,17 @@ MISTAKES = (
     # -- snapshots
     Mistake(
         6,
-        "A late InstallSnapshot takes the state machine back to an earlier state.",
+        "A late InstallSnapshot rolls the state machine back to an earlier state.",
         {"if index > self.commitIndex:": "if index > self.base:"},
     ),
     Mistake(
         6,
-        "After a restart, the state machine does not get the snapshot.",
+        "After a restart, the state machine is not restored from the snapshot.",
         {"if self.base > 0:\n            self.restore()": "self.commitIndex = self.lastApplied = self.base"},
     ),
     Mistake(
         6,
-        "The log and the snapshot are saved one after the other, and a crash can come in between.",
+        "The log and the snapshot are saved one after the other, and a crash can happen in between.",
         {
             _SAVE_SNAPSHOT: "self.snapshot = snapshot\n        self.host.save(log=self.log)\n"
             "        self.host.save(snapshot=snapshot)\n"
@@ -238,12 +239,12 @@ MISTAKES = (
     ),
     Mistake(
         6,
-        "A voter whose log is empty after a snapshot takes 0 for the term of its last entry.",
+        "A voter whose log is empty after a snapshot uses 0 as the term of its last entry.",
         {"last_term = self.term_at(self.last_index)": "last_term = self.log[-1].term if self.log else 0"},
     ),
     Mistake(
         6,
-        "A follower looks for prevLogIndex in its log although its snapshot has replaced this entry.",
+        "A follower looks for prevLogIndex in its log although its snapshot has replaced that entry.",
         {
             "index < self.base or (index <= self.last_index and self.term_at(index) == term)": (
                 "index <= self.last_index and self.term_at(index) == term"
@@ -252,23 +253,23 @@ MISTAKES = (
     ),
     Mistake(
         6,
-        "restore does not move lastApplied, so the server wants to apply entries that are in the snapshot.",
+        "restore does not update lastApplied, so the server tries to apply entries that are in the snapshot.",
         {"self.commitIndex = self.lastApplied = self.base": "self.commitIndex = self.base"},
     ),
     # -- reads
     Mistake(
         7,
-        "The leader answers a read without asking a majority whether it still leads.",
+        "The leader answers a read without confirming with a majority that it is still the leader.",
         {_CONFIRMED: "confirmed = self.round", "] = read\n": "] = read\n        self.answer_reads()\n"},
     ),
     Mistake(
         7,
-        "A new leader answers a read before it has committed an entry of its own term.",
+        "A new leader answers a read before it has committed an entry from its own term.",
         {"        if self.term_at(self.commitIndex) != self.currentTerm:\n            return\n": ""},
     ),
     Mistake(
         7,
-        "The leader counts replies to heartbeats that it had sent before the read arrived.",
+        "The leader counts replies to heartbeats that it sent before the read arrived.",
         {"max(self.answered[peer], reply.round)": "self.round"},
     ),
     # -- more mistakes for all stages, appended here so that the numbers stay stable
@@ -279,22 +280,22 @@ MISTAKES = (
     ),
     Mistake(
         1,
-        "start_election keeps the votes of the earlier elections.",
+        "start_election keeps the votes from earlier elections.",
         {"self.votes = {self.me}": "self.votes.add(self.me)"},
     ),
     Mistake(
         1,
-        "A server counts votes although it is no candidate any more, and leads a term that it has not won.",
+        "A server counts votes when it is no longer a candidate, and leads a term that it did not win.",
         {"case RequestVoteReply() if self.role == CANDIDATE:": "case RequestVoteReply():"},
     ),
     Mistake(
         2,
-        "on_message lets a reply of an earlier term through, and the leader takes its matchIndex.",
+        "on_message accepts a reply from an earlier term, and the leader uses its matchIndex.",
         {_IS_OLD: "if message.term < self.currentTerm and not isinstance(message, AppendEntriesReply):"},
     ),
     Mistake(
         2,
-        "become_leader keeps the matchIndex of an earlier term, although the logs have changed since.",
+        "become_leader keeps matchIndex from an earlier term, although the logs have changed since.",
         {
             "self.matchIndex = dict.fromkeys(self.peers, 0)": (
                 "self.matchIndex = self.matchIndex or dict.fromkeys(self.peers, 0)"
@@ -303,7 +304,7 @@ MISTAKES = (
     ),
     Mistake(
         2,
-        "The follower reports the end of its log as its match, with the entries of a deposed leader.",
+        "The follower reports the end of its log as matchIndex, including entries from a deposed leader.",
         {"matchIndex=match,": "matchIndex=self.last_index,"},
     ),
     Mistake(
@@ -316,7 +317,7 @@ MISTAKES = (
     ),
     Mistake(
         6,
-        "InstallSnapshot discards the whole log, also the acknowledged entries after the snapshot.",
+        "InstallSnapshot discards the whole log, including the acknowledged entries after the snapshot.",
         {
             "self.on_snapshot(request.snapshot)": (
                 "self.log, self.snapshot = [], request.snapshot\n            self.persist()"
@@ -333,7 +334,7 @@ MISTAKES = (
     ),
     Mistake(
         7,
-        "refuse copies the round of an outdated request, whose sender takes it for a present round.",
+        "refuse echoes the round of an outdated request, and the sender mistakes it for a current round.",
         {
             "case AppendEntries() | InstallSnapshot():\n": "case AppendEntries():\n"
             "                reply = AppendEntriesReply(self.currentTerm, False, round=message.round)\n"
@@ -349,7 +350,7 @@ MISTAKES = (
     ),
     Mistake(
         8,
-        "A new leader starts a change before it has committed an entry of its own term: the bug of 2015.",
+        "A new leader starts a change before it commits an entry from its own term: the bug found in 2015.",
         {_IS_READY: "self.changed_at <= self.commitIndex"},
     ),
     Mistake(
@@ -376,7 +377,7 @@ MISTAKES = (
     ),
     Mistake(
         8,
-        "update_members does not look into the snapshot, so a server goes back to the first configuration.",
+        "update_members ignores the snapshot, so a server reverts to the initial configuration.",
         {"members_of(self.snapshot.data) or self.founders": "self.founders"},
     ),
     Mistake(
@@ -394,7 +395,7 @@ MISTAKES = (
     ),
     Mistake(
         8,
-        "A server takes over the term of each RequestVote, so a removed server deposes each leader.",
+        "A server adopts the term of every RequestVote, so a removed server deposes every leader.",
         {
             "        if isinstance(message, RequestVote) and self.trust_ticks > 0:\n"
             "            return  # it may come from a removed server (thesis §4.2.3)\n": ""
@@ -402,12 +403,12 @@ MISTAKES = (
     ),
     Mistake(
         8,
-        "A server ignores the candidates outside its configuration, which may be out of date.",
+        "A server ignores candidates outside its configuration, but its configuration may be out of date.",
         {"and self.trust_ticks > 0:": "and (self.trust_ticks > 0 or sender not in self.members):"},
     ),
     Mistake(
         8,
-        "A leader without a majority never steps down, and so it ignores each candidate.",
+        "A leader without a majority never steps down, so it ignores every candidate.",
         {"if self.is_majority(self.heard | {self.me}):": "if self.is_majority(self.members):"},
     ),
 )

@@ -140,7 +140,7 @@ class Run:
             if self._leader not in membership.members:
                 problem = f"no member has taken over from {name(self._leader)}, which has been removed"
             if self._quiet < self._bounds.quiet_ticks:
-                problem = f"no leader stays in office for {self._bounds.quiet_ticks} ticks{self._rival}"
+                problem = f"no leader has lasted for {self._bounds.quiet_ticks} ticks{self._rival}"
                 problem += self._cause
             if not problem:
                 return
@@ -151,7 +151,7 @@ class Run:
             return "there is no leader: no server has sent an AppendEntries"
         return (
             "there is no leader: no connected server has sent an AppendEntries since the faults ended."
-            " A heartbeat must be an AppendEntries too, because the grader does not read messages of your own"
+            " A heartbeat must be an AppendEntries too, because the grader ignores your own message types"
         )
 
     def _operator(self, member: int, *, adds: bool) -> Iterator[str]:
@@ -165,7 +165,7 @@ class Run:
             if tick % self._bounds.operator_ticks == 0:
                 self._small(Step(Kind.ADD if adds else Kind.REMOVE, self._leader, member))
             text = f"{name(self._leader)} has not {'added' if adds else 'removed'} {name(member)}"
-            yield f"{text}. A leader must make a change even if no command comes"
+            yield f"{text}. A leader must make a change even if no new command arrives"
 
     def _behind(self, index: int, away: tuple[int, ...]) -> list[int]:
         """Return the connected members that haven't applied entry ``index``, or all of them if it is 0."""
@@ -182,13 +182,13 @@ class Run:
         if is_idle:  # a new command would hide a leader that is stuck without one
             if last := checker.last_entries.get(self._term):
                 while behind := self._behind(last.index, step.group):
-                    yield f"the leader's entry {label(last)} is not applied on {names(behind)}"
+                    yield f"the leader's entry {label(last)} has not been applied on {names(behind)}"
             if Topic.READS in self.topics:
                 yield from self._patient_reader(leader)
                 reads.append(self._read())  # the command's commit overtakes it
         command = self._write()
         while behind := self._behind(checker.commands[command], step.group):
-            yield f"the command {command} is not applied on {names(behind)}"
+            yield f"the command {command} has not been applied on {names(behind)}"
         if Topic.READS in self.topics:
             reads += [self._read(), self._read()]
             yield f"{name(leader.number)} has not answered read {reads[-1]}"
@@ -205,8 +205,10 @@ class Run:
                 reads.append(self._read())
             if leader.answered.intersection(reads):
                 return
-            text = f"{name(leader.number)} leads, but has not answered read {reads[0]} or any later one"
-            yield f"{text}. A leader must answer reads even if no command comes"
+            text = (
+                f"{name(leader.number)} is the leader, but has not answered read {reads[0]} or any later one"
+            )
+            yield f"{text}. A leader must answer reads even if no new command arrives"
 
     def _repair(self, step: Step) -> None:
         """Require ``step.server`` to quickly apply one of the entries that it missed."""
@@ -228,11 +230,11 @@ class Run:
                     tried.append(message.prevLogIndex)
             leader, steps = name(self._leader), len(tried) - 1
             if steps > self._bounds.repair_steps:
-                text = f"{leader} has lowered prevLogIndex for {name(step.server)}"
-                text += f" {steps} times, from {tried[0]} to only {tried[-1]}"
+                text = f"{leader} lowered prevLogIndex for {name(step.server)}"
+                text += f" {steps} times, but only from {tried[0]} to {tried[-1]}"
             elif served and not self._is_deposed and tick - began >= self._bounds.repair_ticks:
-                text = f"{leader} has led for {tick - began} ticks without a fault"
-                text += f", and {name(step.server)} has not applied any entry that it missed"
+                text = f"{leader} has been the leader for {tick - began} ticks without a fault"
+                text += f", but {name(step.server)} has not applied any of the entries that it missed"
             else:
                 continue
             if steps > 2 and tried[0] - tried[-1] == steps:
@@ -245,7 +247,7 @@ class Run:
         for machine in self.world.machines.values():
             kept = sum(entry.index <= machine.snapshot_index for entry in _entries_in(machine.saved, set()))
             if kept > self._bounds.kept_entries:
-                text = f"the disk of {name(machine.number)} still has {kept} entries"
+                text = f"{name(machine.number)}'s disk still has {kept} entries"
                 raise Broken(
                     COMPACTION, f"{text} that its snapshot up to entry {machine.snapshot_index} replaces"
                 )
@@ -306,14 +308,14 @@ class Run:
                     self._note_haste(sender, tick)
                 elif isinstance(message, RequestVoteReply) and receiver not in members and not self._cause:
                     self._cause = (
-                        f". {name(sender)} answers a RequestVote of {name(receiver)}, which is no member"
+                        f". {name(sender)} answers a RequestVote from {name(receiver)}, which is not a member"
                     )
 
     def _note_haste(self, candidate: int, tick: int) -> None:
         """Record a hint if the candidate was leader a moment ago, because a trace doesn't show timers."""
         if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
             self._cause = (
-                f". {name(candidate)} has started an election only {waited} tick{'s' * (waited != 1)} after"
+                f". {name(candidate)} started an election only {waited} tick{'s' * (waited != 1)} after"
                 " its last heartbeat, so check that a leader resets its election timer when it steps down"
             )
 

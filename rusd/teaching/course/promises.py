@@ -38,19 +38,21 @@ class Promise:
 
 
 ELECTION_SAFETY = Promise("Election Safety", "figure 3", "No term has more than one leader.")
-ONE_VOTE = Promise("One vote per term", "§5.2", "In one term, a server votes for one candidate at most.")
+ONE_VOTE = Promise("One vote per term", "§5.2", "A server votes for at most one candidate in each term.")
 MAJORITY = Promise(
     "A leader needs a majority",
     "§5.2",
-    "A candidate wins with the votes of a majority, all for the same term.",
+    "A candidate wins only if it receives votes from a majority, all for the same term.",
 )
 UP_TO_DATE = Promise(
     "The election restriction",
     "§5.4.1",
-    "A server votes only for a log that is at least as up to date as its own.",
+    "A server votes only for a candidate whose log is at least as up to date as its own.",
 )
 LOG_MATCHING = Promise(
-    "Log Matching", "figure 3", "Logs that have an entry of the same index and term are identical up to it."
+    "Log Matching",
+    "figure 3",
+    "If two logs contain an entry with the same index and term, they are identical up to that entry.",
 )
 LEADER_COMPLETENESS = Promise(
     "Leader Completeness", "figure 3", "A committed entry is in the log of the leader of every later term."
@@ -59,35 +61,42 @@ STATE_MACHINE_SAFETY = Promise(
     "State Machine Safety", "figure 3", "No two servers apply different entries at the same index."
 )
 COMMITMENT = Promise(
-    "Commitment", "§5.3", "An entry is committed only when a majority of the servers has it."
+    "Commitment", "§5.3", "An entry is committed only when a majority of the servers have stored it."
 )
 COMMIT_RULE = Promise(
-    "The commit rule", "§5.4.2", "A leader commits by counting copies only if the entry is of its own term."
+    "The commit rule",
+    "§5.4.2",
+    "A leader commits an entry by counting replicas only if the entry is from its own term.",
 )
-LOG_ORDER = Promise("Log order", "§5.3", "A state machine gets each committed entry once, in log order.")
+LOG_ORDER = Promise("Log order", "§5.3", "A state machine applies each committed entry once, in log order.")
 FRESH_READS = Promise(
-    "Linearizable reads", "§8", "A read sees every command that was applied anywhere before the client asked."
+    "Linearizable reads",
+    "§8",
+    "A read sees every command that any server applied before the read was requested.",
 )
 CONFIRMED_READS = Promise(
     "Confirmed reads",
     "§8",
-    "A server answers a read only when it has heard from a majority since it was asked.",
+    "A server answers a read only if it has heard from a majority since the read was requested.",
 )
 SAVE_FIRST = Promise(
     "Save before you promise",
     "figure 2",
-    "A server has saved its term, vote and log before it relies on them.",
+    "A server saves its term, vote and log before it relies on them.",
 )
 ONE_CHANGE = Promise(
     "One change at a time",
     "thesis §4.1",
-    "A leader adds or removes one server, when the previous change and an entry of its term are committed.",
+    "A leader adds or removes one server at a time, and only after the previous change and an entry from"
+    " its own term are committed.",
 )
 PROGRESS = Promise(
-    "Availability", "§2", "The cluster works as long as a majority of the servers runs and can communicate."
+    "Availability",
+    "§2",
+    "The cluster works as long as a majority of the servers are running and can communicate.",
 )
 FAST_REPAIR = Promise(
-    "Fast repair", "§5.3", "A leader finds quickly where a follower's log agrees with its own."
+    "Fast repair", "§5.3", "A leader quickly finds the point where a follower's log matches its own."
 )
 COMPACTION = Promise("Log compaction", "§7", "A server discards the entries that a snapshot has replaced.")
 INTERFACE = Promise("The interface", "README.md", "A Raft uses its host and the messages as described.")
@@ -95,7 +104,7 @@ RETURNS = Promise("Each call returns", "README.md", "No method raises an excepti
 PROTOCOL = Promise(
     "The protocol",
     "protocol.md",
-    "A program answers each call with its actions, and a line that ends the call.",
+    "A program responds to each call with its actions, followed by a line that ends the call.",
 )
 
 
@@ -197,7 +206,7 @@ class SafetyChecker:
                 first = self._votes.setdefault((sender, message.term), receiver)
                 if first != receiver:
                     text = f"{name(sender)} votes for {name(receiver)} in term {message.term}"
-                    raise Broken(ONE_VOTE, f"{text}, in which it has already voted for {name(first)}")
+                    raise Broken(ONE_VOTE, f"{text}, but it already voted for {name(first)} in that term")
 
     def arrived(self, sender: int, receiver: int, message: object, news: tuple[int, ...]) -> None:
         """Record what the receiver may now know.  ``news`` is the vector clock from :meth:`news`."""
@@ -225,8 +234,8 @@ class SafetyChecker:
         if type(term) is not int or term in self._written:
             return
         if (leader := self._facts.leaders.get(term, candidate)) != candidate:
-            text = f"{name(candidate)} asks for votes with lastLogTerm={term}, but {name(leader)}"
-            raise Broken(INTERFACE, f"{text}, the leader of that term, has never sent an entry of it")
+            text = f"{name(candidate)} requests votes with lastLogTerm={term}, but {name(leader)}"
+            raise Broken(INTERFACE, f"{text}, the leader of that term, never sent an entry with that term")
 
     def _leads(self, server: int, term: int) -> None:
         if self.led.get(server) == term:
@@ -238,9 +247,10 @@ class SafetyChecker:
             self._candidates.get((server, term)) if self._rules.changes_members else self.membership.members
         )
         if members and not is_majority(voters | {server}, members):
-            got = f"only its own and that of {names(voters)}" if voters else "only its own"
-            text = f"{name(server)} acts as the leader of term {term}, but of the {len(members)} votes"
-            raise Broken(MAJORITY, f"{text} for this term it has {got}{self._among(members)}")
+            got = f"votes only from {names(voters)}" if voters else "no votes"
+            text = f"{name(server)} acts as the leader of term {term} in a cluster of {len(members)}"
+            text += f", but apart from its own vote, it has received {got} in that term"
+            raise Broken(MAJORITY, f"{text}{self._among(members)}")
         self.led[server] = term
         self.term = max(self.term, term)
 
@@ -286,8 +296,8 @@ class SafetyChecker:
         known = self._facts.committed.get(index)
         if known is not None and known.term != term and led >= self._commits[index][1]:
             text = (
-                f"{name(self._commits[index][0])} has applied {label(known)} as entry {index}, but "
-                f"{name(leader)}, the leader of term {led}, shows an entry of term {term} there"
+                f"{name(self._commits[index][0])} applied {label(known)} as entry {index}, but "
+                f"{name(leader)}, the leader of term {led}, has an entry from term {term} at that index"
             )
             raise Broken(LEADER_COMPLETENESS, text, entry=known, is_figure_8=self.is_figure_8(known))
 
@@ -308,14 +318,16 @@ class SafetyChecker:
         """Check that ``server`` may apply ``entry``, given that it has applied up to index ``before``."""
         _check_entry(entry)
         if entry.index != before + 1:
-            has = f"has applied up to entry {before}" if before else "is empty since the server started"
+            has = f"has applied up to entry {before}" if before else "has been empty since the server started"
             text = f"{name(server)} applies entry {entry.index} ({label(entry)}), but its state machine {has}"
-            raise Broken(LOG_ORDER, text)
+            raise Broken(LOG_ORDER, f"{text}, so the next entry must be {before + 1}")
         is_change = self._is_change(entry)
         command = None if is_change else entry.command
         if command is not None and not (isinstance(command, str) and command in self.commands):
-            text = f"{name(server)} applies {text_of(command)}, which no client has sent"
-            raise Broken(INTERFACE, f"{text}: the command of an entry of your own is None")
+            text = f"{name(server)} applies {text_of(command)}, which no client sent"
+            raise Broken(
+                INTERFACE, f"{text}. An entry that your Raft creates by itself must have the command None"
+            )
         if problem := self._facts.commits(server, entry):
             known = self._facts.committed[entry.index]
             raise Broken(STATE_MACHINE_SAFETY, problem, entry=known, is_figure_8=self.is_figure_8(known))
@@ -333,12 +345,12 @@ class SafetyChecker:
         if not any(is_majority(holders, members) for members in self.membership.for_commit(entry)):
             text = f"{name(server)} applies {label(entry)} as entry {entry.index}"
             text += f", which has reached only {names(holders)}"
-            text += self._among(self.membership.members) or f", of {self._size} servers"
+            text += self._among(self.membership.members) or f", out of {self._size} servers"
             raise Broken(COMMITMENT, text, entry=entry)
         if self._rules.commit_rule and entry.index > self._safe_index and len(holders) < self._size:
             text = (
                 f"{name(server)} applies {label(entry)} as entry {entry.index}, but neither this entry nor a"
-                " later one has reached a majority in its own term. So a later leader can still overwrite it"
+                " later one reached a majority in its own term, so a later leader could still overwrite it"
             )
             raise Broken(COMMIT_RULE, text, entry=entry, is_figure_8=True)
 
@@ -355,10 +367,10 @@ class SafetyChecker:
         """Check that ``server`` may restore ``snapshot``, having applied up to index ``before``."""
         if snapshot not in self._snapshots.values():
             text = f"{name(server)} restores {text_of(snapshot)}"
-            raise Broken(INTERFACE, f"{text}, which no server has received in on_snapshot")
+            raise Broken(INTERFACE, f"{text}, which no server received in on_snapshot()")
         if snapshot.lastIncludedIndex < before:
-            text = f"{name(server)} takes its state machine back from entry {before}"
-            raise Broken(LOG_ORDER, f"{text} to the snapshot of entry {snapshot.lastIncludedIndex}")
+            text = f"{name(server)} rolls its state machine back from entry {before}"
+            raise Broken(LOG_ORDER, f"{text} to the snapshot at entry {snapshot.lastIncludedIndex}")
 
     def asked(self, server: int) -> int:
         """Record a client's read request to ``server``, and return the read's number."""
@@ -379,22 +391,26 @@ class SafetyChecker:
     def answered(self, server: int, read: int, applied: int) -> None:
         """Check that ``server`` may answer ``read``, given that it has applied up to index ``applied``."""
         if type(read) is not int or (server, read) not in self._reads:
-            raise Broken(INTERFACE, f"{name(server)} answers {text_of(read)}, which its on_read has not got")
+            raise Broken(
+                INTERFACE,
+                f"{name(server)} answers {text_of(read)}, but on_read() never received that read",
+            )
         needed, members, commit_index = self._reads[server, read]
         if needed is not None and applied < needed.index:
-            text = f"{name(server)} answers read {read} without {label(needed)} (entry {needed.index})"
+            text = f"{name(server)} answers read {read} without having applied {label(needed)}"
+            text += f" (entry {needed.index})"
             first = name(self._commits[needed.index][0])
             raise Broken(
-                FRESH_READS, f"{text}, which {first} had applied before the client asked", entry=needed
+                FRESH_READS, f"{text}, which {first} applied before the read was requested", entry=needed
             )
         heard = {each for each, reads in enumerate(self._news[server], 1) if reads >= read} - {server}
         if not any(
             is_majority(heard | {server}, each) for each in self.membership.for_read(members, commit_index)
         ):
-            text = f"{name(server)} answers read {read}, but since the client asked it has heard"
+            text = f"{name(server)} answers read {read}, but since the read was requested it has heard"
             whom = f"only from {names(heard)}" if heard else "from no other server"
             text += f" {whom}{self._among(self.membership.members)}"
-            raise Broken(CONFIRMED_READS, f"{text}. The others could have a new leader and newer data")
+            raise Broken(CONFIRMED_READS, f"{text}. The other servers could have a new leader and newer data")
 
 
 def _check_entry(entry: object) -> None:

@@ -45,8 +45,8 @@ _TRACED_CALLS = 2
 _LONGEST_REPEAT = 4  # in steps
 _PICTURE_STEPS = 6  # the minimum number of steps between diagrams, except at decisive steps
 _LEGEND = (
-    "An entry is written with its term first: 2:x has the command x, 2:· is a no-op, and 2:#5 is the one at"
-    " index 5. In the pictures, [2:x] is committed, and (2:x) is not on disk."
+    "Entries are written with their term first: 2:x has the command x, 2:· is a no-op, and 2:#5 is at"
+    " index 5. In the diagrams, [2:x] is committed, and (2:x) is not on disk."
 )
 
 
@@ -121,18 +121,18 @@ class Story:
             holders = {server for server, row in enumerate(scene.rows, 1) if _has(row, entry)}
             if entry in scene.places:
                 suspects_votes = not broken.is_figure_8  # in figure 8, the votes are correct
-                how = ", by a leader that has committed no entry of its own term (§5.4.2)"
+                how = " by a leader that has not committed an entry from its own term (§5.4.2)"
                 yield (
                     f"Step {number}: {label} is applied{how if broken.is_figure_8 else ''}.",
                     scene.places[entry],
                 )
             if before - holders:
-                yield f"Step {number}: {label} disappears from the log of {names(before - holders)}.", ()
+                yield f"Step {number}: {label} disappears from the log on {names(before - holders)}.", ()
             for voter, candidate, message, *_ in scene.envelopes("sent"):
                 is_vote = isinstance(message, RequestVoteReply) and message.voteGranted
                 if is_vote and suspects_votes and voter in holders and candidate not in holders:
-                    vote = f"votes for {name(candidate)}, which does not"
-                    yield f"Step {number}: {name(voter)} has {label}, and {vote}.", ()
+                    vote = f"votes for {name(candidate)}, which doesn't have it"
+                    yield f"Step {number}: {name(voter)} has {label}, but {vote}.", ()
             before = holders
 
     def _wrong_matches(self, entry: Entry) -> Iterator[str]:
@@ -155,10 +155,10 @@ class Story:
         who, match = f"Step {at + 1}: {name(leader)}", f"matchIndex {matches[-1]} for {name(peer)}"
         term = scene.rows[leader - 1].term
         if (leader, "leads", term) in scene.happenings:
-            return f"{who} begins to lead term {term} with {match}."
+            return f"{who} becomes the leader of term {term} with {match}."
         replies = [each.message for each in scene.envelopes("arrived") if each[:2] == (peer, leader)]
-        cause = f" after its {wording.describe(replies[-1])}" if replies else ""
-        return f"{who}, the leader of term {term}, notes {match}{cause}."
+        cause = f" after receiving {wording.describe(replies[-1])}" if replies else ""
+        return f"{who}, the leader of term {term}, records {match}{cause}."
 
 
 def _has(row: Row, entry: Entry) -> bool:
@@ -433,9 +433,9 @@ def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
             return ["crashes in host.save(), so this save is lost"]
     # Outside a fault-free period, the step's title already says this.
     texts = {
-        "starts": "starts again",
-        "gets": f"gets the command {values[-1]}",
-        "is asked": f"is asked for read {values[-1]}",
+        "starts": "restarts",
+        "gets": f"receives the command {values[-1]}",
+        "is asked": f"receives read {values[-1]}",
         "is to add": f"is asked to add {name(values[-1])}",
         "is to remove": f"is asked to remove {name(values[-1])}",
     }
@@ -451,25 +451,23 @@ def _title(scene: Scene) -> str:
     route = (f" from {who}" if server else "") + (f" to {name(other)}" if other else "")
     match kind:
         case Kind.TIMEOUT | Kind.TICK if any(isinstance(message, RequestVote) for message in sent):
-            return f"{who} times out, and starts an election."
+            return f"{who} times out and starts an election."
         case Kind.TIMEOUT if any(isinstance(message, AppendEntries | InstallSnapshot) for message in sent):
-            return f"It is time for the heartbeat of {who}."
+            return f"It is time for {who} to send a heartbeat."
         case Kind.WRITE if values:
             commands = f"{len(values)} commands" if len(values) > 3 else listed(values)
             return f"A client sends {commands} to {who}."
         case Kind.READ if values:
-            return f"A client asks {who} for read {values[0]}."
+            return f"A client sends read {values[0]} to {who}."
         case Kind.SNAPSHOT if values:
-            return f"{who} gets a snapshot up to entry {values[0].lastIncludedIndex} in on_snapshot()."
+            return f"{who} receives a snapshot up to entry {values[0].lastIncludedIndex} in on_snapshot()."
         case Kind.DISCONNECT if group:
-            alone = f"The network cuts off {names(group)}, and connects all the others."
-            return f"The network splits: {names(group)} reach only each other." if group[1:] else alone
+            alone = f"{names(group)} is cut off. All other servers can reach each other."
+            return f"The network splits: {names(group)} can reach only each other." if group[1:] else alone
         case Kind.FAIL_SAVE if other:
-            return (
-                f"{who} is going to crash, in its {'next' if other == 1 else 'second'} call of host.save()."
-            )
+            return f"{who} will crash in its {'next' if other == 1 else 'second'} call to host.save()."
         case Kind.DELIVER if not scene.envelopes("arrived"):
-            return f"The messages{route} cannot arrive, and are lost."
+            return f"The messages{route} can't be delivered and are lost."
         case Kind.DELIVER | Kind.LATE | Kind.AGAIN if scene.envelopes("arrived"):
             return _arrivals(scene, "" if kind is Kind.DELIVER else "old ")
     return {
@@ -478,19 +476,19 @@ def _title(scene: Scene) -> str:
         Kind.ADD: f"An operator asks {who} to add {name(other)}.",
         Kind.REMOVE: f"An operator asks {who} to remove {name(other)}.",
         Kind.LOSE: f"The messages{route} are lost.",
-        Kind.DELAY: f"The messages{route} are held up.",
+        Kind.DELAY: f"The messages{route} are delayed.",
         Kind.DUPLICATE: f"The network keeps copies of the messages{route}.",
-        Kind.LATE: f"The old messages{route} cannot arrive, and are lost.",
+        Kind.LATE: f"The old messages{route} can't be delivered and are lost.",
         Kind.DISCONNECT: "All servers can reach each other again.",
-        Kind.CRASH: f"{who} crashes.  Only its disk is left.",
-        Kind.RESTART: f"{who} starts again, from its disk.",
-        Kind.FAIL_SAVE: f"The disk of {who} works.",
+        Kind.CRASH: f"{who} crashes. Only its disk survives.",
+        Kind.RESTART: f"{who} restarts from its disk.",
+        Kind.FAIL_SAVE: f"{who} will no longer crash in host.save().",
         **dict.fromkeys(CALMS, _calm_title(scene)),
     }.get(kind, f"Nothing happens on {who}.")
 
 
 def _arrivals(scene: Scene, age: str = "") -> str:
-    """Describe the messages that arrive in a scene, such as ``S2 and S3 get the RequestVote of S1.``"""
+    """Describe the messages that arrive in a scene, such as ``S2 receives the RequestVote from S1.``"""
     envelopes = scene.envelopes("arrived")
     senders, receivers = {each.sender for each in envelopes}, {each.receiver for each in envelopes}
     kinds = {type(each.message).__name__ for each in envelopes}
@@ -500,9 +498,8 @@ def _arrivals(scene: Scene, age: str = "") -> str:
         routes = grouped(sorted({(name(each.sender), name(each.receiver), "any") for each in envelopes}))
         return f"{age}messages".capitalize() + f" arrive: {', '.join(route.subject for route in routes)}."
     kind = kinds.pop() if len(kinds) == 1 else "messages"
-    return (
-        f"{names(receivers)} {'get' if len(receivers) > 1 else 'gets'} the {age}{kind} of {names(senders)}."
-    )
+    verb = "receive" if len(receivers) > 1 else "receives"
+    return f"{names(receivers)} {verb} the {age}{kind} from {names(senders)}."
 
 
 def _calm_title(scene: Scene) -> str:
@@ -511,7 +508,7 @@ def _calm_title(scene: Scene) -> str:
         member = name(scene.step.server)
         return f"There are no faults from here on, and an operator wants to add or remove {member}."
     if away:
-        return f"The network cuts {names(away)} off.  The others have no faults, and time passes."
+        return f"The network cuts off {names(away)}. Time passes without faults on the other servers."
     return "There are no faults from here on, and time passes on all servers."
 
 
@@ -558,7 +555,7 @@ def _excerpt(ticks: Sequence[Scene]) -> list[Scene]:
     for before, at in zip([-1, *new], new, strict=False):
         rest[at].follows_gap = at > before + 1
         hidden = numbers[at] - (numbers[before] if before >= 0 else 0) - 1
-        gap = f", after {hidden} that are not shown" if hidden > 1 else ""
+        gap = f" ({hidden} ticks omitted)" if hidden > 1 else ""
         rest[at].title = f"Tick {numbers[at]}{gap}. {_arrivals(rest[at])}".strip()
     return [first, *(rest[at] for at in new)]
 
@@ -591,7 +588,7 @@ def _folded(scenes: Sequence[Scene]) -> list[Scene]:
                 end += width
             if end - at >= 3 * width:
                 what = "This step repeats" if width == 1 else f"These {width} steps repeat"
-                title = f"{what} {(end - at) // width - 1} more times, with other numbers."
+                title = f"{what} {(end - at) // width - 1} more times, with different numbers."
                 told += [
                     *scenes[at : at + width],
                     attrs.evolve(_summary(scenes[at + width : end]), title=title),
@@ -659,7 +656,7 @@ def _verdict(story: Story, broken: Broken, painter: Painter) -> Iterator[str]:
     promise = broken.promise
     yield from map(painter.strong, wrap(f"{promise.name} ({promise.source}): {promise.text}"))
     when = f"in step {len(story.scenes)}" if story.scenes else "at the start"
-    yield from map(painter.bad, _wrapped(f"Broken {when}: {broken}.", first=""))
+    yield from map(painter.bad, _wrapped(f"Violated {when}: {broken}.", first=""))
     yield from (
         f"     {line}" for line in broken.trace[None if promise in {RETURNS, PROTOCOL} else -_TRACED_CALLS :]
     )

@@ -110,4 +110,4 @@ class Raft(Raft):
         Program("raft.py", mistakes.source() + loyal), STAGES[2], STAGES[2].situations
     ).broken
     assert broken.promise is promises.SAVE_FIRST
-    assert " votes for " in str(broken) and "follows a leader of term" in str(broken)
+    assert " votes for " in str(broken) and "accepts an AppendEntries from term" in str(broken)

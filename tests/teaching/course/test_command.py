@@ -80,7 +80,7 @@ def test_the_printed_solution_passes_and_has_a_film(course: Course) -> None:
     Path("raft.py").write_text(course("solution")[1], encoding="utf-8")
     status, output = course("check raft.py --seed 3 --page run.html")
     assert (status, output.count("✓ Stage")) == (0, 7)
-    assert "All promises were kept" in Path("run.html").read_text(encoding="utf-8")
+    assert "No rule was violated" in Path("run.html").read_text(encoding="utf-8")
 
 
 def test_a_range_of_seeds_is_tried(course: Course) -> None:
@@ -102,18 +102,21 @@ def test_a_mistake_is_only_revealed_on_request(course: Course) -> None:
 def test_the_printed_command_repeats_the_story(course: Course) -> None:
     write(9)
     status, output = course("check raft.py")
-    (command,) = re.findall("Repeat it: +rusd course (.*)", output)
+    (command,) = re.findall("Reproduce: +rusd course (.*)", output)
     assert (status, output) == course(command)
 
 
 @pytest.mark.parametrize(
     ("mistake", "clue"),
     [
-        (10, "S2 has 2:y, and votes for S1, which does not."),
-        (15, "1:y disappears from the log of S2."),
-        (26, "1:x is applied, by a leader that has committed no entry of its own term"),
-        full(42, "S1, the leader of term 3, notes matchIndex 2 for S2 after its AppendEntriesReply term=1"),
-        full(43, "S1 begins to lead term 3 with matchIndex 3 for S2. But S2 does not have 3:"),
+        (10, "S2 has 2:y, but votes for S1, which doesn't have it."),
+        (15, "1:y disappears from the log on S2."),
+        (26, "1:x is applied by a leader that has not committed an entry from its own term"),
+        full(
+            42,
+            "S1, the leader of term 3, records matchIndex 2 for S2 after receiving AppendEntriesReply term=1",
+        ),
+        full(43, "S1 becomes the leader of term 3 with matchIndex 3 for S2. But S2 does not have 3:"),
     ],
 )
 def test_the_story_names_the_step_that_loses_an_entry(course: Course, mistake: int, clue: str) -> None:
@@ -134,7 +137,7 @@ def test_a_message_whose_copy_arrives_is_not_said_to_be_lost(course: Course) -> 
 def test_a_story_about_long_logs_stays_short(course: Course) -> None:
     write(29)
     output = course("check raft.py --stage 5")[1]
-    assert "(ends at 1)" in output and "that are not shown" in output
+    assert "(ends at 1)" in output and "ticks omitted" in output
     assert "goes back one entry at a time" in " ".join(output.splitlines()[:8]).replace("    ", " ")
     assert len(output.splitlines()) < 110
 
@@ -143,10 +146,10 @@ def test_a_story_begins_with_what_broke_and_shows_the_wrong_commit_alone(course:
     write(26)
     output = course("check raft.py --seed figure-8-small")[1]
     head, _, steps = output.partition("3 servers start")
-    assert "Broken in step" in head and "is written with its term first" in head
+    assert "Violated in step" in head and "are written with their term first" in head
     (number,) = re.findall(r"Step (\d+): 1:x is applied", head)
     step = steps.partition(f"\n{number}. ")[2].partition(f"\n{int(number) + 1}. ")[0]
-    assert step.startswith("S1 gets the AppendEntriesReply of S2.")
+    assert step.startswith("S1 receives the AppendEntriesReply from S2.")
     assert "(arrives) AppendEntriesReply term=3 success=True" in step
     assert re.search(r"S1 +leader +3 +S1 +\[1:x\]", step)
     assert "prevLog=2:#1" in steps
@@ -163,7 +166,9 @@ def test_a_file_that_cannot_be_loaded_gets_no_story(course: Course, text: str) -
 def test_the_story_shows_the_snapshot_that_was_ignored(course: Course) -> None:
     Path("raft.py").write_text(mistakes.source() + "    def on_snapshot(self, _): pass\n", encoding="utf-8")
     output = course("check raft.py --seed compaction")[1]
-    assert re.search(r"S1 gets a snapshot up to entry \d+ in on_snapshot\(\).\n +S1 +saves nothing", output)
+    assert re.search(
+        r"S1 receives a snapshot up to entry \d+ in on_snapshot\(\).\n +S1 +saves nothing", output
+    )
 
 
 def test_prints_appear_once_at_their_step(course: Course) -> None:
@@ -208,8 +213,8 @@ def test_other_ways_to_print_appear_once_too(setup: str, code: str) -> None:
 )
 def test_the_learners_text_cannot_steer_the_terminal(course: Course, code: str) -> None:
     write(21, f"STEER = '\\x1b[2J\\x9b\\u202e'; {code}")
-    output = course("check raft.py --seed forgotten-vote --page story.html")[1]
-    page = Path("story.html").read_text(encoding="utf-8")
+    output = course("check raft.py --seed forgotten-vote --page trace.html")[1]
+    page = Path("trace.html").read_text(encoding="utf-8")
     events = json.JSONDecoder().raw_decode(page, page.index('{"format":1'))[0]["events"]
     for text in (output, " ".join(event.get("text", "") for event in events)):
         assert text.replace("\n", "").isprintable()
@@ -253,15 +258,15 @@ def test_an_error_in_the_code_is_reported_with_its_line(course: Course, code: st
     assert status == 1
     assert f"raft.py:{line}: {said}" in " ".join(output.split())
     assert len(output.splitlines()) < 100
-    assert "another result" not in " ".join(output.split())
+    assert "a different result" not in " ".join(output.split())
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("mistake", [7, 26, 28, 31])
 def test_the_film_has_the_steps_of_the_story(course: Course, mistake: int) -> None:
     write(mistake)
-    output = course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage} --page story.html")[1]
-    page = Path("story.html").read_text(encoding="utf-8")
+    output = course(f"check raft.py --stage {mistakes.MISTAKES[mistake - 1].stage} --page trace.html")[1]
+    page = Path("trace.html").read_text(encoding="utf-8")
     recording = json.JSONDecoder().raw_decode(page, page.index('{"format":1'))[0]
     assert recording["source"] == "course"
     events = recording["events"]
@@ -295,11 +300,11 @@ def test_a_raft_that_depends_on_the_outside_is_told_so(course: Course) -> None:
     write(None, "import os; os.path.exists('seen') or (os.mkdir('seen'), 1 / 0)")
     status, output = course("check raft.py")
     assert status == 1
-    assert "ZeroDivisionError" in output and "another result" in " ".join(output.split())
+    assert "ZeroDivisionError" in output and "a different result" in " ".join(output.split())
 
 
 @pytest.mark.parametrize(
-    "flags", ["--stage 1 --seed 1 --page story.html", "--seed steady-load"], ids=["film", "costs"]
+    "flags", ["--stage 1 --seed 1 --page trace.html", "--seed steady-load"], ids=["film", "costs"]
 )
 @pytest.mark.parametrize("failing_load", [3, 4])  # the first one only imports, and the second one is graded
 def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failing_load: int) -> None:
@@ -308,7 +313,7 @@ def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failin
     Path("raft.py").write_text(Path("raft.py").read_text(encoding="utf-8") + counting, encoding="utf-8")
     status, output = course(f"check raft.py {flags}")
     assert status == 1
-    assert "AssertionError" in output and "another result" in " ".join(output.split())
+    assert "AssertionError" in output and "a different result" in " ".join(output.split())
 
 
 @pytest.mark.parametrize(
@@ -316,16 +321,16 @@ def test_a_failure_in_a_repetition_is_no_pass(course: Course, flags: str, failin
     [
         ("check missing.py", "cannot read missing.py"),
         ("check raft.py --stage 9", "there is no stage '9'"),
-        ("solution --mistake 3 --stage 8", "leave out --stage"),
+        ("solution --mistake 3 --stage 8", "omit --stage"),
         ("check raft.py --stage 1 --seed figure-8", "split-vote"),
         ("check raft.py --page raft.py", "would overwrite"),
-        ("check raft.py --page no/story.html", "no/story.html"),
+        ("check raft.py --page no/trace.html", "no/trace.html"),
         ("check raft.py --seed 9-3", "lower number first"),
-        ("serve raft.py --port 65536", "no number from 0 to 65535"),
+        ("serve raft.py --port 65536", "not a number from 0 to 65535"),
         ("start raft.py", "is not a folder"),
-        ("solution --mistake 0", "no number from 1 to"),
-        ("hint", "name a stage"),
-        ("hint 1 99", "has the hints 1 to"),
+        ("solution --mistake 0", "not a number from 1 to"),
+        ("hint", "specify a stage"),
+        ("hint 1 99", "has only hints 1 to"),
     ],
 )
 def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str) -> None:

@@ -23,7 +23,7 @@ def filmed(source: str, stage: int) -> dict[str, Any]:
 def test_a_film_blames_the_leader_that_lacks_an_entry() -> None:
     last = filmed(mistakes.source(15), mistakes.MISTAKES[14].stage)["events"][-1]
     blames = last["blames"]
-    assert last["level"] == "wrong" and re.match("The promise “.+” is broken: ", last["text"])
+    assert last["level"] == "wrong" and re.match("The rule “.+” is violated: ", last["text"])
     assert f"{blames['label']} as entry {blames['index']}, but S{blames['member']}" in last["text"]
 
 

@@ -88,14 +88,14 @@ def test_a_story_has_the_prints_and_the_state_of_the_program(course: Course) -> 
     source = mistakes.edited(mistakes.source(1), {vote: f"        print('asked\\x1b')\n{vote}"})
     Path("raft.py").write_text(source, encoding="utf-8")
     command = shlex.quote(shlex.join([*SPEAKER, "raft.py"]))
-    status, output = course(f"check --command {command} --seed split-vote --page story.html --debug")
+    status, output = course(f"check --command {command} --seed split-vote --page trace.html --debug")
     calls = Path(output.split()[-1])
     lines = calls.read_text().splitlines()
     calls.unlink()
-    assert status == 1 and "One vote per term" in output and "from the record" not in output
+    assert status == 1 and "One vote per term" in output and "from a recording" not in output
     assert output.count(r"prints: asked\x1b") == 2 and re.search(r"S1 +candidate +1 +S1", output)
     assert f"rusd course check --command {command} --stage 1 --seed split-vote\n" in output
-    assert "Step 3 of" in Path("story.html").read_text(encoding="utf-8")
+    assert "Step 3 of" in Path("trace.html").read_text(encoding="utf-8")
     assert json.loads(lines[-1])["message"]["type"] == "RequestVote"
 
 
@@ -109,7 +109,7 @@ def test_a_program_that_fails_only_once_gets_its_story_from_the_record(course: C
     )
     assert status == 1
     assert "!! One vote per term: S3 votes for S2" in output and "S3 → S2  RequestVoteReply" in output
-    assert "told from the record" in " ".join(output.split())
+    assert "comes from a recording" in " ".join(output.split())
 
 
 def answering(line: str) -> str:
@@ -123,29 +123,29 @@ def sending(message: str) -> str:
 @pytest.mark.parametrize(
     ("script", "said"),
     [
-        (r"printf 'no \033[2J luck\n' >&2; exit 3", r"./mine has exited with status 3. | no \x1b[2J luck"),
+        (r"printf 'no \033[2J luck\n' >&2; exit 3", r"./mine exited with status 3. | no \x1b[2J luck"),
         (
             f"read call; {DONE}; read call; kill -9 $$",
-            'on S2, in the call "start", ./mine was ended by signal 9',
+            'on S2, in the call "start", ./mine was killed by signal 9',
         ),
-        ("printf half", "has exited with status 0, after it wrote `half`"),
+        ("printf half", "exited with status 0 after writing `half`"),
         (
             answering("Hello"),
-            'no JSON object with an "action": `Hello`. Print your own text to standard error',
+            'not a JSON object with an "action": `Hello`. Print your own text to standard error',
         ),
-        (answering("[1]"), "no JSON object"),
-        (r"printf '\377\n'; read call; read call", "no JSON object"),
-        ("""printf '{"action":"done"}\n{"action":"done"}\n'; cat >&2""", "has written more after the line"),
+        (answering("[1]"), "not a JSON object"),
+        (r"printf '\377\n'; read call; read call", "not a JSON object"),
+        ("""printf '{"action":"done"}\n{"action":"done"}\n'; cat >&2""", "wrote more output after the line"),
         ("yes", "`y`"),
-        ("yes again >&2", "prints without end. | again"),
-        ("""yes '{"action":"answer","read":1}'""", "writes without end"),
-        ("yes | tr -d '\n'", "writes without end: `yyy"),
-        (answering('{"action":"jump"}'), "the actions are send"),
-        (answering('{"action":"apply","entry":"x"}'), 'an entry must be like {"index":1'),
+        ("yes again >&2", "printed too much to standard error. | again"),
+        ("""yes '{"action":"answer","read":1}'""", "wrote too much to standard output"),
+        ("yes | tr -d '\n'", "wrote too much to standard output: `yyy"),
+        (answering('{"action":"jump"}'), "the valid actions are send"),
+        (answering('{"action":"apply","entry":"x"}'), 'an entry must look like {"index":1'),
         (answering('{"action":"restore","snapshot":{}}'), "a snapshot must have"),
         (sending("3"), 'a message must be an object with a "type", not 3'),
-        (sending('{"type":"RequestVoteReply","term":1}'), 'lacks the field "voteGranted"'),
-        (sending('{"type":"RequestVoteReply","term":"1"}'), 'term must be a whole number, not "1"'),
+        (sending('{"type":"RequestVoteReply","term":1}'), 'is missing the field "voteGranted"'),
+        (sending('{"type":"RequestVoteReply","term":"1"}'), 'term must be an integer, not "1"'),
         (sending('{"type":"RequestVoteReply","granted":true}'), 'has no field "granted"'),
     ],
 )
@@ -156,7 +156,7 @@ def test_a_program_that_misbehaves_is_explained(script: str, said: str) -> None:
 
 def test_a_line_that_ends_the_call_can_be_too_long() -> None:
     tiny = Limits(seconds=100, first_seconds=100, answer_bytes=17)  # all of the line but its newline
-    assert "writes without end" in told(f"read call; {DONE}; read call", tiny)
+    assert "wrote too much to standard output" in told(f"read call; {DONE}; read call", tiny)
 
 
 def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
     script = f"exec 3>{pipe}; sleep 1000 & read call; {DONE}; wait"
     try:
         said = told(script, Limits(seconds=0.05, first_seconds=100))
-        assert re.search(r"has not ended the call within 0\.\d s", said)
+        assert re.search(r"did not finish the call within 0\.\d s", said)
         assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
     finally:
         os.close(reader)
@@ -178,7 +178,7 @@ def test_a_busy_machine_gives_a_program_more_time_up_to_a_limit() -> None:
 def test_the_time_in_a_verdict_is_the_one_that_has_passed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (1e12, 0, 0))
     said = told(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
-    assert re.search(r"has not ended the call within 0\.[3-6] s", said)
+    assert re.search(r"did not finish the call within 0\.[3-6] s", said)
 
 
 def test_a_program_may_take_many_ticks_in_one_call() -> None:
@@ -186,7 +186,7 @@ def test_a_program_may_take_many_ticks_in_one_call() -> None:
     with closing(Foreign("./mine", ["sh", "-c", script], limits=PATIENT)) as program:
         world = World(program, 3, WorldObserver())
         world.start("any")
-        with pytest.raises(promises.Broken, match='"ticks":15, but it may take 1 to 10'):
+        with pytest.raises(promises.Broken, match='"ticks":15, but the value must be 1 to 10'):
             world.do(Step(Kind.TIMEOUT, 1))
         assert [json.loads(call).get("ticks") for call in program.record.calls[3:]] == [40, 25, 10]
 
@@ -237,12 +237,12 @@ def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -
     [
         ("check --command ./missing", "cannot run ./missing: No such file"),
         ("serve --command ./missing", "cannot run ./missing: No such file"),
-        ("check --command ''", "is no command"),
-        ("check raft.go --command true", "name the folder to run it in"),
-        ("check", "several Rafts: name raft.go or raft.rs"),
+        ("check --command ''", "is not a valid command"),
+        ("check raft.go --command true", "specify the folder to run it in"),
+        ("check", "more than one Raft: specify raft.go or raft.rs"),
         ("check raft.go", "the command go is not on the PATH"),
         ("check missing.rs", "cannot read missing.rs"),
-        ("solution --language go --mistake 1", "only in the solution in Python"),
+        ("solution --language go --mistake 1", "only with the Python solution"),
     ],
 )
 def test_a_wrong_command_line_is_explained(course: Course, line: str, said: str, monkeypatch) -> None:
@@ -286,7 +286,7 @@ def test_a_skeleton_builds_and_its_errors_are_shown(course: Course, language: st
     assert status == 1 and f"{file.name}:{line}" in output and "prints: hello" in output
     file.write_text(skeleton.replace(todo, "missing() //"), encoding="utf-8")
     status, output = course("check mine")
-    assert status == 1 and "build` has failed" in output and f"{file.name}:{line}" in output
+    assert status == 1 and "build` failed" in output and f"{file.name}:{line}" in output
 
 
 def check_with(code: str, course: Course, language: str, monkeypatch) -> tuple[str, str]:
@@ -326,10 +326,14 @@ def test_a_go_logger_in_a_package_variable_prints_into_the_story(
     [
         pytest.param(*each, marks=pytest.mark.full if each[0] == "go" else pytest.mark.long)
         for each in [
-            ("go", "for { r.host.Answer(1) }", "writes without end"),
+            ("go", "for { r.host.Answer(1) }", "wrote too much to standard output"),
             ("go", "<-make(chan int)", "deadlock"),
             ("go", "go func() { panic(7) }()", "panic: 7"),
-            ("rust", 'loop { println!("again, and again, and again"); }', "prints without end"),
+            (
+                "rust",
+                'loop { println!("again, and again, and again"); }',
+                "printed too much to standard error",
+            ),
         ]
     ],
 )

@@ -126,7 +126,7 @@ def test_more_heartbeats_do_not_make_up_for_going_back_by_one(heartbeat: int) ->
     for situation in ("short-log", "long-conflict"):
         broken = grader.play(program, STAGES[4], situation).broken
         assert broken and broken.promise is promises.FAST_REPAIR
-        assert "has lowered prevLogIndex" in str(broken)
+        assert "lowered prevLogIndex" in str(broken)
 
 
 @pytest.mark.parametrize("stage", ALL_STAGES, ids=lambda stage: stage.name)
@@ -159,13 +159,17 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
         ("self.log[previous - self.base :]", "None", "entries must be a list"),
         ("self.log[previous - self.base :]", "[(1, 'x')]", "must be an Entry"),
         ("Entry(self.last_index + 1,", "Entry(self.last_index,", "as the entry after index 0"),
-        ("self.currentTerm, command)", "self.currentTerm, [command])", "which no client has sent"),
+        ("self.currentTerm, command)", "self.currentTerm, [command])", "which no client sent"),
         ("self.host.apply(self.entry_at(self.lastApplied))", "self.host.apply('x')", "must be an Entry"),
-        ("self.host.answer(self.reads.pop(number))", "self.host.answer([])", "on_read has not got"),
+        (
+            "self.host.answer(self.reads.pop(number))",
+            "self.host.answer([])",
+            "on_read() never received",
+        ),
         (
             "self.host.restore(self.snapshot)",
             "self.host.restore(self.snapshot.data)",
-            "no server has received",
+            "no server received",
         ),
         ("def on_command", "def on_write", "has no method on_command"),
     ],
@@ -195,10 +199,10 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
         (
             mistakes.MISTAKES[20].edits,
             promises.SAVE_FIRST,
-            "has voted for S\\d in term .* copy .* in this term",
+            "voted for S\\d in term .* copy .* in the same term",
         ),
         (mistakes.MISTAKES[24].edits, promises.SAVE_FIRST, "acts as the leader of term .* copy"),
-        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* follows a leader of term"),
+        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* accepts an AppendEntries from term"),
         (mistakes.MISTAKES[23].edits, promises.COMMITMENT, "not on a majority of the disks"),
         (
             {
@@ -206,7 +210,7 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
                 "] = new\n": "] = new\n        if self.last_index != before:\n",
             },
             promises.SAVE_FIRST,
-            "confirms the entries up to",
+            "acknowledges the entries up to",
         ),
         (
             {
@@ -215,7 +219,7 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
                 )
             },
             promises.SAVE_FIRST,
-            "confirms the snapshot up to",
+            "acknowledges the snapshot up to",
         ),
         (
             {"self.reached_by_majority(self.round, self.answered)": "max(self.answered.values())"},
@@ -247,14 +251,14 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
         (
             "forgotten-vote",
             {"= term, None\n": "= term, None\n        self.host.save(votedFor=None)\n"},
-            "copy .* votes for S2 in this term",
+            "copy .* votes for S2 in the same term",
         ),
         (
             "power-failure",
             {"        if new:\n": "        if new:\n            self.host.save(log=[])\n"},
-            "has (confirmed the entries up to|saved the entry)",
+            "(acknowledged the entries up to|saved the entry)",
         ),
-        ("first-read", {"self.append(None)": "pass"}, "must answer reads even if no command comes"),
+        ("first-read", {"self.append(None)": "pass"}, "must answer reads even if no new command arrives"),
         ("first-read", {"self.reads[self.round] = read": "self.reads = {self.round: read}"}, "not answered"),
         (
             "late-reply",
@@ -262,7 +266,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
                 "LEADER:\n            self.broadcast()": "LEADER: self.n = 0; self.broadcast(); del self.n",
                 "self.log[previous - self.base :]": "self.log[previous - self.base :][: vars(self).get('n')]",
             },
-            "the leader's entry .* is not applied",
+            "the leader's entry .* has not been applied",
         ),
         ("long-agreement", BATCHES | {"leaderCommit, match)": "leaderCommit, self.last_index)"}, "committed"),
         ("figure-8-many-entries", BATCHES | variants.EDITS["no-op"] | mistakes.MISTAKES[25].edits, "applied"),
@@ -271,7 +275,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
             {"self.host.send(peer, InstallSnapshot(self.currentTerm, self.me, self.snapshot))": "pass"},
             "ticks without a fault",
         ),
-        ("lost-snapshot-reply", {SNAPSHOT_REPLY: f"    {SNAPSHOT_REPLY}"}, "is not applied on S3"),
+        ("lost-snapshot-reply", {SNAPSHOT_REPLY: f"    {SNAPSHOT_REPLY}"}, "has not been applied on S3"),
         (
             "leftovers-after-leaders-snapshot",
             {"matchIndex=index": "matchIndex=self.last_index"},
@@ -309,7 +313,7 @@ def test_endless_elections_point_to_the_timer_of_a_former_leader(reset: str, is_
     resigning = f"            self.broadcast(); self.role = FOLLOWER; {reset}\n        else:"
     program = Program("raft.py", mistakes.edited(mistakes.source(), {heartbeat: resigning}))
     said = str(grader.play(program, STAGES[0], "first-election").broken)
-    assert "no leader stays in office" in said
+    assert "no leader has lasted" in said
     assert ("resets its election timer when it steps down" in said) == is_blamed
 
 
@@ -349,7 +353,7 @@ def test_a_raft_cannot_hide_a_broken_promise_by_catching_exceptions() -> None:
 def test_steps_that_repeat_are_told_once() -> None:
     steps = [Step(Kind.TIMEOUT, 1), Step(Kind.LOSE)] * 10 + [Step(Kind.DELIVER)]
     told = story.tell(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
-    assert told.scenes[2].title == "These 2 steps repeat 9 more times, with other numbers."
+    assert told.scenes[2].title == "These 2 steps repeat 9 more times, with different numbers."
     assert [scene.rows[0].term for scene in told.scenes] == [1, 1, 10, 10]
 
 

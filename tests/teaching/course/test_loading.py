@@ -127,7 +127,7 @@ def test_dataclasses_with_annotations_in_strings_work() -> None:
 
 @pytest.mark.parametrize(
     ("content", "said"),
-    [(b"", "has no class Raft"), (b"\xff\xfe", "no Python source"), (b"\n\nx\0", "null bytes")],
+    [(b"", "has no class Raft"), (b"\xff\xfe", "not a UTF-8 Python source"), (b"\n\nx\0", "null bytes")],
 )
 def test_a_file_without_a_raft_is_refused(content: bytes, said: str, tmp_path: Path) -> None:
     file = tmp_path / "raft.py"

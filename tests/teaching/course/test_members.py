@@ -47,7 +47,7 @@ def test_the_solution_passes_the_situations_of_the_other_stages() -> None:
     ("mistake", "seed", "said"),
     [
         (49, "two-changes", "its previous change 1:{1,2,3,4} is not committed"),
-        (50, "change-of-a-new-leader", "has committed no entry of its own term"),
+        (50, "change-of-a-new-leader", "has not committed an entry from its own term"),
         (52, "overwritten-change", "The members are S1, S2, S3 and S4"),
         (55, "removed-servers", "which has been removed"),
     ],

@@ -224,12 +224,12 @@ async def test_an_exception_stops_one_member_and_is_shown_with_its_line() -> Non
     (note,) = page.of_kind("note", level="wrong")
     (complaint,) = complaints
     for text in (f"member{note['member']} {note['text']}", complaint):
-        assert re.search(rf"^member{old} has stopped: .*raft\.py\D+{line}\b", text)
+        assert re.search(rf"^member{old} stopped: .*raft\.py\D+{line}\b", text)
 
 
 async def test_a_raft_that_does_nothing_does_not_serve() -> None:
     lab = CourseLab(Program("raft.py", IDLE), pytest.fail, real_environment(), start_seconds=0.5)
-    with pytest.RaisesGroup(pytest.RaisesExc(NotServingError, match="raft.py has elected no leader")):
+    with pytest.RaisesGroup(pytest.RaisesExc(NotServingError, match="raft.py did not elect a leader")):
         await lab.run()
 
 
@@ -257,7 +257,7 @@ def test_a_raft_that_cannot_start_ends_the_command(
     file.write_text(IDLE.replace("host): ...", "host): host.send(7, 'hello')"))
     assert main(str(file), 0) == 1
     errors = capsys.readouterr().err
-    assert "host.send got the receiver 7" in errors
+    assert "host.send was called with to=7" in errors
     assert f"rusd course check {file}" in errors
 
 
@@ -300,7 +300,7 @@ def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path)
             member = etcdctl("member", "list")[0].rstrip(",")
             for change in (f"remove {member}", f"promote {member}", "add d --peer-urls=http://127.0.0.1:1"):
                 assert "can't change its members" in refusal("member", *change.split())
-            assert "can't hand over its leadership" in refusal("move-leader", member)
+            assert "can't transfer leadership" in refusal("move-leader", member)
             lease = etcdctl("lease", "grant", "600")[1]
             assert etcdctl("put", "a", "1", f"--lease={lease}") == ["OK"]
             assert lab.api("/kill", {"member": lab.api("/keys")[1]["member"]}) == (200, {})

@@ -98,7 +98,7 @@ class Foreign(Code):
         is gone.
         """
         if self._process is None or not self._process.is_running or start != self.starts:
-            return Answer(problem="was ended because of a call for another server")
+            return Answer(problem="was killed because of a call for another server")
         line = f"{call}\n".encode()
         answer = self._process.ask(line)
         self.is_slow |= answer.is_endless
@@ -133,7 +133,7 @@ class Playback(Foreign):
         """Do nothing, because there is no process."""
 
     def ask(self, call: str, start: int) -> Answer:
-        return next(self._answers, None) or Answer(problem="could not be started again")
+        return next(self._answers, None) or Answer(problem="could not be restarted")
 
 
 class _Server:
@@ -157,8 +157,8 @@ class _Server:
         """
         passed = self.make("tick", f',"ticks":{most}').get("ticks", 1)
         if type(passed) is not int or not 1 <= passed <= most:
-            text = f'ends the call "tick" with "ticks":{to_json(passed)[:100]}, but it may take 1 to {most}'
-            raise ProtocolError(f"{self._program.path} {text}")
+            text = f'{self._program.path} ended the call "tick" with "ticks":{to_json(passed)[:100]}'
+            raise ProtocolError(f"{text}, but the value must be 1 to {most}")
         return passed
 
     def on_message(self, sender: int, message: Any) -> None:
@@ -195,7 +195,7 @@ class _Server:
             except (EncodingError, TypeError, ValueError, RecursionError) as error:  # or from the host
                 if isinstance(error, EncodingError):
                     program.close()
-                text = f'{program.path} answers the call "{kind}" with a wrong action: {error}'
+                text = f'{program.path} responded to the call "{kind}" with an invalid action: {error}'
                 raise ProtocolError(text, [to_json(action)[:300]]) from None
         if answer.problem or answer.end is None:
             raise ProtocolError(f'in the call "{kind}", {program.path} {answer.problem}', _output(answer))
@@ -224,7 +224,7 @@ class _Server:
             case {"action": "answer", "read": int(read)}:
                 return methodcaller("answer", read)
         raise EncodingError(
-            "the actions are send (with to and message), save (values), apply (entry),"
+            "the valid actions are send (with to and message), save (values), apply (entry),"
             " restore (snapshot), answer (read) and done"
         )
 

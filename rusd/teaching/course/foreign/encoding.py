@@ -33,7 +33,7 @@ _MESSAGES: dict[str, type[Any]] = {
 }
 _FIELDS = {kind: get_type_hints(kind) for kind in _MESSAGES.values()}
 to_json = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
-_PLAIN = {int: "a whole number", bool: "true or false"}
+_PLAIN = {int: "an integer", bool: "true or false"}
 
 
 def _template(kind: type[Any]) -> tuple[str, Callable[[Any], tuple[Any, ...]]]:
@@ -125,7 +125,7 @@ class Encoding:
             index, term, command = value.get("index"), value.get("term"), value.get("command")
             if type(index) is int and type(term) is int and (command is None or type(command) is str):
                 return Entry(index, term, command and self._values.get(command, command))
-        raise _wrong('an entry must be like {"index":1,"term":1,"command":"x"}', value)
+        raise _wrong('an entry must look like {"index":1,"term":1,"command":"x"}', value)
 
     def snapshot(self, value: Any) -> Snapshot:
         """Decode a snapshot from the program's output."""
@@ -155,7 +155,7 @@ class Encoding:
             if declared.get(key) is type(each):
                 continue
             if key not in declared:
-                raise EncodingError(f'{name} has no field "{key}", but only {", ".join(declared)}')
+                raise EncodingError(f'{name} has no field "{key}"; its fields are {", ".join(declared)}')
             if declared[key] in _PLAIN:
                 raise _wrong(f"{name}.{key} must be {_PLAIN[declared[key]]}", each)
             if key == "snapshot":
@@ -168,7 +168,7 @@ class Encoding:
             return kind(**fields)
         except TypeError:
             missing = next(key for key in declared if key not in fields and key != "extra")
-            raise EncodingError(f'{name} lacks the field "{missing}"') from None
+            raise EncodingError(f'{name} is missing the field "{missing}"') from None
 
     def readable(self, value: Any) -> Any:
         """Recursively decode the entries and snapshots in a JSON value, and convert numeric keys to ints."""
@@ -187,7 +187,7 @@ class Encoding:
 @lru_cache(maxsize=1000)
 def _own_type(name: str) -> type[_Own]:
     if not name.isprintable():
-        raise _wrong("the type of a message must be a name", name)
+        raise _wrong("a message's type must be a printable name", name)
     return type(name, (_Own,), {})
 
 

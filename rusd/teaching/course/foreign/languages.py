@@ -88,7 +88,9 @@ def raft_file(path: str) -> str:
     paths = [os.path.normpath(os.path.join(path, name)) for name in names]
     found = [each for each in paths if os.path.exists(each)] or paths[:1]
     if len(found) > 1:
-        raise CodeError(f"there are several Rafts: name {' or '.join(found)}") from IsADirectoryError()
+        raise CodeError(
+            f"the folder contains more than one Raft: specify {' or '.join(found)}"
+        ) from IsADirectoryError()
     return found[0]
 
 
@@ -126,14 +128,14 @@ def arguments_for(path: str, command: str | None) -> list[str]:
 def _words(command: str, folder: str) -> list[str]:
     if not os.path.isdir(folder):
         raise CodeError(
-            f"{folder} is not a folder: with --command, name the folder to run it in"
+            f"{folder} is not a folder: with --command, specify the folder to run it in"
         ) from OSError()
     try:
         words = shlex.split(command)
     except ValueError:
         words = []
     if not words:
-        raise CodeError(f"{command!r} is no command: write one like './my-raft'") from OSError()
+        raise CodeError(f"{command!r} is not a valid command: specify one such as './my-raft'") from OSError()
     return words
 
 
@@ -172,5 +174,5 @@ def _built(language: Language, folder: str, temporary: str) -> str:
     if done.returncode != 0:
         lines = done.stdout.decode(errors="replace").expandtabs(4).splitlines()
         more = [f"… and {len(lines) - _SHOWN_LINES} more lines"] * (len(lines) > _SHOWN_LINES)
-        raise CodeError(f"`{tool} build` has failed:", lines[:_SHOWN_LINES] + more)
+        raise CodeError(f"`{tool} build` failed:", lines[:_SHOWN_LINES] + more)
     return os.path.abspath(os.path.join(folder, language.binary.format(temporary)))

@@ -39,9 +39,10 @@ MAX_BYTES = 512 * 1024 * 1024
 ENTRY_BYTES = 200
 """The approximate overhead of an entry, on top of its data."""
 
-FIXED_MEMBERS = "a Raft of the course can't change its members, which are always these three"
+FIXED_MEMBERS = "a cluster run by `rusd course serve` can't change its members: it always has these three"
 NO_HAND_OVER = (
-    "a Raft of the course can't hand over its leadership: let a member time out in the page instead"
+    "a cluster run by `rusd course serve` can't transfer leadership: make a member time out on the web page"
+    " instead"
 )
 
 

@@ -69,7 +69,7 @@ class CourseLab(Lab):
     @property
     def header(self) -> dict[str, Any]:
         return super().header | {
-            "title": f"Three members on {self._file}",
+            "title": f"Three members running {self._file}",
             "program": self._file,
             "rules": {},
         }
@@ -78,7 +78,7 @@ class CourseLab(Lab):
         return super().state() | {"broken_rule": None, "rules": []}
 
     async def rule(self, breaks: str | None = None) -> None:
-        raise ValueError(f"the rules are those of {self._file}: change that file, and serve it again")
+        raise ValueError(f"the rules come from {self._file}: to break one, edit that file and serve it again")
 
     async def move_leader(self, member: int) -> None:
         raise ValueError(NO_HAND_OVER)
@@ -108,15 +108,15 @@ class CourseLab(Lab):
         with trio.move_on_after(self._start_seconds):
             while sum(member.server is not None for member in self.members) <= SIZE // 2:
                 if sum(member.is_running for member in self.members) <= SIZE // 2:
-                    raise NotServingError(f"the members on {self._file} have stopped.")
+                    raise NotServingError(f"the members running {self._file} stopped.")
                 await self._changed.wait()
             return
         if not self._leaders:
-            progress = "has elected no leader"
+            progress = "did not elect a leader"
         elif not self._applied:
-            progress = "has elected a leader, but has applied no command"
+            progress = "elected a leader, but did not apply a command"
         else:
-            progress = "has not applied the commands of the members on a majority"
+            progress = "did not apply the members' commands on a majority"
         raise NotServingError(f"{self._file} {progress} within {self._start_seconds:g} s.")
 
     # -- for the bridges ----------------------------------------------------------------------
@@ -127,7 +127,7 @@ class CourseLab(Lab):
     def changed(self, bridge: Bridge) -> None:
         member = self._member(bridge.number)
         if bridge.failure is not None:
-            text, trace = f"has stopped: {bridge.failure}", bridge.failure.trace
+            text, trace = f"stopped: {bridge.failure}", bridge.failure.trace
             self._complain("\n  ".join([f"{member.name} {text}", *trace]))
             self._note("\n".join([text, *trace[-1:]]), "wrong", member=member.number)
             assert self._nursery is not None
@@ -144,14 +144,18 @@ class CourseLab(Lab):
         if entry.index > len(self._applied):
             self._applied.append(entry)
         elif (first := self._applied[entry.index - 1]) != entry:
-            problem = f"applies {label(entry)} as entry {entry.index}, where {label(first)} was applied"
+            problem = (
+                f"applies {label(entry)} as entry {entry.index}, but {label(first)} was already applied there"
+            )
             self._warn(problem, member)
 
     def send(self, sender: int, receiver: int, message: Any) -> None:
         if isinstance(message, interface.AppendEntries):
             first = self._leaders.setdefault(message.term, sender)
             if first != sender:
-                self._warn(f"leads term {message.term}, as does {self._member(first).name}", sender)
+                self._warn(
+                    f"is the leader of term {message.term}, but so is {self._member(first).name}", sender
+                )
 
         def deliver(bridge: Bridge) -> None:
             self._got_heartbeat[receiver] = event["type"] == "heartbeat"
@@ -161,7 +165,7 @@ class CourseLab(Lab):
         self._carry(sender, receiver, deliver, **event)
 
     def ask(self, sender: int, leader: int, context: bytes) -> None:
-        text = "up to which entry must a read wait?"
+        text = "which entry must a read wait for?"
         self._carry(sender, leader, lambda bridge: bridge.confirm(sender, context), type="read", text=text)
 
     def tell(self, sender: int, asker: int, read: ReadState) -> None:

@@ -24,7 +24,7 @@ def main(path: str, port: int, command: str | None = None, client_port: int = 0)
         with opened(path, command) as program:
             if isinstance(program, Foreign):
                 program.shows, program.record = True, None
-            sys.stdout.write(f"Three members start on {program.path}.\n")
+            sys.stdout.write(f"Starting three members that run {program.path}.\n")
             sys.stdout.flush()
             status = run_lab(partial(CourseLab, program, _complain, client_port=client_port), port)
     except* CodeError as errors:
@@ -34,7 +34,7 @@ def main(path: str, port: int, command: str | None = None, client_port: int = 0)
         status = 2 if isinstance(error.__cause__, OSError) else 1
     except* NotServingError as errors:
         _complain(
-            f"Error: {_first(errors)}\nServing needs the first four stages. This shows what is missing:"
+            f"Error: {_first(errors)}\nYour Raft must pass the first four stages. To see what fails, run:"
         )
         _complain(f"  rusd course check {shlex.join(arguments_for(path, command))}")
     except* KeyboardInterrupt:  # during a build

@@ -58,9 +58,9 @@ class ServingHost:
 
     def send(self, to: int, message: Any) -> None:
         if to not in self._peers:
-            raise ValueError(f"host.send got the receiver {to!r}, but the peers are {list(self._peers)}")
+            raise ValueError(f"host.send was called with to={to!r}, but the peers are {list(self._peers)}")
         if isinstance(message, Message) and not isinstance(message.term, int):
-            raise TypeError(f"the term of a message must be a number, not {message.term!r}")
+            raise TypeError(f"a message's term must be an int, not {message.term!r}")
         self.sent.append((to, copied(message)))
 
     def save(self, **state: Any) -> None:
@@ -72,26 +72,30 @@ class ServingHost:
 
     def apply(self, entry: Entry) -> None:
         if not is_entry(entry):
-            raise TypeError(f"host.apply needs an Entry with a command of on_command, or None, not {entry!r}")
+            raise TypeError(
+                f"host.apply needs an Entry whose command came from on_command or is None, not {entry!r}"
+            )
         if entry.index != len(self.applied) + 1:
-            raise ValueError(f"host.apply got entry {entry.index}, but the next is {len(self.applied) + 1}")
+            raise ValueError(
+                f"host.apply got entry {entry.index}, but expected entry {len(self.applied) + 1}"
+            )
         if self.applied and entry.term < self.applied[-1].term:
-            raise ValueError(f"host.apply got an entry of term {entry.term} after one of a higher term")
+            raise ValueError(f"host.apply got an entry from term {entry.term} after one from a higher term")
         self.applied.append(entry)
 
     def restore(self, snapshot: Snapshot) -> None:
         if not isinstance(snapshot, Snapshot) or not isinstance(snapshot.data, _Applied):
-            raise TypeError(f"host.restore needs a Snapshot that on_snapshot was given, not {snapshot!r}")
+            raise TypeError(f"host.restore needs a Snapshot that was passed to on_snapshot, not {snapshot!r}")
         if snapshot.lastIncludedIndex < len(self.applied):
             raise ValueError(
                 f"host.restore got a snapshot up to entry {snapshot.lastIncludedIndex}, but entry"
-                f" {len(self.applied)} is applied already"
+                f" {len(self.applied)} is already applied"
             )
         self.applied += snapshot.data.entries[len(self.applied) : snapshot.lastIncludedIndex]
 
     def answer(self, read: int) -> None:
         if not isinstance(read, int):
-            raise TypeError(f"host.answer needs the number that on_read was given, not {read!r}")
+            raise TypeError(f"host.answer needs a number that was passed to on_read, not {read!r}")
         self.answered.append((read, len(self.applied)))
 
     def snapshot(self) -> Snapshot:
