@@ -1,8 +1,8 @@
 """Send the same random requests to rusd and to etcd, and show the first unknown difference of each seed.
 
-``python -m tests.differential --seeds 0:20 --steps 3000`` plays 20 runs.  With ``--access``, the requests
-come from random users with random rights.  ``RUSD_TEST_SERVER=etcd`` compares etcd with itself, where no
-difference at all is allowed.
+``python -m tests.differential --seeds 0:20 --steps 3000`` makes 20 runs.  With ``--access``, the requests
+come from random users with random permissions.  ``RUSD_TEST_SERVER=etcd`` compares etcd with itself, in which
+case no difference at all is allowed.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests.differential.pair import DifferenceError
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Play the seeds; return the exit status: 1 if the servers differed."""
+    """Run the seeds, and return the exit status: 1 if the servers differed."""
     parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
     parser.add_argument("--seeds", default="0:20", help="first:last, the last not included; or one")
     parser.add_argument("--steps", type=int, default=3000, help="requests in each run")

@@ -1,7 +1,7 @@
-"""Random users, roles and permissions, and random requests by these users, on two servers.
+"""Compare two servers with random users, roles and permissions, and random requests from these users.
 
-Most requests come from :class:`~tests.differential.generator.Generator`.  Here each is sent with the token of
-some user, which may have been dropped since, with a token that was never issued, or without one.
+Most requests come from :class:`~tests.differential.generator.Generator`.  Each is sent with a user's token,
+which may no longer be valid, with a token that was never issued, or without a token.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ PASSWORD_OF_HASH = "one"
 GIVEN_HASH = "JDJhJDA0JDJrRk0xei4uQng5ZVRUdms5akNBSC54MWFXN2htNlAzczlsQmlRS3JVdlRlLncwakx1Qnd5"
 STRANGE_TOKENS = ("", "x", "abcdefghijklmnop.1", "abcdefghijklmnop.", "a.b.c", "Bearer x")
 REFUSED_TOKEN = ("etcdserver: invalid auth token", "etcdserver: revision of auth store is old")
-MANY_CHANGES = 100  # of users and roles, with which a run begins
-# Of a role.  Go sorts up to 12 elements by insertion, which keeps the order of permissions with the same key.
+MANY_CHANGES = 100  # a run starts with this many changes of users and roles
+# Per role.  Go uses insertion sort for up to 12 elements, which keeps permissions with the same key in order.
 MAX_PERMISSIONS = 12
 MAX_WATCHERS = 10
 SHOWN_STEPS = 12
@@ -43,7 +43,7 @@ _TOKEN = re.compile(r"[a-zA-Z]{16}\.\d+|[\w-]+\.[\w-]+\.[\w-]+")
 
 @attrs.frozen(eq=False)
 class Login:
-    """The tokens that the two servers have issued for one login of ``user``."""
+    """The tokens that the two servers issued for one login of ``user``."""
 
     user: str
     tokens: dict[Side, str]
@@ -51,7 +51,7 @@ class Login:
 
 @attrs.frozen
 class Sender:
-    """How a request is sent: for the message of a difference, and the metadata for each server."""
+    """Who sends a request: a name for error messages, and the metadata for each server."""
 
     name: str
     metadata: Callable[[Side], Metadata]
@@ -124,7 +124,7 @@ class AccessRun:
         self._weights = [weight for weight, _ in self._kinds]
 
     def play(self, steps: int) -> Counter[str]:
-        """Take ``steps`` steps, and return how often each known difference was met."""
+        """Run ``steps`` steps, and return how often each known difference occurred."""
         try:
             for _ in range(steps):
                 self._step()
@@ -151,7 +151,7 @@ class AccessRun:
     # -- who sends a request --------------------------------------------------
 
     def _sender(self, administrator: float) -> Sender:
-        """Choose a sender.  ``administrator`` is the share of requests by root."""
+        """Choose a sender.  ``administrator`` is the fraction of requests that root sends."""
         chance = self._random.random()
         if chance < 0.06:
             return ANONYMOUS
@@ -215,7 +215,7 @@ class AccessRun:
         return request
 
     def _lock_or_election(self, view: View) -> Call:
-        """Return a call of a service that calls KV and Lease for its client.  No name is used twice."""
+        """Return a Lock or Election call, which uses KV and Lease for its client.  Each name is new."""
         name, lease = b"b/%d" % self._random.getrandbits(40), self._requests.lease()
         leader = v3election_pb2.LeaderKey(name=name, key=b"b/1", rev=view.revision, lease=lease)
         requests: list[tuple[str, Message]] = [
@@ -255,7 +255,7 @@ class AccessRun:
         return answer
 
     def _check_watchers(self) -> None:
-        """Compare all events of the watchers that are open.  They don't end when rights are taken away."""
+        """Compare all events of the open watchers.  Revoking a permission doesn't cancel a watcher."""
         revision = self._pair.view.revision
         for streams in self._watchers:
             for stream in streams.values():
@@ -287,7 +287,7 @@ class AccessRun:
         pick, requests = self._random.choice, self._requests
         user = "" if self._random.random() < 0.02 else pick(USERS)
         role = "" if self._random.random() < 0.02 else pick(ROLES)
-        # Without a password, root could not log in any more, and the rest of the run would be refused.
+        # Without a password, root could no longer log in, and the rest of the run would be refused.
         password = pick(PASSWORDS[:2] if user == ROOT else PASSWORDS)
         key, end = requests.key_range()
         calls: list[tuple[float, str, Message]] = [
@@ -342,7 +342,7 @@ class AccessRun:
             name, request = "RoleDelete", rpc_pb2.AuthRoleDeleteRequest(role=role)
         if isinstance(request, rpc_pb2.AuthRoleGrantPermissionRequest) and request.HasField("perm"):
             ends = self._ends[role, key]
-            if ends > {end}:  # another type could meet the bug LOWERED_PERMISSION of compatibility.md
+            if ends > {end}:  # another type could trigger the bug LOWERED_PERMISSION in compatibility.md
                 request.perm.permType = auth_pb2.Permission.READWRITE
             ends.add(end)
         if self._change(sender, name, request).ok and name in ("AuthEnable", "AuthDisable"):
@@ -393,7 +393,7 @@ def _begin_snapshot(side: Side, metadata: Metadata) -> Answer:
 
 
 def _keep_alive(side: Side, request: rpc_pb2.LeaseKeepAliveRequest, metadata: Metadata) -> Answer:
-    """Send one request on a stream of its own, and return the answer or the end of the stream."""
+    """Send one request on a new stream, and return the response or the stream's final status."""
     answers: list[rpc_pb2.LeaseKeepAliveResponse] = []
     stream: Duplex[rpc_pb2.LeaseKeepAliveResponse] = Duplex(
         side.client, "Lease/LeaseKeepAlive", answers.append, metadata
@@ -406,7 +406,7 @@ def _keep_alive(side: Side, request: rpc_pb2.LeaseKeepAliveRequest, metadata: Me
 
 
 def outcome(client: Client, name: str, request: Message, metadata: Metadata = ()) -> tuple[str, str]:
-    """Return the code and text with which a call of any kind begins, or why a watch is refused."""
+    """Return the status code and text of any call's first response, or why a watch was refused."""
     method = METHODS[name]
     answers = client.channel.stream_stream(method.path)(
         iter([request.SerializeToString()]), metadata=metadata, timeout=120, wait_for_ready=True

@@ -14,13 +14,13 @@ WATCHERS = 40
 
 
 def play(lockstep: Lockstep, seed: int, steps: int) -> Counter[str]:
-    """Play a seed on a fresh pair of servers; return how often each known difference was met.
+    """Run a seed on a fresh pair of servers, and return how often each known difference occurred.
 
-    Raises :class:`DifferenceError` at the first other difference, with the command that shows it again.
+    Raises :class:`DifferenceError` at the first other difference, with a command that reproduces it.
     """
     generator = Generator(str(seed))
     chance = random.Random(f"watchers of {seed}")
-    # A quarter of the watchers sees everything; the others start while the history grows.
+    # A quarter of the watchers see everything.  The others start while the history grows.
     starts = Counter([0] * (WATCHERS // 4) + [chance.randrange(steps) for _ in range(WATCHERS * 3 // 4)])
     number = 0
     step: Step | None = None

@@ -1,6 +1,6 @@
-"""Generates chains of certificates: a plain one, with a few of many possible oddities.
+"""Generate certificate chains: each is a plain chain with a few of many possible oddities.
 
-The certificates are encoded here, because libraries refuse to write most of the odd ones.
+This module encodes the certificates itself, because libraries refuse to write most of the odd ones.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ INHIBIT, ACCESS, NETSCAPE = "2.5.29.54", "1.3.6.1.5.5.7.1.1", "2.16.840.1.113730
 SERVER, CLIENT, MAIL = (oid(f"1.3.6.1.5.5.7.3.{number}") for number in (1, 2, 4))
 POLICY, OTHER_POLICY, ANY_POLICY = oid("1.2.3.1"), oid("1.2.3.2"), oid("2.5.29.32.0")
 LOOPBACK = ip("127.0.0.1")
-HASHES = {  # the last number in the identifiers of the function, and of its use with RSA and with ECDSA
+HASHES = {  # the OID suffixes of the hash function, and of its use with RSA and with ECDSA
     hashes.SHA1: (0, 5, "1"),
     hashes.SHA224: (4, 14, "3.1"),
     hashes.SHA256: (1, 11, "3.2"),
@@ -92,7 +92,7 @@ def rsa_key(bits: int, _level: int) -> Any:
 
 @attrs.define(eq=False)
 class Draft:
-    """A certificate before it is signed.  Fields that are None follow from the ``issuer``."""
+    """A certificate before it is signed.  Fields that are None are derived from the ``issuer``."""
 
     subject: bytes
     issuer: Draft | None
@@ -109,7 +109,7 @@ class Draft:
     signer: Any = None
     repeated: bytes = b""
     is_damaged: bool = False
-    lacks_leading_zero: bool = False  # in a signature of RSA-PSS
+    lacks_leading_zero: bool = False  # in an RSA-PSS signature
 
     def encode(self) -> bytes:
         issuer = self.issuer or self
@@ -203,7 +203,7 @@ class Plan:
         return Draft(name(f"{self.label} ca {suffix}"), issuer, {BASIC: sequence(TRUE)}, {BASIC: TRUE})
 
     def add_twin(self, draft: Draft, *, first: bool, **changes: Any) -> None:
-        """Put a changed copy of a CA before or behind it, once all other oddities are applied."""
+        """Insert a modified copy of a CA before or after it, once all other oddities are applied."""
 
         def add() -> None:
             listed = self.trusted if draft is self.root else self.sent
@@ -541,7 +541,7 @@ ODDITIES: dict[str, tuple[Sequence[str], Change]] = {
 
 
 def generate(count: int, seed: int) -> Iterator[Chain]:
-    """Return ``count`` chains.  Up to half of them have a single oddity, and the others several."""
+    """Yield ``count`` chains.  Up to half of them have a single oddity, and the others several."""
     chance = random.Random(seed)
     singles = [(oddity, place) for oddity, (places, _) in ODDITIES.items() for place in places]
     chance.shuffle(singles)
@@ -562,6 +562,6 @@ def generate(count: int, seed: int) -> Iterator[Chain]:
 
 
 def _would_stop_etcd(wanted: Sequence[tuple[str, str]]) -> bool:
-    """Return whether a certificate that may be unreadable could get into the file of the trusted ones."""
+    """Return whether a certificate that may be unreadable could end up in the trusted CA file."""
     others = [oddity for oddity, _ in wanted if not oddity.startswith("trusted")]
     return len(others) < len(wanted) and any(ROOT not in ODDITIES[oddity][0] for oddity in others)

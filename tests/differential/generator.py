@@ -1,8 +1,8 @@
-"""Make random steps from a seed: every kind of request, valid and invalid.
+"""Generate random steps from a seed: every kind of request, valid and invalid.
 
-The generator needs to know a little about the servers, for example the current revision, so that enough of
-its requests make sense.  That is in a :class:`View`, which :class:`~tests.differential.pair.ServerPair`
-updates from the reference's answers.  The same seed gives the same steps.
+The generator needs some of the servers' state, such as the current revision, so that enough of its requests
+make sense.  That state is in a :class:`View`, which :class:`~tests.differential.pair.ServerPair` updates from
+the reference's responses.  The same seed gives the same steps.
 
 There are few keys, so that requests affect each other, and they contain bytes that break careless code.
 Nothing depends on time: leases are long, and no step waits for a clock.
@@ -90,7 +90,7 @@ class Generator:
         self._weights = [weight for weight, _ in self._kinds]
 
     def next(self, view: View) -> Step:
-        """Return the next step.  New watchers come from :meth:`create_watch` only."""
+        """Return the next step.  Watchers are created only by :meth:`create_watch`."""
         ((_, make),) = self._random.choices(self._kinds, self._weights)
         return make(view)
 
@@ -106,7 +106,7 @@ class Generator:
         return self._random.randrange(STREAMS)
 
     def key(self) -> bytes:
-        """Return a key.  One in a hundred is empty, which most requests refuse."""
+        """Return a key.  One in a hundred is empty, which most requests reject."""
         return b"" if self._chance(0.01) else self._random.choice(KEYS)
 
     def key_range(self, single: float = 0.5) -> tuple[bytes, bytes]:
@@ -161,7 +161,7 @@ class Generator:
         return request
 
     def stream_range(self, view: View) -> rpc_pb2.RangeRequest:
-        """Return a Range for RangeStream, which refuses most sort orders and all bounds of revisions."""
+        """Return a request for RangeStream, which rejects most sort orders and all revision filters."""
         request = self.range(view)
         if self._chance(0.8):
             request.sort_order = rpc_pb2.RangeRequest.NONE
@@ -218,7 +218,7 @@ class Generator:
         return request
 
     def operation(self, view: View, depth: int) -> rpc_pb2.RequestOp:
-        """Return an operation of a Txn.  Some are empty, nested or refused."""
+        """Return a Txn operation.  Some are empty, nested or invalid."""
         kind = self._random.random()
         if kind < 0.02:
             return rpc_pb2.RequestOp()
@@ -229,14 +229,14 @@ class Generator:
         if kind < 0.85 or depth == 0:
             request = self.delete_range()
             if request.range_end == FROM_KEY:
-                # If the Txn also puts one of these keys, etcd panics after the compaction of that revision.
-                # test_corners.py has this case for rusd alone.
+                # If the Txn also puts one of these keys, etcd panics after that revision is compacted.
+                # test_corners.py tests this case on rusd only.
                 request.range_end = END_OF_KEYS
             return rpc_pb2.RequestOp(request_delete_range=request)
         return rpc_pb2.RequestOp(request_txn=self.txn(view, depth - 1))
 
     def txn(self, view: View, depth: int = 3) -> rpc_pb2.TxnRequest:
-        """Return a Txn with others nested up to ``depth`` times.  Some only read."""
+        """Return a Txn that is nested up to ``depth`` levels.  Some are read-only."""
         if self._chance(0.15):
             ranges = [rpc_pb2.RequestOp(request_range=self.range(view)) for _ in range(self._pick([0, 1, 2]))]
             compares = [self.compare(view) for _ in range(self._pick([0, 1]))]
@@ -248,7 +248,7 @@ class Generator:
         )
 
     def compact(self, view: View) -> rpc_pb2.CompactionRequest:
-        """Return a Compact, most of them of a revision that can be compacted."""
+        """Return a Compact request, usually for a revision that can be compacted."""
         revision = self._random.randint(max(view.compacted, 0), view.revision)
         if self._chance(0.3):
             revision = self._pick([view.compacted, view.revision, view.revision + 1, 0, -1])
@@ -257,7 +257,7 @@ class Generator:
     # -- leases, maintenance --------------------------------------------------
 
     def lease_grant(self) -> rpc_pb2.LeaseGrantRequest:
-        """Return a grant of a lease for hours, or for longer than allowed."""
+        """Return a LeaseGrant whose TTL is several hours, or at or above the maximum."""
         ttl = self._random.randint(5_000, 10_000)
         if self._chance(0.1):
             ttl = self._pick([9_000_000_000, 9_000_000_001, 1 << 62])
@@ -272,7 +272,7 @@ class Generator:
         return rpc_pb2.HashKVRequest(revision=0 if self._chance(0.4) else self.revision(view))
 
     def alarm(self) -> rpc_pb2.AlarmRequest:
-        """Return a request that lists alarms, or that raises or ends alarms which are not active."""
+        """Return an Alarm request that lists the alarms or has no effect."""
         request = rpc_pb2.AlarmRequest(alarm=self._pick([0, 1, 2]), memberID=self._pick([0, 1]))  # type: ignore[arg-type]
         if self._chance(0.2):
             request.action = rpc_pb2.AlarmRequest.ACTIVATE
@@ -381,7 +381,7 @@ class Generator:
         return RawCall("/etcdserverpb.KV/Put", self._random.choice(payloads))
 
     def too_much(self) -> Call:
-        """Return a request at one of the limits, or one above it."""
+        """Return a request that is at one of the limits or just above it."""
         operation = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"a", count_only=True))
         kind = self._random.randrange(6)
         if kind == 0:

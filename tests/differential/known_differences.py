@@ -1,9 +1,10 @@
-"""The differences between rusd and etcd 3.7.4 that are meant to be there.
+"""The intended differences between rusd and etcd 3.7.4.
 
-Each row gives its reason and decides whether a pair of answers differs in this way and in no other.  A row
-that is never met in a long run fails that run, because then rusd behaves like etcd after all.
+Each row has a reason, and a function that checks whether two responses differ in exactly this way.  The long
+test fails if a row never applies, because then the difference no longer exists.
 
-The other bugs in docs/reference/compatibility.md depend on the state.  The runs avoid or excuse them by name.
+The other bugs in docs/reference/compatibility.md depend on the servers' state.  The runs avoid or excuse each
+of them explicitly.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ FIRST_CHUNK_KEYS = 10
 
 @attrs.frozen
 class KnownDifference:
-    """One row.  ``applies`` gets the name of the call, the request, etcd's answer and rusd's."""
+    """One row.  ``applies`` takes the call's name, the request, etcd's response and rusd's."""
 
     name: str
     reason: str

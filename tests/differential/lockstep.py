@@ -1,8 +1,12 @@
-"""Two servers that get the same steps and must give the same answers.
+"""Run the same steps on two servers, which must give the same responses.
 
-:class:`Lockstep` runs each step on the reference first, and then on the server under test.  Most steps are
-one call.  The others show what a single call can't: a client that waits for a lock, the values that an
-observer of an election sees, or a revision too large for one watch response.
+This is the core of the differential tests.  :mod:`~tests.differential.generator` produces the steps,
+:mod:`~tests.differential.pair` compares the responses, and :mod:`~tests.differential.watching` compares the
+watch events.  The *reference* is a real etcd.
+
+:class:`Lockstep` runs each step on the reference first, and then on the server under test.  Most steps are a
+single call.  The others test what a single call can't: a client that waits for a lock, the values that an
+election's observer sees, or a revision that is too large for one watch response.
 """
 
 from __future__ import annotations
@@ -53,7 +57,7 @@ def start(folder: Path, *flags: str) -> Iterator[Lockstep]:
 class Lockstep:
     """Two servers that take the same steps.  Raises ``DifferenceError`` at the first difference.
 
-    ``view`` comes from an earlier :class:`Lockstep` if the servers have been started again since.
+    If the servers were restarted, pass the ``view`` of the previous :class:`Lockstep`.
     """
 
     def __init__(self, reference: str, actual: str, view: View | None = None) -> None:
@@ -67,20 +71,20 @@ class Lockstep:
 
     @property
     def view(self) -> View:
-        """The state of the servers, as far as the reference's answers have shown it."""
+        """The servers' state, as seen in the reference's responses."""
         return self._pair.view
 
     @property
     def met(self) -> Counter[str]:
-        """How often each known difference was met."""
+        """How often each known difference occurred."""
         return self._pair.met
 
     def close(self) -> None:
-        """End everything that is open on both servers."""
+        """Close all streams and channels to both servers."""
         self._pair.close()
 
     def check_watchers(self) -> None:
-        """Compare all events that all watchers received.  For the end of a run."""
+        """Compare all events that the watchers received.  Call this at the end of a run."""
         self._watching.check()
 
     def run(self, step: Step) -> None:
@@ -178,7 +182,7 @@ class Lockstep:
         if not queue or queue[0] == own:
             return self._pair.call(what, request)
         if len(queue) > 1:
-            # One holder and one that waits are enough, so the queue is emptied first.
+            # One holder and one waiter are enough, so empty the queue first.
             clear = rpc_pb2.DeleteRangeRequest(key=name + b"/", range_end=name + b"0", prev_kv=True)
             self._pair.call("KV/DeleteRange", clear)
             return self._pair.call(what, request)
@@ -216,7 +220,7 @@ class Lockstep:
 
 
 def stream_range(side: Side, request: rpc_pb2.RangeRequest, metadata: Metadata = ()) -> Answer:
-    """Return all chunks as one answer, because each server cuts them as it likes."""
+    """Return all chunks merged into one response, because each server may split them differently."""
     whole = rpc_pb2.RangeResponse()
     try:
         for chunk in server_stream(side.client, "KV/RangeStream", request, metadata):

@@ -1,7 +1,7 @@
-"""Bring answers that may differ without either server being wrong into one form.
+"""Normalise responses that may differ without either server being wrong.
 
-etcd itself leaves these open: the order of equal elements after a sort, the order of a lease's keys and of
-leases, a lease's remaining seconds, and what Status says about the storage.
+etcd leaves these unspecified: the order of equal elements after a sort, the order of a lease's keys, the
+order of leases, a lease's remaining seconds, and the storage fields of Status.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from etcdpb import kv_pb2, rpc_pb2
 from tests.support.client import Answer
 
-# Go sorts short slices by insertion, which keeps the order of equals.  rusd does so too, and it is compared.
+# Go's sort is stable for short slices, because it uses insertion sort.  rusd matches that order.
 STABLE_SORT_LENGTH = 6
 TTL_SLACK_SECONDS = 600
 STORAGE_FIELDS = ("dbSize", "dbSizeInUse", "raftIndex", "raftAppliedIndex")
@@ -31,7 +31,7 @@ _M = TypeVar("_M", bound=Message)
 
 
 def normalise(request: Message | None, answer: Answer) -> Answer:
-    """Return the answer in the form to compare; the original stays as it is."""
+    """Return a copy of the response in the form that is compared."""
     if not answer.ok:
         return answer
     message = copy_of(answer.message)
@@ -51,7 +51,7 @@ def normalise(request: Message | None, answer: Answer) -> Answer:
 
 
 def copy_of(message: _M) -> _M:
-    """Return a message of its own with the same content."""
+    """Return a deep copy of a message."""
     copy = type(message)()
     copy.CopyFrom(message)
     return copy
@@ -60,8 +60,7 @@ def copy_of(message: _M) -> _M:
 def range_answers(
     request: Message | None, response: Message
 ) -> Iterator[tuple[rpc_pb2.RangeRequest, rpc_pb2.RangeResponse]]:
-    """Yield every range in a request with its answer: the request itself, or those of a Txn, nested ones
-    too."""
+    """Yield each range request with its response: the request itself, or those in a Txn at any depth."""
     match request, response:
         case rpc_pb2.RangeRequest(), rpc_pb2.RangeResponse():
             yield request, response
@@ -75,12 +74,12 @@ def range_answers(
 
 
 def _order_equals(request: rpc_pb2.RangeRequest, response: rpc_pb2.RangeResponse) -> None:
-    """Bring equals of a sort into key order; of a group that the limit cut, keep only how many there are."""
+    """Sort ties by key.  If the limit cut through a group of ties, keep only the group's size."""
     if request.sort_target == rpc_pb2.RangeRequest.KEY or response.count <= STABLE_SORT_LENGTH:
         return
     sort_key = _SORT_KEYS[request.sort_target]
     if request.keys_only and request.sort_target == rpc_pb2.RangeRequest.VALUE:
-        # Without the values it can't be told which keys were equal.
+        # Without the values, there is no way to tell which keys were tied.
         sort_key = _all_equal
     groups = [sorted(group, key=lambda kv: kv.key) for _, group in groupby(response.kvs, sort_key)]
     if response.more and groups:

@@ -1,4 +1,4 @@
-"""The two servers of a differential run, and the comparison of their answers."""
+"""The two servers of a differential run, and the comparison of their responses."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ def start_servers(folder: Path, *flags: str) -> Iterator[tuple[Server, Server]]:
 
 
 class DifferenceError(AssertionError):
-    """The two servers differ, or one of them breaks a rule that both must keep."""
+    """The two servers differ, or one of them breaks a rule that both must follow."""
 
 
 class Side:
-    """One of the two servers: its client and all its streams.  ``name`` is for messages."""
+    """One of the two servers: its client and all its streams.  ``name`` is used in error messages."""
 
     def __init__(self, name: str, target: str, revision: int) -> None:
         self.name = name
         self.client = Client(target)
         self.streams = [RecordedStream(self.client) for _ in range(STREAMS)]
         self.oracle_stream = RecordedStream(self.client)
-        # A server that was started again sends the last change once more, which shows where it is.
+        # After a restart, watch the last change again, so that the oracle knows the server's revision.
         start = revision if revision > 1 else 0
         everything = rpc_pb2.WatchCreateRequest(
             key=FROM_KEY, range_end=FROM_KEY, prev_kv=True, start_revision=start
@@ -54,14 +54,14 @@ class Side:
         self._keep_alive: Duplex[Any] = Duplex(self.client, "Lease/LeaseKeepAlive", self._kept_alive.append)
 
     def keep_alive(self, request: rpc_pb2.LeaseKeepAliveRequest) -> Answer:
-        """Send one request on the stream that lasts, and return its answer."""
+        """Send one request on the long-lived LeaseKeepAlive stream, and return its response."""
         count = len(self._kept_alive)
         self._keep_alive.send(request)
         self._keep_alive.wait(lambda: len(self._kept_alive) > count, "an answer")
         return Answer("OK", "", self._kept_alive[count])
 
     def close(self) -> None:
-        """End all streams and the channel."""
+        """Close all streams and the channel."""
         for stream in (*self.streams, self.oracle_stream):
             stream.close()
         self._keep_alive.close()
@@ -69,9 +69,10 @@ class Side:
 
 
 class ServerPair:
-    """The reference and the server under test.  Raises :class:`DifferenceError` where their answers differ.
+    """The reference and the server under test.  Raises :class:`DifferenceError` if their responses differ.
 
-    ``view`` is what the reference's answers have shown; ``met`` counts the known differences by name.
+    ``view`` is the state seen in the reference's responses.  ``known_differences`` counts how often each
+    known difference occurred, by name.
     """
 
     def __init__(self, reference: str, actual: str, view: View) -> None:
@@ -83,16 +84,16 @@ class ServerPair:
         self._removal_pending = view.compacted > 0
 
     def close(self) -> None:
-        """End everything that is open on both servers."""
+        """Close all streams and channels to both servers."""
         for side in self.sides:
             side.close()
 
     def call(self, name: str, request: Message) -> Answer:
-        """Make a unary call on both; return the reference's answer."""
+        """Make a unary call on both servers, and return the reference's response."""
         return self.both(name, request, lambda side: side.client.call(name, request))
 
     def both(self, what: str, request: Message | None, ask: Callable[[Side], Answer]) -> Answer:
-        """Ask the reference, then the other, compare, and return the reference's answer."""
+        """Call ``ask`` for each server, compare the responses, and return the reference's."""
         reference, actual = (ask(side) for side in self.sides)
         self.compare(what, request, reference, actual)
         if reference.ok:
@@ -101,7 +102,7 @@ class ServerPair:
         return reference
 
     def compare(self, what: str, request: Message | None, reference: Answer, actual: Answer) -> None:
-        """Raise :class:`DifferenceError` unless the answers are equal or their difference is known."""
+        """Raise :class:`DifferenceError` unless the responses are equal or their difference is known."""
         wanted, got = normalise(request, reference), normalise(request, actual)
         if wanted == got:
             return
@@ -124,7 +125,7 @@ class ServerPair:
         )
 
     def _has_wrong_hash(self, request: rpc_pb2.HashKVRequest, etcd: Answer) -> bool:
-        """Whether etcd's answer has the bug FROZEN_HASH or CHANGING_HASH of compatibility.md."""
+        """Whether etcd's response has the bug FROZEN_HASH or CHANGING_HASH in compatibility.md."""
         if not request.revision:
             return not etcd.message.hash_revision
         events = self.reference.oracle.events
@@ -132,14 +133,14 @@ class ServerPair:
         return bool(last) and request.revision <= self.view.compacted and all(map(is_delete, last.values()))
 
     def changes_a_key_twice(self, revision: int) -> bool:
-        """Whether a compaction at ``revision`` would lead to the bug PARTIAL_REVISION of compatibility.md."""
+        """Whether compacting at ``revision`` would trigger the bug PARTIAL_REVISION in compatibility.md."""
         keys = [event.kv.key for event in self.reference.oracle.events if event.kv.mod_revision == revision]
         return len(set(keys)) < len(keys)
 
     # -- compaction -----------------------------------------------------------
 
     def compact(self, request: rpc_pb2.CompactionRequest) -> Answer:
-        """Compact both."""
+        """Compact both servers."""
         if self.would_compact(request):
             self.finish_removal()
         answer = self.call("KV/Compact", request)
@@ -149,13 +150,13 @@ class ServerPair:
         return answer
 
     def would_compact(self, request: rpc_pb2.CompactionRequest) -> bool:
-        """Whether the revision of a Compact is one that can be compacted."""
+        """Whether the request's revision can be compacted."""
         return self.view.compacted < request.revision <= self.view.revision
 
     def finish_removal(self) -> None:
         """Wait until the last compaction has removed its history.
 
-        A physical compaction of the same revision is refused, but only after the removal.
+        A physical compaction of the same revision is rejected, but only after the removal has finished.
         """
         if self._removal_pending:
             self._removal_pending = False

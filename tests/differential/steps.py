@@ -1,6 +1,6 @@
 """The steps of a differential run.
 
-:mod:`tests.differential.generator` makes them, :mod:`tests.differential.lockstep` runs them.
+:mod:`tests.differential.generator` generates them, and :mod:`tests.differential.lockstep` runs them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Call:
 
 @attrs.frozen
 class RawCall:
-    """A unary call with any bytes to any path, also to a method that doesn't exist."""
+    """A unary call with arbitrary bytes, to a path that need not exist."""
 
     path: str
     payload: bytes
@@ -34,21 +34,21 @@ class RawCall:
 
 @attrs.frozen
 class StreamRange:
-    """A range that is answered in chunks."""
+    """A range whose response is streamed in chunks."""
 
     request: rpc_pb2.RangeRequest
 
 
 @attrs.frozen
 class KeepAlive:
-    """One request on the lasting LeaseKeepAlive stream."""
+    """One request on the long-lived LeaseKeepAlive stream."""
 
     lease: int
 
 
 @attrs.frozen
 class ShortLease:
-    """A lease with a TTL below the minimum, which the server raises.  It is revoked at once."""
+    """A lease with a TTL below the minimum, which the server increases.  It is revoked immediately."""
 
     lease: int
     ttl: int
@@ -79,7 +79,7 @@ class WatchProgress:
 
 @attrs.frozen
 class EmptyWatchRequest:
-    """A watch request that asks for nothing.  Servers ignore it."""
+    """An empty watch request, which servers ignore."""
 
     stream: int
 
@@ -94,7 +94,7 @@ class Lock:
 
 @attrs.frozen
 class Campaign:
-    """An election, won at once or after the leader's resignation."""
+    """A campaign that is won immediately, or after the leader resigns."""
 
     name: bytes
     lease: int
@@ -135,7 +135,7 @@ Step = (
 
 @attrs.define
 class View:
-    """The state of the servers, as far as the reference's answers have shown it."""
+    """The servers' state, as seen in the reference's responses."""
 
     revision: int = 1
     compacted: int = -1

@@ -1,6 +1,6 @@
-"""Random requests by random users against a real etcd: each is allowed or refused alike.
+"""Random requests from random users are allowed or denied just as on a real etcd.
 
-``python -m tests.differential --access`` plays more of them.
+``python -m tests.differential --access`` runs more of them.
 """
 
 from __future__ import annotations

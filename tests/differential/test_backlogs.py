@@ -1,4 +1,4 @@
-"""The messages in which a watcher gets a large backlog, because clients limit the size of a message."""
+"""How a large watch backlog is split into messages, which matters because clients limit their size."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.client import CALL_SECONDS, Client
 from tests.support.processes import Server, kind_under_test
 
 BACKLOGS = {b"large": (20, 1, 300_000), b"many": (1010, 1, 5_000), b"txn": (6, 8, 100_000)}
-"""By prefix: the revisions, the changes in each, and the size of their values."""
+"""By prefix: the number of revisions, the changes per revision, and the value size."""
 
 Two = tuple[Client, Client]
 
@@ -39,7 +39,7 @@ def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
 
 
 def messages(client: Client, prefix: bytes, watches: int, **options: bool) -> list[list[tuple[int, bool]]]:
-    """Return for each watch of one stream how many events its messages have, and which are fragments."""
+    """Return, for each watch on one stream, each message's event count and whether it is a fragment."""
     revisions, changes, _ = BACKLOGS[prefix]
     with client.watch() as stream:
         for _ in range(watches):

@@ -1,4 +1,4 @@
-"""rusd and etcd get the same certificates: from clients, from peers, and from peers that they call."""
+"""rusd and etcd accept the same certificate chains from clients, incoming peers and outgoing peers."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Batch:
             path.write_text(chain.sent + chain.key)
 
     def present_to(self, kind: str) -> dict[str, Sequence[bool]]:
-        """Return for each role which chains a server of ``kind`` accepts."""
+        """Return, for each role, which chains a server of this ``kind`` accepts."""
         clients = [_context(ssl.PROTOCOL_TLS_CLIENT, path) for path in self._files]
         for context in clients[::3]:
             context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -104,7 +104,7 @@ class Batch:
                     if (verdict := _gets_request(listener, path)) is not None:
                         verdicts[path] = verdict
                         waiting.unregister(listener)
-                        listener.shutdown(socket.SHUT_RDWR)  # further calls fail at once
+                        listener.shutdown(socket.SHUT_RDWR)  # further connections fail immediately
         return [verdicts[path] for path in self._files]
 
 
@@ -128,7 +128,10 @@ def _is_served(address: tuple[str, int], context: ssl.SSLContext) -> bool:
 
 
 def _gets_request(listener: socket.socket, path: Path) -> bool | None:
-    """Answer a call.  Returns None if the caller has given up without an alert, because it will try again."""
+    """Accept one connection, and return whether a request arrives on it.
+
+    Returns None if the peer gave up without a TLS alert, because it will try again.
+    """
     with listener.accept()[0] as plain:
         plain.settimeout(SECONDS)
         try:

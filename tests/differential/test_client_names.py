@@ -1,4 +1,4 @@
-"""The JSON gateway, if there are both access control and client certificates."""
+"""The JSON gateway with both access control and client certificates."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def server(
 
 
 class Client:
-    """Makes requests with one certificate, each on a connection of its own."""
+    """Makes requests with one certificate, each on a new connection."""
 
     def __init__(self, server: Server, authority: Authority, issued: Issued) -> None:
         self._address = server.host_and_port
@@ -48,9 +48,9 @@ class Client:
         self._context.load_cert_chain(issued.cert, issued.key)
 
     def ask(self, path: str, body: Any = None, token: str = "") -> tuple[int, str]:
-        """Return status and body of a response: to a GET request, or to a POST request with ``body``."""
+        """Send a GET request, or a POST request if there is a ``body``.  Return the status and the body."""
         connection = http.client.HTTPSConnection(*self._address, timeout=60, context=self._context)
-        # Without this header, etcd takes the name in the server's own certificate for the user.
+        # Without this header, etcd uses the name in the server's own certificate as the user.
         headers = {"Accept": "*/*"} | ({"Authorization": token} if token else {})
         try:
             if body is None:

@@ -1,4 +1,4 @@
-"""Requests that kill a real etcd.  The generator doesn't send them, and only rusd is asked here."""
+"""Requests that crash a real etcd.  The generator avoids them, so they are tested on rusd only."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.processes import Server
 
 
 def test_a_key_deleted_and_put_in_one_revision_survives_its_compaction(tmp_path: Path) -> None:
-    """A delete with range_end 0x00 escapes the check for duplicate keys: a put of the same key may follow it.
+    """A delete with range_end 0x00 bypasses the duplicate-key check, so a put of the same key may follow.
 
     When that revision is compacted, etcd 3.6 and 3.7 keep the tombstone and drop the put.  The next read of
     the key panics.

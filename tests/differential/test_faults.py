@@ -1,4 +1,4 @@
-"""A fault shows a client what a real etcd shows it in that state."""
+"""Each of the test kit's faults looks to a client like a real etcd in that state."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Caller:
 
 
 def outcome(responses):
-    """Return what a client sees next of a call, without ids and revisions."""
+    """Return a call's next response or error, without ids and revisions."""
     try:
         response = next(responses)
     except StopIteration:
@@ -138,7 +138,7 @@ def test_a_member_that_is_cut_off(cluster, imitation, callers):
     plain, strict = [watch(each) for each in callers], [watch(each, NEEDS_LEADER) for each in callers]
     renewals = [each.open("Lease/LeaseKeepAlive", {"ID": LEASE}, NEEDS_LEADER) for each in callers]
     assert [outcome(each) for each in renewals] == [("OK", [])] * 2
-    real.sees("Lease/LeaseGrant", {"ID": 9, "TTL": 5})  # shorter than the calls below take
+    real.sees("Lease/LeaseGrant", {"ID": 9, "TTL": 5})  # shorter than the calls below will take
 
     cluster["b"].kill()
     eventually(lambda: not real.sees("Maintenance/Status", {})[1], "the member has no leader")
@@ -186,7 +186,7 @@ def sees_all(caller, calls):
 
 
 def seen_at_a_hanging_disk(folder, calls):
-    """Return what a client sees at a follower of a real etcd whose syncs never end."""
+    """Return what a client sees at a follower of a real etcd whose syncs never finish."""
     gate, flags = syscalls.SyncInterceptor(), ("--heartbeat-interval=50", "--election-timeout=500")
 
     def ask():
@@ -225,7 +225,7 @@ def test_a_member_that_is_stuck(tmp_path):
             caller = Caller(address.endpoints[0], stack)
             caller.sees("Lease/LeaseGrant", {"ID": LEASE, "TTL": 600})
             caller.sees("KV/Put", {"key": b"k", "value": b"old"})
-            caller.sees("KV/Range", GET)  # the fault strikes this call
+            caller.sees("KV/Range", GET)  # the fault hits this call
             seen.update({repr(call): caller.sees(*call) for call in calls})
 
     run_test(
@@ -257,7 +257,7 @@ def test_a_login_that_has_expired(cluster, imitation, callers):
             [("token", next(caller.open("Auth/Authenticate", {"name": "root", "password": "p"})).token)]
         )
     imitation.expire_logins()
-    # Each use renews a token, so only the log can tell that it has expired.
+    # Each use renews a token, so only the log can show that it expired.
     eventually(lambda: "deleted a simple token" in cluster["a"].log_path.read_text(), "the token expires")
     for call in (("KV/Range", GET), ("KV/Put", GET), ("Lease/LeaseGrant", {"TTL": 60})):
         expected, actual = [each.sees(*call, token) for each, token in zip(callers, tokens, strict=True)]

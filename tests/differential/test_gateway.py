@@ -1,4 +1,4 @@
-"""The JSON gateway: the same requests in the same order, with the same status, headers and JSON.
+"""The JSON gateway: the same requests in the same order get the same status, headers and JSON.
 
 Times, sizes and random ids are left out of the comparison.
 """
@@ -155,7 +155,7 @@ ACCESS_CONTROL: list[tuple[str, Any, str]] = [
     ("auth/user/delete", {"name": "guest"}, "root"),
     ("auth/disable", {}, "root"),
 ]
-"""Paths, bodies, and whose token goes with them."""
+"""The path, the body, and the user whose token is sent."""
 
 BODIES = [
     *(
@@ -238,7 +238,7 @@ def parsed(line: str) -> Any:
 def ask(
     server: Server, path: str, body: str, *, lines: int | None = None, method: str = "POST", token: str = ""
 ) -> Response:
-    """Make one request on a connection of its own; read whole lines if their number is given."""
+    """Make one request on a new connection.  If ``lines`` is passed, read only that many lines."""
     connection = http.client.HTTPConnection(*server.host_and_port, timeout=30)
     try:
         headers = {"Content-Type": "application/x-www-form-urlencoded"}  # as curl sends it
@@ -268,7 +268,7 @@ def compare(servers: tuple[Server, Server], path: str, body: str, **options: Any
 
 @pytest.fixture(scope="module")
 def differences(servers: tuple[Server, Server]) -> list[str]:
-    """Make all requests, which the streams need, too.  Returns those whose answers differ."""
+    """Make all requests, and return those whose responses differ.  The stream tests need their effects."""
     found = []
     for name, request in REQUESTS:
         reference, actual = (ask(server, f"/v3/{name}", json.dumps(request)) for server in servers)
@@ -282,7 +282,7 @@ def test_each_path_answers_alike(differences: list[str]) -> None:
 
 
 def test_a_member_is_added_alike(servers: tuple[Server, Server]) -> None:
-    """Its id depends on the second in which the server gets the request."""
+    """The new member's id depends on the second in which the server receives the request."""
     urls, answers = ["http://localhost:22380"], []
     for server in servers:
         began = int(time.time())
@@ -336,6 +336,6 @@ def test_access_control_answers_alike(servers: tuple[Server, Server]) -> None:
 
 
 def raw(server: Server, path: str, body: str) -> Any:
-    """Return the answer as it is."""
+    """Return the response's JSON without normalising it."""
     with urllib.request.urlopen(f"{server.url}{path}", body.encode(), timeout=60) as response:
         return json.load(response)

@@ -1,12 +1,12 @@
-"""Random histories on rusd and on a real etcd have equal hashes, and go on alike after a ``kill -9``.
+"""Random histories have equal hashes on rusd and on a real etcd, also after a ``kill -9``.
 
 The hash covers every stored byte of the history: revisions, sub-revisions, tombstones, and what each
-compaction leaves.  So it proves more than any answer.  Each history is hashed at several revisions, before
-and after each of its compactions.
+compaction keeps.  So it proves more than any other response.  Each history is hashed at several revisions,
+before and after each of its compactions.
 
-Histories compact with ``physical=true`` only.  etcd's hash skips entries that a running compaction has yet to
-remove, except if it would keep nothing at all.  Then the hash of etcd itself depends on how far the removal
-is.
+The histories compact only with ``physical=true``.  etcd's hash skips the entries that a running compaction
+has yet to remove, unless the compaction keeps nothing at all.  In that case, etcd's own hash depends on the
+progress of the removal.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def next_change(generator: Generator, lockstep: Lockstep) -> Step:
 def hash_everywhere(lockstep: Lockstep, chance: random.Random, *, remembered: bool = True) -> None:
     """Compare the hashes of the current revision, of the oldest readable ones, and of some in between.
 
-    At the revision of a compaction, servers answer with the hash that this compaction made.  After a restart,
-    etcd has forgotten it.  rusd has it again if it applied the compaction from its log.  ``remembered=False``
-    leaves it out.
+    At the revision of a compaction, servers return the hash that the compaction computed.  etcd forgets that
+    hash at a restart, but rusd has it again if it replays the compaction from its log.  ``remembered=False``
+    skips that revision.
     """
     view = lockstep.view
     oldest = max(view.compacted, 1)
@@ -65,7 +65,7 @@ def hash_everywhere(lockstep: Lockstep, chance: random.Random, *, remembered: bo
 
 
 def play(lockstep: Lockstep, generator: Generator, chance: random.Random, *, remembered: bool = True) -> None:
-    """Play the next part of a random history."""
+    """Run the next part of a random history."""
     hash_everywhere(lockstep, chance, remembered=remembered)
     for number in range(STEPS):
         step = next_change(generator, lockstep)

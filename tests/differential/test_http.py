@@ -1,4 +1,4 @@
-"""The plain HTTP side of both ports: the same status, headers and body, whatever the path and the method."""
+"""Plain HTTP on both ports: the same status, headers and body for every path and method."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ METHODS = ["GET", "HEAD", "POST", "PUT", "OPTIONS"]
 
 @attrs.frozen
 class Response:
-    """An answer without the date."""
+    """A response without its Date header."""
 
     status: int
     headers: dict[str, str]
@@ -48,7 +48,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Server, 
 
 
 def ask(address: tuple[str, int], method: str, path: str) -> Response:
-    """Make one request on a connection of its own."""
+    """Make one request on a new connection."""
     connection = http.client.HTTPConnection(*address, timeout=30)
     try:
         connection.request(method, path)

@@ -1,4 +1,4 @@
-"""Requests in the forms that people and odd clients give them: paths, headers, framing and JSON."""
+"""Unusual requests, as people and odd clients write them: paths, headers, framing and JSON."""
 
 from __future__ import annotations
 

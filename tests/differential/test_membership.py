@@ -1,7 +1,7 @@
-"""After each step of an operator's script, a cluster of rusd serves if one of etcd does.
+"""After each step of an operator's script, a rusd cluster is available if an etcd cluster is.
 
-A script is a list of steps, and each step has commands that follow each other at once.  The first member
-leads at the beginning.  A step ends with what it leaves behind: ``up``, ``down``, or ``only rusd`` is up.
+A script is a list of steps, and a step's commands run without a pause.  The first member is the initial
+leader.  Each step ends with the expected state: ``up``, ``down``, or ``only rusd`` if only rusd is up.
 """
 
 from __future__ import annotations

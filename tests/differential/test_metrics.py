@@ -61,7 +61,7 @@ def scrape(server: Server) -> str:
 
 
 def limits(text: str) -> dict[str, list[str]]:
-    """Return the limits of the buckets of each histogram."""
+    """Return the bucket boundaries of each histogram."""
     found: dict[str, list[str]] = {}
     for name, limit in re.findall(r'^(\w+)_bucket{.*?le="([^"]+)"', text, re.MULTILINE):
         if limit not in found.setdefault(name, []):

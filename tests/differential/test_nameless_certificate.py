@@ -1,4 +1,4 @@
-"""A client certificate without a common name, with access control: every method answers as etcd's does."""
+"""A client certificate without a common name, with access control: every method responds like etcd's."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.methods import METHODS
 from tests.support.processes import Server, kind_under_test
 
 FIELDS = {"key": b"k", "name": "n", "user": "n", "role": "n", "TTL": 600, "ID": 7, "lease": 7}
-"""What makes the requests of most methods valid."""
+"""Field values that make the requests of most methods valid."""
 
 
 def outcomes_without_a_name(kind: str, folder: Path) -> dict[str, tuple[str, str]]:
@@ -45,7 +45,7 @@ def outcomes_without_a_name(kind: str, folder: Path) -> dict[str, tuple[str, str
 
 
 def plain_request(name: str) -> Message:
-    if name == "Watch/Watch":  # an empty request gets no answer
+    if name == "Watch/Watch":  # an empty request gets no response
         return rpc_pb2.WatchRequest(create_request={})
     return METHODS[name].request()
 

@@ -1,4 +1,4 @@
-"""Deeply nested transactions get the same answers from both servers."""
+"""Deeply nested transactions get the same responses from both servers."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Two = tuple[Client, Client]
 def two(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Two]:
     """Clients of the reference and of the server under test."""
     actual = Server(kind_under_test(), tmp_path_factory.mktemp("actual"), sync=False)
-    # This ends a compiled server that damages its memory when it frees deep objects (see setup.py).
+    # This makes a compiled server crash if it corrupts memory while freeing deep objects (see setup.py).
     variables = {**actual.program.environment, "PYTHONMALLOC": "debug"}
     actual.program = attrs.evolve(actual.program, environment=variables)
     with (

@@ -1,4 +1,4 @@
-"""Compare periodic progress notices: which watchers get them, and with which revision."""
+"""Compare periodic progress notifications: which watchers get them, and with which revision."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_idle_watchers_that_asked_for_it_hear_how_far_the_store_is(pair: Pair) -
             with side.client.watch() as watch:
                 asked = watch.create(b"k", progress_notify=True).watch_id
                 watch.create(b"k")
-                # One that waits for a later revision isn't told how far the store is.
+                # A watcher that waits for a later revision gets no notifications.
                 watch.create(b"k", progress_notify=True, start_revision=1000)
                 wait_for_notices(watch, 3)
                 assert {notice.watch_id for notice in notices(watch)} == {asked}
@@ -34,10 +34,10 @@ def notices(watch: WatchStream) -> list[rpc_pb2.WatchResponse]:
 
 
 def wait_for_notices(watch: WatchStream, count: int) -> None:
-    """Wait for ``count`` notices."""
+    """Wait for ``count`` progress notifications."""
     watch.wait(lambda: len(notices(watch)) >= count, f"{count} notices")
 
 
 def wait_for_revision(watch: WatchStream, revision: int) -> None:
-    """Wait for a notice of ``revision``."""
+    """Wait for a progress notification with ``revision``."""
     watch.wait(lambda: notices(watch)[-1].header.revision == revision, f"a notice of {revision}")

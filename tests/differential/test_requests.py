@@ -1,6 +1,6 @@
-"""Random requests against a real etcd: every answer, error and event is the same on both.
+"""Random requests get the same responses, errors and events as on a real etcd.
 
-``python -m tests.differential`` plays more of them.
+``python -m tests.differential`` runs more of them.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The events that watchers must receive, and those that they received.
 
-Two servers split the same events into different responses and send them at different times.  So a run keeps a
-:class:`Log` of all responses for each watcher and server, and compares whole logs.  One more watcher on each
-server, the *oracle*, sees every event from the start.  Its events show what each other watcher must receive,
-and so when nothing more can come.  This also checks each server on its own.
+Two servers split the same events into different responses, and send them at different times.  So a run keeps
+a :class:`Log` of all responses for each watcher and server, and compares whole logs.  An extra watcher on
+each server, the *oracle*, sees every event from the start.  Its events determine what every other watcher
+must receive, and therefore when that watcher is complete.  This also checks each server independently.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from etcdpb import kv_pb2, rpc_pb2
 from tests.differential.steps import MAX_MESSAGE_BYTES, is_delete, matches
 from tests.support.client import Client, WatchStream
 
-ALL_WATCHERS = -1  # the watch id of answers to manual progress requests, and of refused watchers
+ALL_WATCHERS = -1  # the watch id in responses to manual progress requests and refused watchers
 PUT, DELETE = kv_pb2.Event.PUT, kv_pb2.Event.DELETE
 
 
@@ -34,19 +34,19 @@ class Log:
         return self.events[-1].kv.mod_revision if self.events else 0
 
     def is_at(self, revision: int) -> bool:
-        """Whether an event of ``revision`` has come.  Revision 1, of the empty store, has no events."""
+        """Whether an event of ``revision`` has arrived.  Revision 1, the empty store, has no events."""
         return self.last_revision >= revision or (revision == 1 and not self.events)
 
     def has_ended(self) -> bool:
-        """Whether the server has ended the watcher."""
+        """Whether the server has cancelled the watcher."""
         return self.ending is not None
 
     def has_seen(self, key: bytes, start: int) -> bool:
-        """Whether an event of ``key`` is among those from number ``start`` on."""
+        """Whether there is an event for ``key`` at the index ``start`` or later."""
         return any(event.kv.key == key for event in self.events[start:])
 
     def holds(self, count: int) -> bool:
-        """Whether at least so many events have come."""
+        """Whether at least ``count`` events have arrived."""
         return len(self.events) >= count
 
     def take(self, response: rpc_pb2.WatchResponse, *, live: bool) -> None:
@@ -72,7 +72,7 @@ class RecordedStream(WatchStream):
     def __init__(self, client: Client) -> None:
         self.logs: list[Log] = []
         self.progress_answers: list[rpc_pb2.WatchResponse] = []
-        self.stray: list[rpc_pb2.WatchResponse] = []  # for example if an ended watcher is cancelled
+        self.stray: list[rpc_pb2.WatchResponse] = []  # e.g. after cancelling a watcher twice
         self._open: dict[int, Log] = {}
         self._live: set[int] = set()
         super().__init__(client)
@@ -88,7 +88,7 @@ class RecordedStream(WatchStream):
         return log
 
     def is_open(self, watch_id: int) -> bool:
-        """Whether a watcher of that id has been created and not ended."""
+        """Whether a watcher with this id was created and not cancelled."""
         return watch_id in self._open
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
@@ -113,7 +113,7 @@ class RecordedStream(WatchStream):
 
 @attrs.define
 class Watcher:
-    """One watcher on both servers: its request, both logs, and the events that must have come by now."""
+    """One watcher on both servers: its request, both logs, and the events that it must have by now."""
 
     stream: int
     request: rpc_pb2.WatchCreateRequest
@@ -123,7 +123,7 @@ class Watcher:
     compacted_at_creation: int
     expected: list[kv_pb2.Event] = attrs.Factory(list)
     ended: bool = False
-    released: bool = False  # a cancel request frees the id, also that of an ended watcher
+    released: bool = False  # a cancel request frees the id, even if the watcher already ended
 
     @property
     def watch_id(self) -> int:

@@ -1,8 +1,8 @@
-"""Create, follow and end the watchers of a differential run on both servers, and compare them.
+"""Create, follow and cancel the watchers of a differential run on both servers, and compare them.
 
-Events come from a server's background work.  If a run didn't wait for that work, its result would depend on
-speed: a watcher that still reads history when this history is compacted may be cancelled or not.
-:meth:`Watching.settle` and :meth:`Watching.catch_up` wait.
+Servers send events from background work.  If a run didn't wait for that work, its result would depend on
+timing: a watcher that is still reading history when that history is compacted may or may not be cancelled.
+:meth:`Watching.settle` and :meth:`Watching.catch_up` do the waiting.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Watching:
         self._watchers.append(watcher)
 
     def cancel(self, stream: int, watch_id: int) -> None:
-        """Cancel a watcher.  Servers don't answer if no watcher has the id."""
+        """Cancel a watcher.  Servers don't respond if no watcher has the id."""
         self.settle()
         streams = [side.streams[stream] for side in self._pair.sides]
         known = all(one.is_open(watch_id) for one in streams)
@@ -67,14 +67,14 @@ class Watching:
             if known and not watcher.ended:
                 self._wait_for_end(watcher, "a cancelled response")
             elif watcher.overtaken:
-                # A compaction has ended it already.  The server says so a second time.
+                # A compaction already cancelled it, and the server reports that a second time.
                 for one, count in zip(streams, told, strict=True):
                     one.wait(partial(_longer, one.stray, count), "a second end")
 
     def progress(self, stream: int) -> None:
         """Ask both servers for the progress of a stream, which they may leave unanswered."""
         self.settle()
-        # A watcher ended by a compaction blocks the answer until it is released.
+        # A watcher that a compaction cancelled blocks the response until it is released.
         mine = [watcher for watcher in self._watchers if watcher.stream == stream]
         still_open = [watcher for watcher in mine if not watcher.ended]
         blocked = any(watcher.overtaken and not watcher.released for watcher in mine)
@@ -104,11 +104,11 @@ class Watching:
                 self._wait(side, watcher, log, partial(log.holds, len(watcher.expected)), "events")
 
     def catch_up(self) -> None:
-        """Wait until the watchers that read history are done, so that a compaction can't end them.
+        """Wait until the watchers that read history have caught up, so that a compaction can't cancel them.
 
-        A watcher that finds no event doesn't show when it is done.  But servers handle the watchers that read
-        history together or in turn.  So this creates one more on each of these streams, whose event is
-        certain. When that event comes, the others are done too.
+        A watcher that finds no event gives no sign when it has caught up.  But servers handle such watchers
+        together or in order.  So this creates one more on each of their streams, which is certain to get an
+        event.  When that event arrives, the others have caught up too.
         """
         view = self._pair.view
         if view.revision <= max(view.compacted, 1):
@@ -189,9 +189,9 @@ def _expected_and_got(watcher: Watcher, log: Log) -> str:
 
 
 def _ask_progress(stream: RecordedStream) -> Answer:
-    """Ask for progress until it is answered.
+    """Request progress until the server responds.
 
-    A server doesn't answer before its watchers are synced, which takes a moment after their last old event.
+    A server doesn't respond before its watchers are synced, which is shortly after their last old event.
     """
     count = len(stream.progress_answers)
     for _ in range(PROGRESS_RETRIES):
@@ -203,7 +203,7 @@ def _ask_progress(stream: RecordedStream) -> Answer:
 
 
 def _ask_progress_in_vain(stream: RecordedStream) -> Answer:
-    """Ask for progress once.  Then create and cancel a watcher, which is answered after any progress."""
+    """Request progress once.  Then create and cancel a watcher, whose responses follow any progress."""
     count = len(stream.progress_answers)
     stream.progress()
     fence = stream.create_logged(rpc_pb2.WatchCreateRequest(key=FENCE_KEY))
