@@ -54,12 +54,12 @@ def messages(client: Client, prefix: bytes, watches: int, **options: bool) -> li
 
 @pytest.mark.parametrize("prefix", BACKLOGS)
 @pytest.mark.parametrize(("watches", "options"), [(1, {}), (3, {"prev_kv": True})])
-def test_a_backlog_comes_in_the_same_messages(two: Two, prefix: bytes, watches: int, options: Any) -> None:
+def test_a_backlog_arrives_in_the_same_messages(two: Two, prefix: bytes, watches: int, options: Any) -> None:
     expected, actual = (messages(client, prefix, watches, **options) for client in two)
     assert actual == expected
 
 
-def test_large_events_come_in_the_same_fragments(two: Two) -> None:
+def test_large_events_arrive_in_the_same_fragments(two: Two) -> None:
     expected, actual = (messages(client, b"large", 1, fragment=True) for client in two)
     assert actual == expected
 

@@ -101,7 +101,7 @@ def compare_everything(lockstep: Lockstep) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.long)])
-def test_histories_go_on_alike_after_each_kill(tmp_path: Path, seed: int) -> None:
+def test_histories_continue_alike_after_each_kill(tmp_path: Path, seed: int) -> None:
     generator, chance = Generator(f"killed history {seed}"), random.Random(f"hashes of killed {seed}")
     folders = [tmp_path / name for name in ("reference", "actual")]
     for folder in folders:

@@ -70,7 +70,7 @@ SCRIPTS = {
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["etcd", "rusd"])
 @pytest.mark.parametrize("title", SCRIPTS)
-def test_a_cluster_serves_when_one_of_etcd_does(tmp_path, title, kind):
+def test_a_cluster_serves_whenever_an_etcd_cluster_does(tmp_path, title, kind):
     beginning, steps = SCRIPTS[title]
     founders = [word for word in beginning.split() if word != LAX]
     with member_processes(tmp_path, founders, *[LAX] * (LAX in beginning)) as members:

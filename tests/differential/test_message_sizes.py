@@ -66,7 +66,7 @@ def test_a_message_is_too_large_at_the_same_byte(two: Two) -> None:
 
 
 @pytest.mark.parametrize("size", [10, 5_000, 90_000])
-def test_gzip_is_taken_and_the_answer_means_the_same(two: Two, size: int) -> None:
+def test_gzip_is_accepted_and_gives_the_same_response(two: Two, size: int) -> None:
     request = rpc_pb2.PutRequest(key=b"z", value=b"compressible" * (size // 12), prev_kv=True)
     for client in two:
         put = client.channel.unary_unary("/etcdserverpb.KV/Put")

@@ -9,7 +9,7 @@ from tests.support.client import WatchStream
 EVERY_200_MS = "--watch-progress-notify-interval=200ms"
 
 
-def test_idle_watchers_that_asked_for_it_hear_how_far_the_store_is(pair: Pair) -> None:
+def test_idle_watchers_that_asked_for_it_get_progress_notifications(pair: Pair) -> None:
     with pair(EVERY_200_MS) as lockstep:
         last = []
         for side in lockstep.sides:
