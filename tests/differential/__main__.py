@@ -25,9 +25,9 @@ from tests.differential.pair import DifferenceError
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the seeds, and return the exit status: 1 if the servers differed."""
     parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
-    parser.add_argument("--seeds", default="0:20", help="first:last, the last not included; or one")
+    parser.add_argument("--seeds", default="0:20", help="one seed, or FIRST:LAST with LAST exclusive")
     parser.add_argument("--steps", type=int, default=3000, help="requests in each run")
-    parser.add_argument("--access", action="store_true", help="with users, roles and permissions")
+    parser.add_argument("--access", action="store_true", help="also test users, roles and permissions")
     options = parser.parse_args(arguments)
     first, _, last = options.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)

@@ -132,7 +132,7 @@ class AccessRun:
         except (DifferenceError, TimeoutError) as difference:
             before = "\n".join(self._history)
             again = f"python -m tests.differential --access --seeds {self._seed} --steps {steps}"
-            raise DifferenceError(f"the last steps:\n{before}\n{difference}\nsee it again: {again}") from None
+            raise DifferenceError(f"the last steps:\n{before}\n{difference}\nto reproduce: {again}") from None
         return self._pair.met
 
     def _step(self) -> None:

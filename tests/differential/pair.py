@@ -57,7 +57,7 @@ class Side:
         """Send one request on the long-lived LeaseKeepAlive stream, and return its response."""
         count = len(self._kept_alive)
         self._keep_alive.send(request)
-        self._keep_alive.wait(lambda: len(self._kept_alive) > count, "an answer")
+        self._keep_alive.wait(lambda: len(self._kept_alive) > count, "a response")
         return Answer("OK", "", self._kept_alive[count])
 
     def close(self) -> None:

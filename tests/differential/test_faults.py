@@ -216,7 +216,7 @@ def seen_at_a_hanging_disk(folder, calls):
 
 def test_a_member_that_is_stuck(tmp_path):
     if not syscalls.available():
-        pytest.skip("syncs can't be held up here")
+        pytest.skip("syncs can't be blocked here")
     calls = [call for call in CALLS if "Hash" not in call[0]]  # a hash syncs the database, and would hang
     seen = {}
 
