@@ -1,7 +1,7 @@
-"""The gRPC client engine against a server that sends anything: a second mode of :mod:`tests.fuzz.calls`.
+"""Fuzz the gRPC client with a server that sends anything.  This is a mode of :mod:`tests.fuzz.calls`.
 
-Asserted: nothing comes out of it; each call ends once, with a status; a call that has ended leaves no stream
-and no deadline behind.
+It checks that no exception escapes, that each call ends exactly once and with a status, and that a finished
+call leaves no stream or deadline behind.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ HEADERS_OF_ANSWERS: Final[tuple[Fields, ...]] = (
 
 
 class Client:
-    """The engine, its calls, and a server that writes frames."""
+    """The client connection under test, its calls, and a fake server that writes frames."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -111,7 +111,7 @@ class Client:
             call.send(bytes(70_000))
 
     def _progress(self) -> None:
-        """What wakes who waits for an answer."""
+        """Stands in for the callback that wakes a waiting caller."""
 
     def pick(self) -> ClientCall | None:
         return self.calls[-1 - self._source.byte() % len(self.calls)] if self.calls else None
@@ -195,14 +195,14 @@ class Client:
 
 
 def judge(error: StatusError) -> None:
-    """An error that callers can be told."""
+    """Check that an error is fit to be reported to a caller."""
     assert error.code in Code
     assert error.code is not Code.OK
     str(error).encode()
 
 
 def run_client(source: Source) -> None:
-    """Carry out the instructions that are left in ``source``."""
+    """Run the remaining instructions in ``source``."""
     client = Client(source)
     client.start(0)
     steps = 0

@@ -1,4 +1,4 @@
-"""The network side of :mod:`tests.fuzz.call_server`: notes what it is asked for, sends long answers."""
+"""A fake network layer for :mod:`tests.fuzz.call_server`.  It records requests and sends long responses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.fuzz.long import pause
 
 
 class RecordingHost:
-    """What the network side would be: notes what it is asked for.  ``budget`` is in bytes."""
+    """Replaces the network layer, and records what the connection asks of it.  ``budget`` is in bytes."""
 
     engine: ServerConnection
 
@@ -25,7 +25,7 @@ class RecordingHost:
         self.wrote_count = 0
         self.ended: ErrorCode | None = None
         self.cancelled: dict[int, int] = {}
-        self.done: set[int] = set()  # calls that their handler has ended itself
+        self.done: set[int] = set()  # calls that their own handler ended
         self._budget = Budget(budget)
         self._budget.report(_Neighbour(), 1)
 
@@ -80,7 +80,7 @@ class RecordingHost:
 
 
 class _Neighbour:
-    """Another connection, which holds next to nothing: who is alone may have one answer of any size."""
+    """A second connection that holds almost nothing, because a lone one may hold a response of any size."""
 
     def weigh(self) -> int:
         return 1
@@ -93,7 +93,7 @@ class _Neighbour:
 
 
 class Sender:
-    """The task that sends a long answer, as the network side has it, driven by hand."""
+    """The network layer's task that sends a long response, driven step by step."""
 
     def __init__(self, call: ServerCall, answer: LongAnswer) -> None:
         self.call = call
@@ -102,10 +102,10 @@ class Sender:
         self._coroutine: Any = None
         self._waits = False
         self._room = False
-        self._steps = False  # at this moment
+        self._steps = False  # whether step() is running
 
     def step(self) -> None:
-        """Go on, if there is something to go on with."""
+        """Run the task to its next pause, unless it has finished."""
         call, engine = self.call, self.call.connection
         if self._coroutine is None and not self.over:
             if call.cancelled:
@@ -119,7 +119,7 @@ class Sender:
             self._steps = True
             self._coroutine.send(None)
             self._steps = False
-            if call.cancelled:  # by what it did itself: as in Trio, that comes at the next wait
+            if call.cancelled:  # by its own action; as in Trio, that takes effect at the next wait
                 self._coroutine.close()
         except StopIteration:
             self.over = True
@@ -132,7 +132,7 @@ class Sender:
             engine.crash(call, error)
 
     def check(self) -> None:
-        """Who waits for room is told of it."""
+        """Check that a sender that waits for buffer space is woken when there is some."""
         if self._waits and not self.over:
             assert self._room or not self.call.writable, "nobody was told of room"
 
@@ -163,4 +163,4 @@ class Sender:
 
 
 class HandlerError(Exception):
-    """What a handler raises by mistake."""
+    """An exception that stands for a bug in a handler."""

@@ -1,4 +1,4 @@
-"""The server engine of :mod:`tests.fuzz.calls`: methods of every kind, handlers, a client of frames."""
+"""The server side of :mod:`tests.fuzz.calls`: handlers of every kind, and a client that writes frames."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ CONTENT_TYPES: Final = (
 
 
 class Server:
-    """The engine with a registry of every kind of method, and a client that writes frames."""
+    """The server connection under test, with every kind of method, and a fake client that writes frames."""
 
     def __init__(self, source: Source, bounds: Bounds = BOUNDS) -> None:
         choices, limits = source.byte(), source.byte()
@@ -128,7 +128,7 @@ class Server:
         self._encoder = Encoder()
         self._next_id = 1
         self.paths: dict[int, bytes] = {}
-        self._expected: dict[int, bytes] = {}  # answers, if they are good
+        self._expected: dict[int, bytes] = {}  # the response of each call, if it succeeds
         self._turn: list[bytes] = []
         self.engine.http2.initiate()
         window = (65_535, 0, 10)[choices >> 3 & 1] if choices & 0x10 else 65_535
@@ -156,14 +156,14 @@ class Server:
         return registry
 
     def _seen(self, call: Call) -> None:
-        """Every inline handler is called once a call; metadata can always be had, and sent on."""
+        """Check that an inline handler runs once per call, and that the metadata survives a round trip."""
         assert isinstance(call, ServerCall)
         assert call.open, "a call that is over is handled"
         key = (id(self), call.stream_id)
         assert key not in self._calls, "handled twice"
         self._calls.add(key)
         metadata = call.metadata
-        # Each side sends a content type of its own.
+        # Each side sends its own content type.
         pairs = [
             (name, value)
             for name, value in metadata.pairs()
@@ -177,7 +177,7 @@ class Server:
         return self._promise(call, request.SerializeToString())
 
     def _promise(self, call: Call, payload: bytes) -> bytes:
-        """If the call ends well, it is with this answer."""
+        """Record ``payload`` as the response that the client must get if the call succeeds."""
         assert isinstance(call, ServerCall)
         self._expected[call.stream_id] = payload
         return payload
@@ -198,7 +198,10 @@ class Server:
         return pending
 
     def _long(self, call: Call, request: Any) -> LongAnswer:
-        """Many times what was asked.  The first letter says how it goes, the second how large parts are."""
+        """Return the request, repeated 30 times, in parts.
+
+        A first character of "!" or "?" makes the call fail.  The second character sets the size of the parts.
+        """
         self._seen(call)
         text = request.value
         payload = self._promise(call, StringValue(value=text * 30).SerializeToString())
@@ -236,7 +239,7 @@ class Server:
         self._turn += parts
 
     def turn(self) -> None:
-        """Everything sent so far arrives in one turn."""
+        """Deliver everything that was sent so far in one read."""
         data, self._turn = b"".join(self._turn), []
         engine = self.engine
         if not engine.http2.closed:
@@ -288,7 +291,7 @@ class Server:
         return max(1, self._next_id - 2 - 2 * (self._source.byte() & 0x0F))
 
     def message(self) -> bytes:
-        """A message, mostly a whole one."""
+        """Return a gRPC message, which is usually valid."""
         source = self._source
         choice = source.byte()
         payload = source.chunk()
@@ -311,7 +314,7 @@ class Server:
     # -- the handlers' side -----------------------------------------------------------------------
 
     def handler_step(self) -> None:
-        """Some started handler gets on."""
+        """Let one of the started handlers take a step."""
         source, started = self._source, self.host.started
         if not started:
             return
@@ -322,7 +325,7 @@ class Server:
             self._stream_step(call, choice)
         else:
             self._task_step(call, choice)
-        lost = call.cancelled and self.engine.http2.closed  # by what the handler sent
+        lost = call.cancelled and self.engine.http2.closed  # because of what the handler sent
         if was_open and not call.open and not lost:
             self.host.done.add(id(call))
         self.check()
@@ -356,7 +359,7 @@ class Server:
                 self.engine.crash(call, HandlerError("stream"))
 
     def _nudge(self) -> None:
-        """What wakes a waiting handler."""
+        """Stands in for the callback that wakes a waiting handler."""
 
     def _take(self, call: StreamCall) -> None:
         try:
@@ -370,7 +373,7 @@ class Server:
                 call.send(request.SerializeToString())
 
     def send_parts(self, steps: int) -> None:
-        """Long answers get on, in turns."""
+        """Advance the long responses, round-robin."""
         senders = [sender for sender in self.host.senders if not sender.over]
         for step in range(steps if senders else 0):
             senders[step % len(senders)].step()
@@ -397,12 +400,12 @@ class Server:
     # -- the end ----------------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """The client resets what is left and goes; nothing may remain."""
+        """Reset all remaining streams and disconnect.  Nothing may be left afterwards."""
         self.turn()
         self.send_parts(300)
         self.drain()
         self._judge()
-        unfinished = self.view.unfinished  # the last frame has no end: what follows will not be heard
+        unfinished = self.view.unfinished  # the last frame is incomplete, so later frames aren't parsed
         for stream_id in range(1, self._next_id, 2):
             self.send(frame(RST_STREAM, 0, stream_id, struct.pack(">I", 8)))
         self.turn()
@@ -451,7 +454,7 @@ class Server:
 
 
 def judge(stream: SeenStream, path: bytes, expected: bytes | None = None) -> None:
-    """A stream that was ended by the server: is its answer gRPC's, and the ``expected`` one?"""
+    """Check that a stream that the server ended has a valid gRPC response, and the ``expected`` one."""
     first, last = dict(stream.sections[0]), stream.sections[-1]
     assert len(stream.sections) <= 2
     assert first[b":status"].isdigit()
@@ -464,7 +467,7 @@ def judge(stream: SeenStream, path: bytes, expected: bytes | None = None) -> Non
     rest = stream.data
     while rest:
         if path in LONG and status != b"0":
-            break  # it failed on the way; the client sees that from its status
+            break  # it failed partway, which the client sees from the status
         flag, length = struct.unpack_from(">BI", rest)
         assert len(rest) >= 5 + length, "half a message"
         payload, rest = rest[5 : 5 + length], rest[5 + length :]

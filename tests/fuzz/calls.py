@@ -1,15 +1,18 @@
-"""Target: the gRPC server engine, behind real HTTP/2 frames.
+"""Fuzz target: the gRPC server, behind real HTTP/2 frames.
 
-The input is a list of instructions: open calls with any headers, send messages whole, in pieces or broken,
-reset, let time pass, let the handlers answer, at once or in parts, fail, or fall over.  Frames are collected
-into turns, as the network side does it; it may also send the connection away when it holds too much.  Two
-more modes are for the parsers of single values (:mod:`tests.fuzz.values`) and for the client engine
+The input is a list of instructions.  They open calls with any headers, send whole, split or broken messages,
+reset streams and let time pass.  They also make handlers respond, at once or in parts, fail or crash.  Frames
+are batched into reads, as in the network layer, which may also evict the connection if it holds too much
+memory.  Two more modes fuzz the parsers of single values (:mod:`tests.fuzz.values`) and the client
 (:mod:`tests.fuzz.answers`).
 
-Asserted: nothing comes out of the engine; a handler is started once a call, and told once that nobody
-waits; every stream that ends has a well-formed status, an OK of a unary call exactly one message; once the
-client has gone nothing is left: no call, no deadline, no settled answer that is still wired up.  A handler
-that waits for a flow-control window continues when the window opens.
+The target checks that:
+
+* No exception escapes from the server.
+* A handler is started once per call, and told once if the call is cancelled.
+* Every finished stream has a well-formed status, and a successful unary call has exactly one message.
+* After the client disconnects, no call, deadline or response callback is left.
+* A handler that waits for a flow-control window continues when the window opens.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ from tests.fuzz.values import parse_values
 
 
 def run(server: Server, source: Source) -> None:
-    """Carry out the instructions."""
+    """Run the instructions."""
     steps = 0
     while source.more and steps < 300:
         steps += 1
@@ -91,7 +94,7 @@ def run(server: Server, source: Source) -> None:
 
 
 def special(server: Server, source: Source, choice: int) -> None:
-    """What happens rarely: draining, pings, a goodbye, any frame, the loss of the connection."""
+    """Run a rare instruction: draining, a ping, a GOAWAY, an arbitrary frame, or a lost connection."""
     server.turn()
     match choice & 7:
         case 0 | 1:
@@ -113,7 +116,7 @@ def special(server: Server, source: Source, choice: int) -> None:
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of the engine, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     mode = source.byte() & 7
     if mode == 7:

@@ -1,16 +1,16 @@
-"""A coverage-guided campaign over the targets, and what it came to.
+"""Run a coverage-guided fuzzing campaign, and report the results.
 
     python -m tests.fuzz.campaign --cpu-minutes 20 --jobs 2 --output /tmp/rusd-fuzz
     python -m tests.fuzz.campaign --keep /tmp/rusd-fuzz     # the inputs worth keeping → tests/fuzz/corpus
 
-Needs ``atheris`` (libFuzzer for Python) and ``coverage`` beside the test dependencies; neither is one of
-them, since the test suite runs the same targets with hypothesis and the kept corpus.
+This needs ``atheris`` (libFuzzer for Python) and ``coverage``.  Neither is a test dependency, because the
+test suite runs the same targets with hypothesis and the stored corpus.
 
-Each target runs in a process of its own until it has used its CPU time.  A failing input does not end it:
-each kind of failure (exception and place) is kept once, smallest input first.  An input that takes more
-than :data:`HANG_SECONDS` of CPU counts as a hang.  Afterwards the whole corpus is run once more under
-coverage.py, without atheris, for the branches reached.  Only the files that :mod:`tests.fuzz.targets` lists
-for the target count.  Some branches run only if rusd has a bug, so no input should reach them.
+Each target runs in its own process until it has used its CPU time.  A failing input doesn't stop it: for each
+kind of failure (exception and location), the smallest input is saved.  An input that takes more than
+:data:`HANG_SECONDS` of CPU time counts as a hang.  Afterwards, the whole corpus runs again under coverage.py,
+without atheris, to count the branches reached.  Only the files that :mod:`tests.fuzz.targets` lists for the
+target count.  Some branches run only if rusd has a bug, so no input should reach them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 
 
 class HangError(BaseException):
-    """An input takes too long.  No Exception, so that nothing on the way takes it for one of its own."""
+    """An input took too long.  It is not an Exception, so that the code under test can't catch it."""
 
 
 def main() -> int:
@@ -74,11 +74,11 @@ def main() -> int:
     return campaign(names, options)
 
 
-# -- the whole ----------------------------------------------------------------------------------
+# -- the campaign -------------------------------------------------------------------------------
 
 
 def campaign(names: list[str], options: argparse.Namespace) -> int:
-    """Run all, then print the table.  Fails if something was found."""
+    """Run all targets, and print the table.  Return a nonzero status if anything failed."""
     _require()
     waiting = list(names)
     running: dict[str, subprocess.Popen[bytes]] = {}
@@ -145,7 +145,7 @@ def _row(directory: Path, name: str) -> str:
 
 
 def fuzz(name: str, directory: Path, cpu_seconds: float) -> None:
-    """Let libFuzzer drive the target until the time is used up, then end the process."""
+    """Let libFuzzer drive the target until the time is used up, then exit the process."""
     import atheris
 
     with atheris.instrument_imports(include=["rusd"]):
@@ -179,7 +179,7 @@ def _escaped(word: bytes) -> str:
 
 
 class _Watch:
-    """Runs the target, keeps time, and notes what goes wrong."""
+    """Runs the target on each input, enforces the time limits, and records the failures."""
 
     def __init__(self, run: Any, directory: Path, cpu_seconds: float) -> None:
         self._run = run
@@ -188,7 +188,7 @@ class _Watch:
         self._budget = cpu_seconds
         self._executions = 0
         self._slowest = (0.0, b"")
-        self._failures: dict[str, tuple[int, int]] = {}  # → (times, size of the smallest)
+        self._failures: dict[str, tuple[int, int]] = {}  # kind: (count, size of the smallest input)
         signal.signal(signal.SIGVTALRM, _hang)
 
     def __call__(self, data: bytes) -> None:
@@ -214,7 +214,7 @@ class _Watch:
         where = f"{Path(place.filename).name}:{place.lineno}"
         kind = f"{type(error).__name__} at {where}: {error}"[:200]
         if isinstance(error, HangError):
-            kind = "HangError"  # interrupted anywhere; once is enough
+            kind = "HangError"  # the location is arbitrary, so all hangs count as one kind
         times, smallest = self._failures.get(kind, (0, 1 << 30))
         self._failures[kind] = (times + 1, min(smallest, len(data)))
         if len(data) < smallest:
@@ -234,14 +234,14 @@ class _Watch:
         }
         (self._directory / "report.json").write_text(json.dumps(report, indent=1))
         sys.stdout.flush()
-        os._exit(0)  # libFuzzer has no other way out that keeps the process's own report
+        os._exit(0)  # the only way to leave libFuzzer that keeps our own report
 
 
 def _hang(_number: int, _frame: object) -> None:
     raise HangError(f"more than {HANG_SECONDS} seconds")
 
 
-# -- what was reached --------------------------------------------------------------------------------
+# -- coverage ----------------------------------------------------------------------------------------
 
 
 def _inputs(directory: Path) -> list[bytes]:
@@ -250,7 +250,7 @@ def _inputs(directory: Path) -> list[bytes]:
 
 
 def _run_under_coverage(name: str, inputs: list[bytes], *, contexts: bool) -> Any:
-    """A coverage object after all inputs; with ``contexts``, one for each input's number."""
+    """Run all inputs, and return the coverage.  With ``contexts``, each input gets its own context."""
     import coverage
 
     measured = coverage.Coverage(branch=True, data_file=None, source=["rusd"], config_file=False)
@@ -262,7 +262,7 @@ def _run_under_coverage(name: str, inputs: list[bytes], *, contexts: bool) -> An
         if contexts:
             measured.switch_context(str(number))
         signal.setitimer(signal.ITIMER_VIRTUAL, 10 * HANG_SECONDS)
-        with contextlib.suppress(Exception, HangError):  # what comes is in the report already
+        with contextlib.suppress(Exception, HangError):  # failures are already in the report
             TARGETS[name].run(data)
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
     measured.stop()
@@ -292,7 +292,7 @@ def measure(name: str, directory: Path) -> None:
 
 
 def keep(name: str, directory: Path) -> None:
-    """Choose inputs that together reach all the branches the corpus reaches, small ones first."""
+    """Save a set of inputs that reaches all the branches that the campaign did, preferring small ones."""
     inputs = _inputs(directory)
     measured, patterns = _run_under_coverage(name, inputs, contexts=True)
     from tests.fuzz.targets import save_corpus

@@ -1,8 +1,8 @@
-"""Target: snapshots of a real etcd, of any content.
+"""Fuzz target: etcd's snapshot files.
 
-The input damages a good file, or replaces entries of its buckets by others, with all page structures right.
-Asserted: the file is refused with a :class:`~rusd.etcd_files.bbolt.DatabaseError`, or it can be used, and its
-state is the same after it was written and read again.
+The input either damages a valid file, or replaces entries in its buckets while keeping all page structures
+valid.  The file must be rejected with a :class:`~rusd.etcd_files.bbolt.DatabaseError`, or else be usable,
+with a state that survives saving and loading it again.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Buckets = dict[bytes, dict[bytes, bytes]]
 
 @cache
 def good_buckets() -> Buckets:
-    """The buckets of a small state that has something in each of them."""
+    """Return the buckets of a small state that has something in each of them."""
     machine = StateMachine()
     machine.apply(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=60))
     for number in range(12):
@@ -63,7 +63,7 @@ def damaged_file(source: Source) -> bytes:
 
 
 def strange_file(source: Source) -> bytes:
-    """Return a good file whose entries say anything."""
+    """Return a structurally valid file whose entries have arbitrary content."""
     buckets = {name: dict(entries) for name, entries in good_buckets().items()}
     while source.more:
         op = source.byte()
@@ -89,7 +89,7 @@ def strange_file(source: Source) -> bytes:
 
 
 def target(data: bytes) -> None:
-    """Raises any exception that reading a file should not raise, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     content = (damaged_file, strange_file)[source.byte() % 2](source)
     machine = StateMachine()

@@ -1,6 +1,6 @@
-"""A peer's HPACK encoder (RFC 7541), small and quick: most of a run would otherwise go into the library's.
+"""A small, fast HPACK encoder (RFC 7541) for the fake peer.  The library's would take most of the run time.
 
-Indexes everything it can, as most clients do, so the decoder's dynamic table is in use all the time.
+Like most clients, it indexes everything it can, so the decoder's dynamic table is always in use.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ class Encoder:
     """The sending side's state."""
 
     def __init__(self) -> None:
-        self._table: list[Field] = []  # the newest one in front
+        self._table: list[Field] = []  # newest first
         self._used = 0
         self._limit = 4096
         self._announce = b""
 
     def resize(self, limit: int) -> None:
-        """The decoder's SETTINGS_HEADER_TABLE_SIZE; takes effect with the next block."""
+        """Apply the decoder's SETTINGS_HEADER_TABLE_SIZE, starting with the next block."""
         self._limit = min(4096, limit)
         self._evict()
         self._announce = integer(0x20, 0x1F, self._limit)
@@ -60,7 +60,7 @@ class Encoder:
 
 
 def string(value: bytes, huffman: bool) -> bytes:
-    """A string literal (section 5.2)."""
+    """Encode a string literal (section 5.2)."""
     if not huffman:
         return integer(0, 0x7F, len(value)) + value
     coded: bytes = _huffman(value)
@@ -68,7 +68,7 @@ def string(value: bytes, huffman: bool) -> bytes:
 
 
 def integer(pattern: int, mask: int, value: int) -> bytes:
-    """An integer behind the bits of ``pattern`` (section 5.1)."""
+    """Encode an integer after the bits of ``pattern`` (section 5.1)."""
     if value < mask:
         return bytes((pattern | value,))
     out = bytearray((pattern | mask,))

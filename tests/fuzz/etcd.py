@@ -1,6 +1,6 @@
-"""A member without network, disk, time or tasks: the real services over the real state machine.
+"""A member without network, disk, time or tasks: the real services on the real state machine.
 
-Only the replica is made up, around its real core: see :mod:`tests.fuzz.log`.
+Only the replica is fake, although it wraps the real core.  See :mod:`tests.fuzz.log`.
 """
 
 from __future__ import annotations
@@ -51,13 +51,13 @@ class NoPeers:
 
 
 class Past:
-    """The keys of one revision, in order.  Found by looking at all of them."""
+    """The keys at one revision, in order.  It answers a range by scanning all of them."""
 
     def __init__(self, records: Sequence[Record]) -> None:
         self._records = records
 
     def answer(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
-        """The answer to a range, but for its header."""
+        """Return the expected response to a range, without its header."""
         if request.range_end:
             end = request.range_end
             records = [r for r in self._records if request.key <= r.key and (end == b"\0" or r.key < end)]
@@ -73,7 +73,7 @@ class Past:
 
 
 class _Parts(Observer):
-    """What the state machine tells, passed on as the server does it."""
+    """Passes on the state machine's events, like the server's observer."""
 
     store: Store
     hub: WatchHub
@@ -83,7 +83,7 @@ class _Parts(Observer):
     def __init__(self, clock: ManualClock) -> None:
         self._clock = clock
         self.past: dict[int, Past] = {1: Past(())}
-        """What stood at each revision, compacted or not."""
+        """The keys at each revision, including compacted ones."""
         self.compactions: list[Compaction] = []
 
     def revision_published(self, revision: int, records: Sequence[Record]) -> None:
@@ -106,7 +106,7 @@ class _Parts(Observer):
 
 
 class _Eager(Observer):
-    """A follower that carries compactions out at once."""
+    """A follower that finishes each compaction immediately."""
 
     def history_compacted(self, job: Compaction) -> None:
         while not job.step():
@@ -114,9 +114,9 @@ class _Eager(Observer):
 
 
 def digest(machine: StateMachine) -> tuple[object, ...]:
-    """The whole state."""
+    """Return the whole state in a form that can be compared."""
     store = machine.store
-    store.compaction_hashes = []  # each process's own
+    store.compaction_hashes = []  # these are local to each process
     job = store.hash_kv(0)
     try:
         while not job.step():
@@ -129,7 +129,7 @@ def digest(machine: StateMachine) -> tuple[object, ...]:
 
 
 class Etcd:
-    """The member.  ``turns`` are those of its :class:`~tests.fuzz.log.Log`; ``work`` is what tasks share."""
+    """The member.  ``budgets`` is passed to its :class:`~tests.fuzz.log.Log`.  Its tasks share ``work``."""
 
     def __init__(
         self,
@@ -199,7 +199,7 @@ class Etcd:
         self.lessor.promote(self.clock.monotonic(), 1.0)
 
     def slice(self) -> None:
-        """What an apply loop does in one turn: apply, answer, send events."""
+        """Run one iteration of the apply loop: apply entries, respond, and send events."""
         self.log.slice()
         store, hub = self.machine.store, self.hub
         assert hub.current_revision == store.current_revision, "a revision is there, and watchers don't know"
@@ -207,7 +207,7 @@ class Etcd:
         self.tell_watchers()
 
     def tell_watchers(self) -> None:
-        """What watchers hear after that, in as many passes of an event loop as it takes."""
+        """Send all pending watch events, in as many event loop passes as that takes."""
         watch = self.services.watch
         watch.pump()
         for _ in range(MAX_SLICES):
@@ -227,7 +227,7 @@ class Etcd:
         self.tell_watchers()
 
     def expire(self, seconds: float) -> None:
-        """Time passes, and the leader proposes what follows from it."""
+        """Advance the clock, and propose the resulting lease expiries and checkpoints."""
         self.clock.advance(seconds)
         self.log.tick()
         now = self.clock.monotonic()
@@ -241,17 +241,17 @@ class Etcd:
             )
 
     def _decide(self, kind: RequestKind, request: Message) -> None:
-        """What the leader does by itself; now and then it is not heard before its term is over."""
+        """Propose an entry as the leader.  Sometimes it has an earlier term, as if it arrived too late."""
         term = self.log.term - (self.context.random.random() < 0.1)
         self.log.propose(kind, request, lambda _result, _error: None, term=term)
 
     def between_entries(self) -> None:
-        """Get on until no entry is applied in part."""
+        """Apply until no entry is partly applied."""
         while not self.log.core.between_entries:
             self.slice()
 
     def compact(self, budget: int = 1000) -> None:
-        """Carry out what compactions were decided."""
+        """Run the pending compactions."""
         while self.parts.compactions:
             while not self.parts.compactions[0].step(budget):
                 if self.machine.store.pins:
@@ -259,7 +259,7 @@ class Etcd:
             self.parts.compactions.pop(0)
 
     def check(self) -> None:
-        """All invariants between two entries, and nothing in the log that speaks of a bug."""
+        """Check all invariants, and that no error was logged.  No entry may be partly applied."""
         self.machine.check()
         self.hub.check()
         self.lessor.check()
@@ -267,7 +267,7 @@ class Etcd:
         assert not errors, errors
 
     def compare(self) -> None:
-        """The follower, and a member that starts from a snapshot, hold the same state."""
+        """Check that the follower, and a member that loads a snapshot, have the same state."""
         own = digest(self.machine)
         self.follower.check()
         assert digest(self.follower) == own, "a follower came to another state"
@@ -283,7 +283,7 @@ class Etcd:
 
 
 class Answers:
-    """Stands for a stream's way back to its client."""
+    """A fake for the response side of a stream."""
 
     def __init__(self, decode: Callable[[bytes], Message]) -> None:
         self._decode = decode
@@ -314,7 +314,7 @@ class Answers:
 
 
 class Requests:
-    """Stands for the messages of a stream's client."""
+    """A fake for the request side of a stream."""
 
     def __init__(self) -> None:
         self._send, self._receive = trio.open_memory_channel[Any](1000)
@@ -338,7 +338,7 @@ class Requests:
 
 
 def outcome(answer: bytes | LongAnswer | PendingAnswer) -> PendingAnswer:
-    """An inline handler's answer as something that settles."""
+    """Wrap an inline handler's result in a pending response, unless it already is one."""
     if isinstance(answer, PendingAnswer):
         return answer
     pending = PendingAnswer()

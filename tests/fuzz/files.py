@@ -1,9 +1,11 @@
-"""Target: what a restart reads: write-ahead log and snapshot files of any content.
+"""Fuzz target: the write-ahead log and the snapshot files that a restart reads.
 
-The input changes the files of a good member, or replaces parts of them by batches and chunks whose checksums
-are right but whose content is anything.  Asserted: the log opens or is refused with a
-:class:`~rusd.member.storage.StorageError`, and then no file has changed; a log that opens goes on, and says
-the same when it is opened again; damage that a checksum can see is never taken for data.
+The input damages the files of a healthy member, or replaces parts of them with batches and chunks that have
+valid checksums but arbitrary content.  The target checks that:
+
+* The log opens, or it is rejected with a :class:`~rusd.member.storage.StorageError` and no file changes.
+* A log that opens accepts new entries, and has the same content when it is reopened.
+* Damage that a checksum can detect is never mistaken for data.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ Files = dict[str, bytes]
 
 @cache
 def good_log() -> Files:
-    """Three segments with a marker, small and large batches, and zeros behind the last one."""
+    """Return three segments with a marker, small and large batches, and zeros after the last batch."""
     disk = MemoryDisk()
     log = wal.create(disk, DIRECTORY, b"identity", segment_bytes=SEGMENT)
     for round_ in range(7):
@@ -106,7 +108,7 @@ def damaged_log(source: Source) -> Files:
 
 
 def with_batch(content: bytes, source: Source) -> bytes:
-    """One batch of the segment, and all after it, replaced by one with any payload and good checksums."""
+    """Replace one batch and all later ones with a batch that has any payload and valid checksums."""
     offset, number, previous = 0, 1, 0
     for _ in range(source.byte() % 8):
         header = read_header(content, offset)
@@ -117,7 +119,7 @@ def with_batch(content: bytes, source: Source) -> bytes:
     if offset == 0 and header is not None:
         number, previous = header.number, header.previous
     payload = bytearray(source.chunk())
-    if header is not None and source.flag():  # what stood there, changed in one place
+    if header is not None and source.flag():  # the original payload with one byte changed
         start = offset + 28
         payload = bytearray(content[start : start + min(header.length, 483)])
         if payload:
@@ -142,7 +144,7 @@ def open_log(source: Source) -> None:
         return
     try:
         log, recovered = wal.open(disk, DIRECTORY, segment_bytes=SEGMENT)
-    except StorageError:  # no snapshot, or entries whose checksum is right and that are none
+    except StorageError:  # a missing snapshot, or invalid entries with a valid checksum
         return
     first = recovered.marker.index + 1 if recovered.marker else 1
     assert [entry.index for entry in recovered.entries] == list(range(first, first + len(recovered.entries)))
@@ -161,7 +163,7 @@ def open_log(source: Source) -> None:
 
 @cache
 def good_snapshot() -> tuple[bytes, list[bytes], bytes]:
-    """Header, chunks, and the file they make."""
+    """Return the header, the chunks and the file of a valid snapshot."""
     etcd = Etcd()
     for lease in (1, 2):
         etcd.log.propose(
@@ -195,7 +197,7 @@ def read_snapshot(content: bytes) -> tuple[bytes, list[bytes]]:
 
 
 def damaged_snapshot(source: Source) -> None:
-    """A file changed anywhere is refused."""
+    """Check that a file with any change is rejected."""
     header, chunks, good = good_snapshot()
     content = bytearray(good)
     while source.more:
@@ -218,7 +220,7 @@ def damaged_snapshot(source: Source) -> None:
 
 
 def strange_snapshot(source: Source) -> None:
-    """A file that is whole, and says anything, is loaded or refused."""
+    """Check that a file with valid checksums and arbitrary content is either loaded or rejected."""
     header, good_chunks, _ = good_snapshot()
     chunks = list(good_chunks)
     while source.more:
@@ -248,12 +250,12 @@ def strange_snapshot(source: Source) -> None:
     machine = StateMachine()
     try:
         state_snapshot.load(machine, header, chunks)
-    except (SnapshotFormatError, DecodeError):  # what a member at its start turns into a StorageError
+    except (SnapshotFormatError, DecodeError):  # a starting member turns these into a StorageError
         return
     machine.store.range(b"\0", b"\0")
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of recovery, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     (open_log, damaged_snapshot, strange_snapshot)[source.byte() % 3](source)

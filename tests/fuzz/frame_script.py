@@ -1,6 +1,6 @@
-"""Frames made of decisions: what a peer of :mod:`tests.fuzz.frames` sends, mostly in order.
+"""Turn instructions into the mostly valid frames that the peer in :mod:`tests.fuzz.frames` sends.
 
-Besides, the instructions let the host at the other end of the API act between two frames.
+The instructions also let the host, which uses the connection's API, act between two frames.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ SIZES: Final = (0, 1, 5, 100, 1000, 16_384, 16_385, 40_000, 70_000, 200_000)
 
 
 class Peer:
-    """Builds what the peer sends, from instructions."""
+    """Builds the peer's frames from instructions."""
 
     def __init__(self, harness: Harness, source: Source) -> None:
         self._harness = harness
@@ -152,7 +152,7 @@ class Peer:
                 self._send(frame(SETTINGS, 0, 0, self._entries(op >> 5)))
             case 7:
                 self._send(frame(SETTINGS, ACK, 0))
-                # A peer that goes by the rules shrinks its table now, if it has to.
+                # A well-behaved peer shrinks its table now, if it has to.
                 self._encoder.resize(harness.settings.header_table_size)
             case 8:
                 self._send(frame(PING, op >> 5 & 1, 0, source.take(8).ljust(8, b"p")))

@@ -1,12 +1,16 @@
-"""Target: an HTTP/2 connection, either role, fed any bytes.
+"""Fuzz target: an HTTP/2 connection in either role.
 
-The first octets choose the role, settings and limits.  Then the input is either what the peer sends, cut
-into pieces, or a list of instructions that build frames which are mostly in order, so that deep states are
-reached.  The other end of the API is a host that behaves like the gRPC engine: it answers, resets,
-acknowledges late or not at all, and now and then fails.
+The first bytes choose the role, settings and limits.  The rest is either raw input from the peer, split into
+pieces, or a list of instructions that build mostly valid frames, in order to reach deep states.  The
+connection's API is used by a host that behaves like the gRPC layer: it responds, resets streams, acknowledges
+data late or never, and occasionally fails.
 
-Asserted: no exception but the host's own comes out; events keep their order; the output is judged by
-:class:`~tests.fuzz.peer_view.PeerView`; what is buffered stays within bounds; ``check()`` holds all along.
+The target checks that:
+
+* No exception escapes, except the host's own.
+* Events keep their order.
+* The output follows the rules of :class:`~tests.fuzz.peer_view.PeerView`.
+* Buffers stay within their bounds, and ``check()`` always passes.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ class Harness:
         self.connection.initiate()
 
     def feed(self, data: bytes) -> None:
-        """Give ``data`` to the connection and parse it."""
+        """Pass ``data`` to the connection, and let it parse everything."""
         if not self.connection.closed:
             self.view.sent(data)
         more = True
@@ -71,8 +75,8 @@ class Harness:
         self.check()
 
     def drain(self) -> None:
-        """Take the output and judge it."""
-        for _ in range(1000):  # with an output limit: not everything, or a test with 200 kB would take long
+        """Take the connection's output, and check it."""
+        for _ in range(1000):  # bounded, because 200 kB takes long with an output limit
             try:
                 data = self.connection.sender.data_to_send()
             except HostBrokeError:
@@ -100,7 +104,7 @@ class Harness:
         assert held <= max(65_535, self.settings.initial_window_size), "a stream holds more than its window"
 
     def end(self) -> None:
-        """The last look."""
+        """Run the final checks."""
         self.check()
         self.drain()
         if not self._abandoned and self.host.closed:
@@ -117,7 +121,7 @@ class Harness:
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of the connection, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     harness = Harness(source)
     if harness.structured:

@@ -1,11 +1,13 @@
-"""Target: the HPACK decoder and encoder, beside those of the ``hpack`` library.
+"""Fuzz target: the HPACK decoder and encoder, compared with those of the ``hpack`` library.
 
-The input is a list of header blocks with changes of the table's limit between them, either raw or made by
-the library's encoder and then, perhaps, damaged.  Asserted: both decoders give the same fields and hold the
-same dynamic table, or both refuse the block; what our encoder makes both decode to what went in; a field is
-*unsound* where a plain reading of RFC 9113 section 8.2.1 says so.
+The input is a list of header blocks, with changes of the table's limit between them.  A block is either raw
+bytes, or is made by the library's encoder and then possibly damaged.  The target checks that:
 
-Known differences, which end the comparison: integers that take more than five octets are refused here.
+* Both decoders return the same fields and have the same dynamic table, or both reject the block.
+* Both decode our encoder's output to the original fields.
+* A field is marked *unsound* exactly if RFC 9113 section 8.2.1 forbids it.
+
+One known difference ends the comparison: rusd rejects integers that take more than five bytes.
 """
 
 from __future__ import annotations
@@ -55,12 +57,12 @@ _PSEUDO = (b":method", b":scheme", b":path", b":authority", b":status")
 
 
 class Both:
-    """Our decoder and the library's, in step."""
+    """Our decoder and the library's, which get the same blocks."""
 
     def __init__(self, list_limit: int) -> None:
         self._list_limit = list_limit
         self.ours = Decoder(list_limit)
-        # Beyond twice the limit we refuse a block; up to there we cut the list short.
+        # We reject a block above twice the limit.  Below that, we truncate the list.
         self.theirs = hpack.Decoder(max_header_list_size=2 * list_limit)
 
     def set_limit(self, limit: int) -> None:
@@ -68,7 +70,7 @@ class Both:
         self.theirs.max_allowed_table_size = limit
 
     def decode(self, block: bytes) -> Fields | None:
-        """The fields, if they agree on them; ``None`` if both refuse, or differ as they may."""
+        """Return the fields that both decode, or None if both reject the block or the difference is known."""
         refusal = ours = code = None
         try:
             ours = self.ours.decode(block)
@@ -108,7 +110,7 @@ class Both:
 
 
 def is_sound(name: bytes, value: bytes) -> bool:
-    """RFC 9113 section 8.2.1, letter by letter."""
+    """A literal implementation of RFC 9113 section 8.2.1."""
     if name not in _PSEUDO:
         if not name or any(octet <= 0x20 or octet >= 0x7F or 0x41 <= octet <= 0x5A for octet in name):
             return False
@@ -130,7 +132,7 @@ def fields_from(source: Source) -> Fields:
 
 
 def compare_decoders(source: Source) -> None:
-    """Blocks of any bytes, or of the library's encoder, for both decoders."""
+    """Give both decoders the same blocks: arbitrary bytes, or the output of the library's encoder."""
     both = Both(source.pick(LIST_LIMITS))
     encoder = hpack.Encoder()
     while source.more:
@@ -156,7 +158,7 @@ def compare_decoders(source: Source) -> None:
 
 
 def round_trip(source: Source) -> None:
-    """What is encoded comes back, whoever encodes and whoever decodes."""
+    """Check that fields survive a round trip with each combination of encoder and decoder."""
     encoder = hpack.Encoder()
     ours, theirs = Decoder(1 << 20), hpack.Decoder(max_header_list_size=1 << 20)
     theirs_for_ours, ours_for_ours = hpack.Decoder(max_header_list_size=1 << 20), Decoder(1 << 20)
@@ -177,7 +179,7 @@ def round_trip(source: Source) -> None:
 
 
 def target(data: bytes) -> None:
-    """Raises :class:`AssertionError` where the two differ, and whatever else should not come out."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     if source.flag():
         round_trip(source)

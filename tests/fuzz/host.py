@@ -1,4 +1,4 @@
-"""The host of :mod:`tests.fuzz.frames`: takes the events of a connection and answers as gRPC would."""
+"""The host in :mod:`tests.fuzz.frames`, which handles a connection's events as the gRPC layer would."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ TRAILERS: Final = [(b"grpc-status", b"0"), (b"grpc-message", b"")]
 
 
 class HostBrokeError(Exception):
-    """What the host raises on purpose: it must come through, and do no harm."""
+    """Raised on purpose by the host.  It must propagate without damaging the connection."""
 
 
 class ScriptedHost:
-    """Takes the events and answers them, as ``script`` says.  Knows what may still be sent, as gRPC does."""
+    """Reacts to events as ``script`` says.  Like the gRPC layer, it tracks what may still be sent."""
 
     def __init__(self, script: Source) -> None:
         self.connection: Connection
@@ -92,10 +92,10 @@ class ScriptedHost:
         assert stream_id not in self.heard_end, "an event after END_STREAM"
         assert stream_id not in self.dead, "an event of a stream that was reset"
 
-    # -- answers --------------------------------------------------------------------------------
+    # -- actions --------------------------------------------------------------------------------
 
     def act(self, stream_id: int, choice: int) -> None:
-        """Do one thing with a stream."""
+        """Perform one action on a stream."""
         connection = self.connection
         match choice % 12:
             case 0 | 1 if stream_id in self.heard_end:
@@ -138,7 +138,7 @@ class ScriptedHost:
             self.connection.acknowledge(stream_id, length)
 
     def opened(self, stream_id: int, end: bool) -> None:
-        """A client's own stream."""
+        """Record a stream that the host opened as a client."""
         self.known.append(stream_id)
         self.unacknowledged[stream_id] = 0
         self.answered.add(stream_id)

@@ -1,7 +1,7 @@
-"""Target: the HTTP/1.1 side of the client port, on a channel in memory.
+"""Fuzz target: HTTP/1.1 on the client port, over an in-memory channel.
 
-Asserted: nothing comes out but the end of the connection, whatever is sent and however it is cut; the handler
-gets whole requests only.
+Whatever is sent and however it is split, the worst outcome must be a closed connection.  The handler must get
+only complete requests.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ async def parts() -> AsyncGenerator[bytes, None]:
 
 
 async def serve(channel: MemoryChannel, deadlines: Deadlines) -> None:
-    """As the listener does it; only HTTP/1.1 is answered here."""
+    """Serve a connection as the listener does, but only if it speaks HTTP/1.1."""
     protocol, first = await sniff(channel, wait_readable)
     if protocol is not Protocol.HTTP1:
         channel.close()
@@ -95,7 +95,7 @@ async def converse(source: Source) -> None:
             await trio.testing.wait_all_tasks_blocked()
             theirs.try_receive(1 << 16)
         except OSError:
-            pass  # the server has closed
+            pass  # the server closed the connection
         finally:
             theirs.close()
     deadlines.check()
@@ -103,5 +103,5 @@ async def converse(source: Source) -> None:
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of a connection, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     trio.run(converse, Source(data))

@@ -1,9 +1,9 @@
-"""The log of :mod:`tests.fuzz.etcd`: the real core of a replica, with a disk that always has everything.
+"""The fake replica of :mod:`tests.fuzz.etcd`: the real core, with a disk that syncs instantly.
 
-It stands for :class:`rusd.member.replica.Replica`, as far as services use that.  Its own machine applies in
-slices as small as the input says, as the member that proposed; a follower decodes each entry from its bytes
-and applies it in one go.  Both must come to the same results and to the same state, and until a change is
-there as a whole nobody may see any of it.
+It replaces the parts of :class:`rusd.member.replica.Replica` that the services use.  Its own state machine
+plays the proposing member, and applies entries in slices as small as the input says.  A follower decodes each
+entry from its bytes, and applies it in one go.  Both must reach the same results and the same state, and no
+part of a change may be visible before all of it is.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ WHOLE = 1 << 20
 
 
 class Watched:
-    """A state machine that is looked at: before, between the steps of, and after each entry."""
+    """A wrapper that checks a state machine before each entry, between its steps, and after it."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine
         self.outcomes: deque[object] = deque()
-        """What came of each entry, for comparison."""
+        """The outcome of each entry, for comparison."""
         self.results: dict[int, Any] = {}
-        """The same of puts, deletions and transactions, by the identity of the request."""
+        """The outcomes of puts, deletions and transactions, by ``id(request)``."""
         self._kept: list[Message] = []
 
     def apply(
@@ -109,7 +109,10 @@ class Leadership:
 
 
 class Log:
-    """The replica.  ``turns``, one octet each, say how much is applied at a time; without any, all of it."""
+    """The replica.  Each byte of ``budgets`` limits one slice of applying.
+
+    Without any, there is no limit.
+    """
 
     def __init__(
         self, machine: StateMachine, follower: StateMachine, clock: ManualClock, turns: bytes = b""
@@ -131,7 +134,7 @@ class Log:
         self._follower = Watched(follower)
         self._clock = clock
         self._turns = self._endlessly(turns)
-        self._committed: deque[Entry] = deque()  # not seen by the follower
+        self._committed: deque[Entry] = deque()  # not yet applied by the follower
         self._progressed = trio.lowlevel.ParkingLot()
         self.core = Core(node, self._machine, member=MEMBER, boot=BOOT, sizes=machine.sizes)
         log = make_logger(ListSink(), clock)
@@ -146,7 +149,7 @@ class Log:
 
     @property
     def results(self) -> dict[int, Any]:
-        """What came of each write that was proposed here: (revision, encoded answer), by ``id(request)``."""
+        """The revision and encoded response of each write that was proposed here, by ``id(request)``."""
         return self._machine.results
 
     # -- what services call -------------------------------------------------------------------------
@@ -244,14 +247,14 @@ class Log:
         while not self.core.between_entries:
             await self._progressed.park()
 
-    # -- what the shell does --------------------------------------------------------------------------
+    # -- what the replica's tasks do ------------------------------------------------------------------
 
     @property
     def pending(self) -> bool:
         return self.core.has_work or self.core.node.has_ready()
 
     def slice(self) -> None:
-        """Have all that was proposed on disk, and apply as much of it as the next turn allows."""
+        """Sync everything that was proposed, and apply as much as the next budget allows."""
         core = self.core
         core.applying_is_delayed = False
         while (ready := core.ready()) is not None:
@@ -266,7 +269,7 @@ class Log:
         self._progressed.unpark_all()
 
     def apply(self) -> None:
-        """Apply everything proposed so far, what that leads to included, and answer reads."""
+        """Apply all proposals, including those that they cause, and answer the reads."""
         for _ in range(MAX_SLICES):
             if not self.pending:
                 return
@@ -274,15 +277,15 @@ class Log:
         raise AssertionError("applying does not end")
 
     def hold(self) -> None:
-        """Hold entries back, as somebody who wants to look at each does: reads wait for them."""
+        """Delay applying, as a test hook that inspects each entry does.  Reads wait for these entries."""
         self.core.applying_is_delayed = self.core.between_entries
 
     def tick(self) -> None:
-        """Give up on what has waited too long.  The entries are applied all the same."""
+        """Time out the requests that have waited too long.  Their entries are still applied."""
         self.core.tick(self._clock.monotonic(), REQUEST_TIMEOUT)
 
     def _follow(self, entry: Entry) -> None:
-        """Apply an entry as a follower does, or a member that starts again."""
+        """Apply an entry as a follower or a restarting member does."""
         if entry.type == EntryType.CONFIGURATION:
             self._follower.apply_configuration(decode_configuration(entry.data)[1])
             return
@@ -305,7 +308,7 @@ class Log:
 
 
 def shown(result: object) -> object:
-    """What there is to see of a result.  Records are taken out of it once it is sent."""
+    """Return a comparable copy of a result, because its records are removed when it is sent."""
     match result:
         case PutResult():
             return result.revision, encoding.put_response(b"", result)
@@ -319,7 +322,7 @@ def shown(result: object) -> object:
 
 
 def summary(machine: StateMachine) -> tuple[object, ...]:
-    """The state without keys and history, cheaply."""
+    """Return the parts of the state that are cheap to read: everything except keys and history."""
     store = machine.store
     return (
         store.current_revision,
@@ -336,7 +339,7 @@ def summary(machine: StateMachine) -> tuple[object, ...]:
 
 
 def seen(machine: StateMachine) -> tuple[object, ...]:
-    """What can be read of the present state: keys, and those of each lease."""
+    """Return what clients can see of the current state, including all keys and each lease's keys."""
     store = machine.store
     everything = store.range(b"\0", b"\0")
     keys = [(record.key, record.mod_revision, record.lease) for record in everything.records]
@@ -345,7 +348,7 @@ def seen(machine: StateMachine) -> tuple[object, ...]:
 
 
 def attached(machine: StateMachine) -> Iterator[tuple[int, list[Any]]]:
-    """The keys of each lease, as they are told to clients."""
+    """Yield the keys of each lease, as they are reported to clients."""
     for lease_id in machine.leases.ids():
         records = map(machine.store.get, machine.leases.keys(lease_id))
         yield (

@@ -1,4 +1,4 @@
-"""Long answers, driven by hand and without Trio: a step at a time, between which anything may happen."""
+"""Drive long responses step by step without Trio, so that anything can happen between two steps."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ T = TypeVar("T")
 
 @types.coroutine
 def pause() -> Generator[None, None, None]:
-    """Give way to whoever drives the coroutine."""
+    """Yield to the code that drives the coroutine."""
     yield
 
 
 class HandWork(LongWork):
-    """The place for long work where there are no tasks: each wait is a :func:`pause`."""
+    """A ``LongWork`` that needs no tasks, because each wait is a :func:`pause`."""
 
     def turn(self) -> AbstractAsyncContextManager[None]:
         return _Place()
@@ -41,7 +41,7 @@ class HandWork(LongWork):
             steps.close()
 
     def discard(self, collection: list[Any] | dict[Any, Any] | MutableSet[Any]) -> None:
-        collection.clear()  # at once: whoever still uses it is found out
+        collection.clear()  # immediately, to catch any code that still uses it
 
 
 class _Place(AbstractAsyncContextManager[None]):
@@ -53,7 +53,7 @@ class _Place(AbstractAsyncContextManager[None]):
 
 
 class Parts:
-    """Takes the parts of an answer; ``wait`` is what a send waits for."""
+    """Collects the parts of a response.  Each send awaits ``wait()``."""
 
     def __init__(self, wait: Callable[[], Awaitable[None]]) -> None:
         self._wait = wait
@@ -71,13 +71,13 @@ class Parts:
         await self._wait()
 
     def whole(self) -> bytes:
-        """All of it, once the answer says that it is."""
+        """Return the complete response, which must have the announced size."""
         assert self.size == len(self.data), "less than was announced"
         return self.data
 
 
 class LongJob:
-    """A long answer under way.  ``done`` gets its bytes, or ``failed`` its error."""
+    """A long response in progress.  ``done`` is called with its bytes, or ``failed`` with its error."""
 
     def __init__(
         self, answer: LongAnswer, done: Callable[[bytes], object], failed: Callable[[StatusError], object]
@@ -88,7 +88,7 @@ class LongJob:
         self._failed = failed
 
     def step(self) -> bool:
-        """Go on to the next pause; whether that was all."""
+        """Run to the next pause, and return whether the response is finished."""
         try:
             self._coroutine.send(None)
         except StopIteration:
@@ -101,12 +101,12 @@ class LongJob:
         return True
 
     def cancel(self) -> None:
-        """Nobody waits for it any more."""
+        """Abandon the response, as when its client disconnects."""
         self._coroutine.close()
 
 
 async def send_whole(answer: LongAnswer) -> bytes:
-    """The same in Trio, in one go."""
+    """Collect a whole long response under Trio."""
     parts = Parts(trio.lowlevel.checkpoint)
     await answer.send(parts)
     return parts.whole()

@@ -1,8 +1,8 @@
-"""Requests made of decisions: every field of any message, with values that look for trouble.
+"""Build requests from an input's decisions, with troublesome values in any field of any message.
 
-A message is built by its descriptor, so fields and methods that are added later take part by themselves.
-Keys and leases are few, so that requests meet each other's effects; numbers lie at the ends of their range or
-around the present revision; enumerators may not exist.
+Messages are built from their descriptors, so new fields and methods are covered automatically.  There are few
+keys and leases, so that requests affect each other.  Numbers are at the ends of their range or near the
+current revision, and enum values may be undefined.
 """
 
 from __future__ import annotations
@@ -55,9 +55,9 @@ INTEGERS: Final = (
 )
 ENUMS: Final = (0, 1, 2, 3, 4, 5, 77, -1, 2**31 - 1, -(2**31))
 MAX_NODES: Final = 250
-DEEPEST: Final = 20  # levels built here; for more there is deep_txn
+DEEPEST: Final = 20  # the maximum nesting here; deep_txn goes deeper
 
-# Fields without which most requests are refused at once: for these, a set bit leaves them out.
+# Most requests are rejected immediately without these fields, so for them a set bit means "leave out".
 _WANTED: Final = frozenset(("key", "ID", "TTL", "name", "leader", "action", "value"))
 _NAMES_OF_IDS: Final = frozenset(("ID", "lease", "watch_id", "memberID", "id"))
 
@@ -72,7 +72,7 @@ _BRANCHES: Final = (tag(2, LENGTH_DELIMITED), tag(3, LENGTH_DELIMITED))  # of Tx
 
 
 class Builder:
-    """Builds messages from ``source``; ``revision`` tells the present one, which revisions lie around."""
+    """Builds messages from ``source``.  Generated revisions are close to the current ``revision``."""
 
     def __init__(self, source: Source, revision: int = 1) -> None:
         self._source = source
@@ -81,7 +81,7 @@ class Builder:
         self._depth = 0
 
     def build(self, descriptor: Descriptor) -> Message:
-        """One message."""
+        """Build one message."""
         self._nodes += 1
         self._depth += 1
         message = message_class(descriptor)()
@@ -153,13 +153,13 @@ def _plain_fields(descriptor: Descriptor) -> Sequence[FieldDescriptor]:
 
 
 def deep_txn(depth: int, branch: int, innermost: bytes) -> bytes:
-    """A TxnRequest of ``depth`` transactions inside each other, as bytes: no encoder's limit applies.
+    """Return a TxnRequest nested ``depth`` levels deep.  It is built as bytes, to avoid encoder limits.
 
-    ``innermost`` is the RequestOp in the last one.
+    ``innermost`` is the RequestOp in the deepest transaction.
     """
     operation = innermost
     for level in range(depth):
         request = length_delimited(_BRANCHES[branch >> (level & 3) & 1], operation)
         operation = length_delimited(_REQUEST_TXN, request)
-    # The outermost is no operation: take its tag and length off again.
+    # The outermost level is not a RequestOp, so it has no tag and length.
     return request if depth else rpc_pb2.TxnRequest().SerializeToString()

@@ -1,14 +1,15 @@
-"""What the peer of an HTTP/2 connection sees, and whether the connection keeps to the peer's rules.
+"""Check that an HTTP/2 connection follows the protocol, from the point of view of its peer.
 
-A reader of its own, from RFC 9113: it shares no code with what it judges.  Header blocks are decoded by the
-``hpack`` library.  Feed it everything that goes to the connection (:meth:`PeerView.sent`) and everything
-that comes out (:meth:`PeerView.received`); it raises :class:`AssertionError` for
+This is an independent parser, written from RFC 9113, that shares no code with rusd.  The ``hpack`` library
+decodes the header blocks.  Feed it everything that goes to the connection (:meth:`PeerView.sent`) and
+everything that comes out (:meth:`PeerView.received`).  It raises :class:`AssertionError` for:
 
 * frames beyond the peer's SETTINGS_MAX_FRAME_SIZE, DATA beyond its windows, header blocks beyond its table;
 * frames on a stream after END_STREAM or RST_STREAM, a broken header block, anything after a fatal GOAWAY;
 * pings and settings left unanswered, and windows opened further than was ever configured.
 
-The peer's settings count from our acknowledgement on (section 6.5.3), which makes all of that exact.
+The peer's settings apply from the connection's acknowledgement on (section 6.5.3), so all of these checks are
+exact.
 """
 
 from __future__ import annotations
@@ -33,21 +34,21 @@ Fields = list[tuple[bytes, bytes]]
 
 
 def frame(kind: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
-    """A frame, however wrong."""
+    """Encode a frame without validating it."""
     return (
         len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind & 0xFF, flags & 0xFF, stream_id) + payload
     )
 
 
 class Split:
-    """Cuts a byte stream into frames."""
+    """Splits a byte stream into frames."""
 
     def __init__(self, preface: bool) -> None:
         self._buffer = bytearray()
         self._preface = preface
 
     def feed(self, data: bytes) -> list[tuple[int, int, int, bytes]]:
-        """The frames (type, flags, stream id, payload) that are complete now."""
+        """Return the frames that are now complete, as (type, flags, stream id, payload)."""
         buffer = self._buffer
         buffer += data
         if self._preface:
@@ -73,7 +74,7 @@ class Split:
 
 
 class SeenStream:
-    """One stream as far as the connection under test has sent on it."""
+    """What the connection under test has sent on one stream."""
 
     def __init__(self) -> None:
         self.sections: list[Fields] = []
@@ -83,7 +84,7 @@ class SeenStream:
 
 
 class PeerView:
-    """Watches one connection.  ``client`` says that the connection under test is the client.
+    """Checks one connection.  ``client`` is whether the connection under test is the client.
 
     ``window`` and ``stream_window`` are the largest receive windows it may ever announce.
     """
@@ -100,12 +101,12 @@ class PeerView:
         self._max_frame = 16_384
         self._initial_window = 65_535
         self._window = 65_535
-        self._credit: defaultdict[int, int] = defaultdict(int)  # stream → WINDOW_UPDATEs less DATA
+        self._credit: defaultdict[int, int] = defaultdict(int)  # stream → WINDOW_UPDATEs minus DATA
         self._receivable = 65_535
         self._receivable_of: defaultdict[int, int] = defaultdict(lambda: self._stream_window_limit)
         self._block: tuple[int, int, bytes] | None = None  # unfinished: stream, flags, fragment
         self._turn = 0
-        self._reset_in: dict[int, int] = {}  # stream → the turn in which the peer reset it
+        self._reset_in: dict[int, int] = {}  # stream → the round in which the peer reset it
         self._opened: set[int] = set()  # streams that the peer opened
         self._last_opened = 0
         self.streams: defaultdict[int, SeenStream] = defaultdict(SeenStream)
@@ -115,7 +116,7 @@ class PeerView:
     # -- what the peer sends ------------------------------------------------------------------
 
     def sent(self, data: bytes) -> None:
-        """``data`` goes to the connection.  Say so before asking for its output."""
+        """Record ``data`` that goes to the connection.  Call this before taking the connection's output."""
         for kind, flags, stream_id, payload in self._in.feed(data):
             if kind == SETTINGS and not flags & ACK and not len(payload) % 6:
                 self._settings.append(list(struct.iter_unpack(">HI", payload)))
@@ -137,13 +138,13 @@ class PeerView:
 
     @property
     def unfinished(self) -> bool:
-        """Whether what was sent stops inside a frame."""
+        """Whether the data sent so far ends inside a frame."""
         return self._in.rest > 0
 
     # -- what the connection sends --------------------------------------------------------------
 
     def received(self, data: bytes) -> None:
-        """``data`` is all that the connection had to send; raises :class:`AssertionError`."""
+        """Check ``data``, which is the connection's whole pending output.  Raises :class:`AssertionError`."""
         for kind, flags, stream_id, payload in self._out.feed(data):
             assert self.goaway in (None, 0), "a frame after a fatal GOAWAY"
             assert len(payload) <= self._max_frame, "a frame larger than the peer takes"
@@ -153,9 +154,9 @@ class PeerView:
         self._turn += 1
 
     def settled(self, queued: Mapping[int, int] | None = None) -> None:
-        """The connection is open, has parsed everything, and has nothing more to send.
+        """Check a connection that is open, has parsed everything, and has nothing more to send.
 
-        So nothing may be left to answer, and what is ``queued`` (stream → bytes) must lack a window.
+        Nothing may be left unanswered, and data may be ``queued`` (stream → bytes) only if it has no window.
         """
         assert not self._settings, "SETTINGS that were not acknowledged"
         assert not self._pings, "a PING that was not answered"

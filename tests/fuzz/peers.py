@@ -1,9 +1,13 @@
-"""Target: what one member takes from another: messages, forwards, snapshots, metadata, answers over HTTP.
+"""Fuzz target: what a member receives from another.
 
-The first octet chooses which.  Asserted: any bytes are refused as what they are, by the reader's own error,
-or are something that encodes back to the very same bytes, and that Raft may see; of a snapshot nothing comes
-out but what went in, and its end only if all of it did.  A call is refused if it comes from another cluster
-or from a removed member, or is addressed to another server.
+That means Raft messages, forwarded proposals, snapshots, call metadata and HTTP responses.
+
+The first byte chooses one of these.  The target checks that:
+
+* Any bytes are either rejected with the reader's own error, or decode to something that is safe for Raft and
+  encodes back to the same bytes.
+* A snapshot yields only chunks that were sent, and ends successfully only if it yielded all of them.
+* A call is refused if it comes from another cluster or a removed member, or is addressed to another server.
 """
 
 from __future__ import annotations
@@ -78,7 +82,7 @@ def read_head(payload: bytes) -> None:
 
 
 def judge_message(message: Message) -> None:
-    """What a member acts on is in order, and comes from whom the stream belongs to."""
+    """Check that a decoded message is well-formed, and comes from the stream's sender."""
     assert (message.from_, message.to) == (SENDER, RECEIVER)
     for place, entry in enumerate(message.entries, 1):
         assert entry.index == message.index + place
@@ -118,7 +122,7 @@ def some_messages(source: Source) -> list[Message]:
 
 
 def spoiled(payload: bytes, source: Source) -> bytes:
-    """With an octet changed, some left out or some added, or as it was."""
+    """Return the payload unchanged, with one byte changed, or with bytes removed or inserted."""
     content = bytearray(payload)
     at = source.short() % (len(content) + 1)
     match source.byte() & 3:
@@ -135,7 +139,7 @@ def spoiled(payload: bytes, source: Source) -> bytes:
 
 
 class Incoming:
-    """The messages of a call, all there."""
+    """A fake call whose messages have all arrived."""
 
     def __init__(self, payloads: Sequence[bytes]) -> None:
         self._payloads = list(payloads)
@@ -147,7 +151,7 @@ class Incoming:
 
 
 def take_snapshot(source: Source) -> None:
-    """Pieces of a snapshot, some of them spoiled, doubled, moved or left out."""
+    """Receive a snapshot in which some pieces are damaged, duplicated, moved or missing."""
     head = source.chunk()
     pieces = Pieces(head, piece_bytes=1 + source.byte() % 64)
     sent = [source.chunk() for _ in range(source.byte() % 5)]
@@ -173,7 +177,7 @@ def take_snapshot(source: Source) -> None:
         ended = True
     except PeerError:
         ended = False
-    # Whatever stands behind the end is not read.
+    # Anything after the end marker is not read.
     assert ended or payloads[: len(whole)] != whole, "a whole snapshot was refused"
     assert not ended or received == sent, "a snapshot ended well that is another one"
     assert received == sent[: len(received)], "what came out did not go in"
@@ -187,7 +191,7 @@ async def _next(chunks: Chunks) -> bytes | None:
 
 
 def now(work: Coroutine[Any, Any, T]) -> T:
-    """The result of what never waits."""
+    """Return the result of a coroutine that never waits."""
     try:
         work.send(None)
     except StopIteration as stop:
@@ -195,11 +199,11 @@ def now(work: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("it waits")
 
 
-# -- who calls, and what is answered ---------------------------------------------------------------------
+# -- callers and HTTP responses --------------------------------------------------------------------------
 
 
 class Visit:
-    """A call, as far as it is judged."""
+    """A fake call with only the attributes that ``identify`` reads."""
 
     peer = "127.0.0.1:1"
 
@@ -229,7 +233,7 @@ def let_in(source: Source) -> None:
 
 
 def take_answer(source: Source) -> None:
-    """What a peer port says of its members."""
+    """Parse the member list that a peer port returns."""
     cluster = {b"x-etcd-cluster-id": source.chunk()}
     try:
         number, members = http.parse_cluster(cluster, source.rest())

@@ -1,15 +1,21 @@
-"""Target: every RPC's request, from bytes through decoding, validation and the log into the state.
+"""Fuzz target: the request of every RPC, from bytes through validation and the log into the state.
 
-The input is a session: calls of any registered method with requests built from decisions (or any bytes), and
-between them entries applied whole or in slices, long answers sent in parts, time, compactions, snapshots held
-open, clients that read or don't.  It runs on :class:`~tests.fuzz.etcd.Etcd`, real services over a log made up
-for it, mostly with limits so small that everything is large (:mod:`tests.fuzz.scale`).
+The input is a session.  It calls any registered method, with generated requests or arbitrary bytes.  Between
+the calls, it applies entries whole or in slices, sends long responses in parts, advances time, compacts,
+holds snapshots open, and makes clients stop or resume reading.  It runs on :class:`~tests.fuzz.etcd.Etcd`,
+the real services on a fake replica, usually with limits so small that everything counts as large
+(:mod:`tests.fuzz.scale`).
 
-Asserted: bytes that are no request are refused by the decoder alone; a handler answers, waits, or raises a
-StatusError; every answer, a long one too, is a message of its type, and what it says of keys is what stands
-at its revision; **what was accepted applies**, raising nothing but what the state may refuse, and then
-changes nothing; a follower that decodes the entry and applies it in one go, and a member that loads a
-snapshot, come to the same results and state; all ``check()`` hold.
+The target checks that:
+
+* Only the decoder rejects bytes that are not a request.
+* A handler responds, waits, or raises a StatusError.
+* Every response, including a long one, is a message of the right type, whose keys match its revision.
+* **An accepted request can be applied.** It raises only the state machine's regular errors, and then changes
+  nothing.
+* A follower that decodes each entry and applies it in one go, and a member that loads a snapshot, reach the
+  same results and state.
+* All ``check()`` methods pass.
 """
 
 from __future__ import annotations
@@ -50,7 +56,7 @@ OUTPUTS: Final[dict[str, tuple[Any, Any]]] = {
     for service in module.DESCRIPTOR.services_by_name.values()
     for method in service.methods
 }
-# The methods that change most come first and often; all the others follow.
+# The methods that change the most state, which are chosen more often than the others.
 OFTEN: Final = (
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/Txn",
@@ -76,9 +82,10 @@ SMALL_QUOTA: Final = 45_000
 
 
 class Session:
-    """One member and everything that is under way on it.
+    """One member, and all the work that is in progress on it.
 
-    ``choices`` are bits; ``turns`` say how much is applied at a time.  With ``work`` there is a nursery, too.
+    ``choices`` is a set of option bits.  ``budgets`` limits how much is applied at a time.  A session with
+    ``work`` also gets a nursery.
     """
 
     def __init__(
@@ -112,7 +119,7 @@ class Session:
             self._furnish()
 
     def _furnish(self) -> None:
-        """A past: keys with and without leases, one deleted and one made anew, and a compaction."""
+        """Create a history: keys with and without leases, a deleted and recreated key, and a compaction."""
         for lease in (1, 2):
             self.propose(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=600))
         for number, key in enumerate((b"a", b"b", b"c", b"d/1", b"a", b"d/2")):
@@ -128,7 +135,7 @@ class Session:
     # -- calls ------------------------------------------------------------------------------------
 
     def call(self, path: str, payload: bytes) -> None:
-        """A request as it comes from the wire."""
+        """Handle a request that arrives as bytes."""
         method = self.etcd.registry.methods.get(path.encode())
         if method is None:
             return
@@ -157,9 +164,9 @@ class Session:
         self._look()
 
     def _judge(self, method: Method, request: Any, payload: bytes) -> None:
-        """A good answer has come."""
+        """Check a successful response."""
         self.answered += 1
-        if self.deep:  # it has more levels than its request, and Python's reader a limit
+        if self.deep:  # the response is nested deeper than the request, and Python's parser has a limit
             return
         answer: Any = OUTPUTS[method.path][1].FromString(payload)
         if isinstance(request, RangeRequest):
@@ -177,7 +184,7 @@ class Session:
                 self._judge_range(op, response.response_range, answer.header.revision)
 
     def _judge_range(self, request: RangeRequest, answer: rpc_pb2.RangeResponse, revision: int) -> None:
-        """Is this what stood at the revision of the answer?"""
+        """Check that the response matches the keys at its revision."""
         assert answer.header.revision == revision
         at = request.revision if request.revision > 0 else revision
         expected = self.etcd.parts.past[at].answer(request)
@@ -185,7 +192,7 @@ class Session:
         assert answer == expected, "an answer that is not of its revision"
 
     def _without_tasks(self, method: Method, request: Any) -> None:
-        """Do the main work of the methods that have tasks in the server."""
+        """Do the main work of the methods that run as tasks in the real server."""
         if method.path == "/etcdserverpb.Watch/Watch":
             self._watch(request)
         elif method.path == "/etcdserverpb.KV/Compact":
@@ -254,17 +261,17 @@ class Session:
             if self._streams.get(method.path) is requests:
                 del self._streams[method.path]
 
-    # -- what goes on besides -------------------------------------------------------------------------
+    # -- background work ------------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """Apply; then everybody who waits has an answer, or one that comes in parts."""
+        """Apply everything.  Afterwards, each waiting call has a response, or is receiving one in parts."""
         self.etcd.settle()
         self._look()
         if self.nursery is None:
             assert not self._waiting, "applied, and not answered"
 
     def slices(self, count: int) -> None:
-        """Apply a little, which may end inside an entry."""
+        """Apply ``count`` slices, which may stop in the middle of an entry."""
         for _ in range(count):
             self.etcd.slice()
             self._look()
@@ -288,7 +295,7 @@ class Session:
                 self._jobs.append(LongJob(answer, done, judge))
 
     def work(self, steps: int) -> None:
-        """Let long answers get on, in turns."""
+        """Advance the long responses, round-robin."""
         for _ in range(steps):
             if not self._jobs:
                 return
@@ -297,12 +304,12 @@ class Session:
                 self._jobs.append(job)
 
     def abandon(self) -> None:
-        """The client of a long answer goes."""
+        """Disconnect the client of a long response."""
         if self._jobs:
             self._jobs.pop(0).cancel()
 
     def propose(self, kind: RequestKind, request: Message) -> None:
-        """What is proposed by members themselves."""
+        """Propose an entry directly, as members do for their own requests."""
         self.etcd.log.propose(kind, decoded(request), lambda _result, _error: None)
 
     def other(self, choice: int) -> None:
@@ -362,7 +369,7 @@ class Session:
 
 
 class ServerCallLike:
-    """As much of a call as services look at."""
+    """A fake call with only the attributes that the services use."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -382,13 +389,13 @@ assert all(hasattr(ServerCall, name) for name in vars(ServerCallLike("")))
 
 
 def judge(error: StatusError) -> None:
-    """An error that may go to a client."""
+    """Check that an error is fit to be sent to a client."""
     assert error.code in Code and error.code is not Code.OK
     error.message.encode()
 
 
 def step(session: Session, source: Source, paths: list[str]) -> None:
-    """Carry out one instruction."""
+    """Run one instruction."""
     op = source.byte()
     builder = Builder(source, session.etcd.machine.store.current_revision)
     match op & 0x0F:
@@ -424,7 +431,7 @@ def step(session: Session, source: Source, paths: list[str]) -> None:
 
 
 def decode_entry(session: Session, source: Source) -> None:
-    """Bytes that claim to be a log entry: a proposal that applies, or ValueError."""
+    """Decode arbitrary bytes as a log entry, which must give a valid proposal or raise ValueError."""
     try:
         decoded = proposal.decode(source.chunk())
     except ValueError:
@@ -446,7 +453,7 @@ def run(session: Session, source: Source) -> None:
 async def run_with_tasks(
     choices: int, turns: bytes, at_once: int | None, sizes: Sizes, source: Source
 ) -> None:
-    """The same in Trio, so that methods with tasks run as they are."""
+    """Like :func:`run`, but under Trio, so that the methods with tasks run unchanged."""
     work = LongWork(sizes=sizes)
     session = Session(choices, turns, at_once, work, sizes)
     paths = sorted(path.decode() for path in session.etcd.registry.methods)
@@ -465,7 +472,7 @@ async def run_with_tasks(
 
 
 async def _calm(session: Session, *, apply: bool) -> None:
-    """Let tasks run until all of them wait; with ``apply``, for something else than the log."""
+    """Let the tasks run until all are blocked.  With ``apply``, also apply the entries that they wait for."""
     for _ in range(20):
         await trio.testing.wait_all_tasks_blocked()
         if not apply or not session.etcd.log.pending:
@@ -474,7 +481,7 @@ async def _calm(session: Session, *, apply: bool) -> None:
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of the services or the state, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     choices, pace = source.byte(), source.byte()
     sizes = STATE_SCALES[pace & 3]

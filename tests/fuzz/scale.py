@@ -65,5 +65,5 @@ CALL_SCALES: Final = (
 
 
 def sorted_lists_for(sizes: Sizes) -> AbstractContextManager[None]:
-    """Make the lists of the index tiny, too, if ``sizes`` are."""
+    """Make the index's sorted lists tiny too, if ``sizes`` is :data:`TINY`."""
     return short_sorted_lists(4) if sizes is TINY else nullcontext()

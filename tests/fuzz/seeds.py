@@ -1,7 +1,7 @@
-"""Where a campaign begins: real sessions, real requests, and the words of the protocols.
+"""The seeds of a campaign: real sessions, real requests, and the protocols' keywords.
 
-Seeds are inputs of the targets, so they carry the octets by which a target chooses role and settings.  The
-words make up libFuzzer's dictionary.
+Seeds are inputs of the targets, so they start with the bytes that choose a target's role and settings.  The
+keywords are libFuzzer's dictionary.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _U32: Final = struct.Struct(">I")
 
 
 def _sessions() -> list[bytes]:
-    """What a client and a server send in an ordinary life, as frames."""
+    """Return the frames that a client and a server send in an ordinary session."""
     encoder = hpack.Encoder()
 
     def block(fields: Fields) -> bytes:
@@ -108,7 +108,7 @@ def frame_seeds() -> list[bytes]:
     # More DATA than any window, with a host that acknowledges nothing.
     flood = b"\0" + b"\x03\0\x05\0" * 6
     structured += [bytes((2, variety)) + b"\x83" * 8 + b"\0" + flood for variety in (0, 0x0C, 0x4C)]
-    # A host that sends more than the stream's window, then a wider one, then none.
+    # A host that sends more than the stream's window.  The window then grows, and then drops to zero.
     answer = b"\x10\0\2" + b"\x10\0\3" * 3 + b"\x0f" + b"\x26\x0b\x0f" + b"\x26\x08\x10\0\3\x0f"
     structured += [bytes((choices, 0)) + bytes(8) + b"\2\x0a\0\x0f" + answer for choices in (2, 0x12)]
     return raw + structured
@@ -125,7 +125,7 @@ def header_seeds() -> list[bytes]:
         encoder.header_table_size = TABLE_LIMITS[limit]
         block = bytes(encoder.encode(REQUEST))
         seeds.append(b"\0\1" + bytes((7, limit, 0, len(block))) + block)
-    # A table that its entries fill to the last octet.
+    # A table that its entries fill exactly.
     seeds.append(b"\0\1\0\x0e" + b"\x3f\x23" + b"\x40\1a\0\x40\1b\0\x40\1c\0" + b"\0\2\xbe\xbf")
     pairs = b"".join(bytes((3, name, value)) for name in range(14) for value in range(13))
     seeds += [bytes((mode, 1, 2 | 4 * huffman, 11)) + pairs for mode in (0, 1) for huffman in (0, 1)]
@@ -140,7 +140,7 @@ def call_seeds() -> list[bytes]:
         parts = bytes((1, path, 1, 3, 0, 0, 9)) + b"in pieces" + b"\3" + bytes((4, 0, 7, 2, 9, 0, 0))
         seeds += [b"\0" + bytes((scale, 1, 1)) + parts for scale in range(4)]
     seeds += [b"\0\0\4\0" + bytes((0x10, 0, extra, 2, 9)) + b"zzzzzzzzz" + b"\x0d" for extra in range(16)]
-    # Answers in parts, of which a client with hardly any window takes one after the other.
+    # Responses in parts, which a client with a tiny window reads one by one.
     ask = bytes((0x10, 14, 0, 0, 60)) + b"ab" * 30
     take = bytes((0xF8, 0x8B, 0, 13, 0xBB, 0, 13, 0xF8))
     seeds += [b"\0" + bytes((scale, 0x14, 0x1C)) + ask + take * 8 for scale in range(4)]
@@ -163,7 +163,7 @@ def request_seeds() -> list[bytes]:
     )
     payloads = [message.SerializeToString() for message in (put, span, txn)]
     for choices in (0, 1, 2, 0x84, 0xB8):
-        # Any method may get any of them: what does not fit is refused by its decoder.
+        # Any method may get any of these payloads.  Its decoder rejects those that don't fit.
         for payload in payloads:
             raw = b"".join(bytes((8, method, len(payload))) + payload for method in range(40))
             seeds.append(bytes((choices, 0)) + raw)
@@ -179,7 +179,7 @@ def request_seeds() -> list[bytes]:
 
 
 def _long_seeds() -> list[bytes]:
-    """Long answers and large writes on a member with a past, gone on with in turns."""
+    """Return sessions that interleave long responses and large writes on a member with a history."""
     everything: dict[str, Any] = {"key": b"\0", "range_end": b"\0"}
     twice = [{"request_range": everything}] * 2
     requests: tuple[tuple[str, Message], ...] = (

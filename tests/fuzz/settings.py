@@ -1,7 +1,7 @@
-"""Target: command line, environment and configuration file of any content.
+"""Fuzz target: the command line, the environment and the configuration file.
 
-Asserted: there is a configuration, a :class:`~rusd.config.UsageError` with a text and an exit code, or a
-request to print something; nothing else.
+The only allowed outcomes are a configuration, a :class:`~rusd.config.UsageError` with a message and an exit
+code, or a request to print something.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def name(source: Source) -> str:
 
 
 def document(source: Source) -> str:
-    """A file: lines that look like one, or any text."""
+    """Return a configuration file: plausible lines, or arbitrary text."""
     if source.flag():
         return source.rest().decode("utf-8", "replace")
     lines = []
@@ -76,7 +76,7 @@ def document(source: Source) -> str:
 
 
 def target(data: bytes) -> None:
-    """Raises whatever should not have come out of the configuration, and :class:`AssertionError`."""
+    """Run one input.  Any exception is a bug."""
     source = Source(data)
     mode = source.byte() & 3
     words: list[str] = []

@@ -1,8 +1,8 @@
 """Bytes as a source of decisions.
 
-Every target takes plain bytes, so that anything can drive it: hypothesis, libFuzzer, a file.  Structured
-modes read their decisions from those bytes, one or a few octets each, and get zeros once there are no more:
-a short input is a short story, not an error.
+Every target takes plain bytes, so that anything can drive it: hypothesis, libFuzzer or a file.  Structured
+modes read each decision from one or a few of those bytes, and get zeros at the end of the input.  So a short
+input is a short test, not an error.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Source:
         return self._at < len(self._data)
 
     def byte(self) -> int:
-        """0 to 255."""
+        """Return a number from 0 to 255."""
         at = self._at
         if at >= len(self._data):
             return 0
@@ -34,28 +34,28 @@ class Source:
         return self._data[at]
 
     def short(self) -> int:
-        """0 to 65,535."""
+        """Return a number from 0 to 65,535."""
         return self.byte() << 8 | self.byte()
 
     def word(self) -> int:
-        """32 bits."""
+        """Return an unsigned 32-bit number."""
         return self.short() << 16 | self.short()
 
     def flag(self) -> bool:
         return bool(self.byte() & 1)
 
     def pick(self, choices: Sequence[T]) -> T:
-        """One of at most 256 ``choices``; the first for a zero."""
+        """Return one of at most 256 ``choices``.  A zero byte picks the first."""
         return choices[self.byte() % len(choices)]
 
     def take(self, length: int) -> bytes:
-        """The next ``length`` bytes, or as many as there are."""
+        """Return the next ``length`` bytes, or fewer at the end of the input."""
         taken = self._data[self._at : self._at + length]
         self._at += len(taken)
         return taken
 
     def chunk(self) -> bytes:
-        """Up to 255 bytes, their length first."""
+        """Read a length byte, and return up to that many bytes."""
         return self.take(self.byte())
 
     def rest(self) -> bytes:

@@ -1,4 +1,4 @@
-"""All targets by name, and the corpus of inputs that found something or reach far."""
+"""All fuzz targets by name, and the corpus of inputs that found a bug or reach many branches."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CORPUS: Final = Path(__file__).with_name("corpus")
 
 @attrs.frozen
 class Target:
-    """``run`` takes any bytes; ``measured`` are the files, as globs, whose branches it should reach."""
+    """``run`` takes any bytes.  ``measured`` has globs for the files whose branches it should reach."""
 
     run: Callable[[bytes], None]
     measured: tuple[str, ...]
@@ -47,17 +47,17 @@ TARGETS: Final = {
     ),
     "http1": Target(http1.target, ("rusd/rpc/net/http1.py", "rusd/rpc/net/sniff.py")),
 }
-"""The first four are the entry points of the protocols; the others eat bytes too."""
+"""The first four are the entry points of the client protocols.  A campaign runs them by default."""
 
 
 def load_corpus(name: str) -> list[bytes]:
-    """The inputs kept for a target: one in a line, in hexadecimal."""
+    """Return a target's stored inputs.  The file has one per line, in hexadecimal."""
     path = CORPUS / f"{name}.hex"
     return [bytes.fromhex(line) for line in path.read_text().split()] if path.exists() else []
 
 
 def save_corpus(name: str, inputs: list[bytes]) -> None:
-    """Replace them, smallest first."""
+    """Replace a target's stored inputs, smallest first."""
     lines = [data.hex() for data in sorted(set(inputs), key=lambda data: (len(data), data)) if data]
     CORPUS.mkdir(exist_ok=True)
     (CORPUS / f"{name}.hex").write_text("".join(line + "\n" for line in lines))

@@ -1,4 +1,4 @@
-"""The targets under hypothesis: a few seconds each.  ``campaign.py`` drives the same ones for longer."""
+"""Run each target under hypothesis for a few seconds.  ``campaign.py`` runs them for longer."""
 
 from __future__ import annotations
 

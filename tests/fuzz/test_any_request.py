@@ -1,8 +1,7 @@
-"""Requests that look for trouble in what they mean: accepted ones apply, to any state that can be reached.
+"""Requests with troublesome meanings: an accepted request must apply to any reachable state.
 
-Beside the target that is driven by bytes, these strategies know what is worth asking: limits at both ends,
-negative ids, enumerators that don't exist, ranges that are empty or end nowhere, transactions nested up to
-every bound.
+Unlike the byte-driven target, these strategies know which requests are interesting: extreme limits, negative
+ids, undefined enum values, empty or unbounded ranges, and transactions nested up to every limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Inputs that once found something, or that reach far, are run every time."""
+"""Inputs that once found a bug, or that reach many branches, are run every time."""
 
 from __future__ import annotations
 

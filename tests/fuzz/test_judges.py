@@ -1,4 +1,4 @@
-"""The judges of the targets find what they are there for: each broken rule is caught."""
+"""Tests of the fuzz targets' own checks: each broken rule is caught."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_each_broken_rule_is_noticed(make_view: Callable[..., PeerView], output:
 def test_an_answer_after_the_peers_reset_is_noticed(make_view: Callable[..., PeerView]) -> None:
     view = make_view()
     view.sent(frame(RST_STREAM, 0, 1, bytes(4)))
-    view.received(ANSWER)  # may have crossed it
+    view.received(ANSWER)  # may have been sent before the reset arrived
     with pytest.raises(AssertionError):
         view.received(frame(DATA, 0, 1))
 
@@ -160,7 +160,7 @@ def test_a_long_answer_of_another_size_is_noticed(sent: bytes) -> None:
 
 
 class _InParts(StateMachine):
-    """Lets a part of a deletion be seen, by a lease that goes before the keys do."""
+    """Bug: revoking a lease makes one change visible before the keys are deleted."""
 
     def _lease_revoke_steps(self, lease_id: int, turn: TimeBudget) -> Steps[None]:
         steps = super()._lease_revoke_steps(lease_id, turn)
@@ -170,7 +170,7 @@ class _InParts(StateMachine):
 
 
 class _Forgetful(StateMachine):
-    """Deletes one key less when it has to do it in steps."""
+    """Bug: reports one deleted key too few when it deletes in steps."""
 
     def _delete_range_steps(
         self, request: rpc_pb2.DeleteRangeRequest, turn: TimeBudget
@@ -222,7 +222,7 @@ def test_a_range_that_is_not_of_its_revision_is_noticed() -> None:
 
 def test_decoders_that_differ_are_noticed() -> None:
     both = headers.Both(2000)
-    both.ours.decode(b"\x40\1a\1b")  # theirs has not heard of it
+    both.ours.decode(b"\x40\1a\1b")  # only our decoder gets this table entry
     with pytest.raises(AssertionError, match="refused there only"):
         both.decode(b"\xbe")
 

@@ -1,4 +1,4 @@
-"""The parsers of gRPC's single values: any bytes give a value or a StatusError, and values come back."""
+"""Fuzz gRPC's value parsers: any bytes give a value or a StatusError, and values survive a round trip."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ LIMIT = 300
 
 
 def parse_values(source: Source) -> None:
-    """The first octet says which parser, the rest is for it."""
+    """The first byte chooses the parser, and the rest is its input."""
     choice, rest = source.byte(), source.rest()
     (timeout, message, binary, reader, gzipped)[choice % 5](rest)
 
 
 def judge(error: StatusError) -> None:
-    """What a bad value leads to: the client's fault, told in text that can be sent."""
+    """Check the error for a bad value: it has an expected code, and a message that can be sent."""
     assert error.code in (Code.INTERNAL, Code.RESOURCE_EXHAUSTED)
     error.message.encode()
 
@@ -57,7 +57,7 @@ def binary(data: bytes) -> None:
 
 
 def reader(data: bytes) -> None:
-    """Messages are the same however their bytes are cut, and window is given back once for each byte."""
+    """Check that splitting the bytes doesn't change the messages, and each byte is credited once."""
     whole = _read(data, len(data) or 1)
     for step in (1, 7):
         assert _read(data, step) == whole
