@@ -149,7 +149,7 @@ def test_any_accepted_request_applies_to_any_state(examples: int) -> None:
 
 @pytest.mark.parametrize("steps", range(6))
 @pytest.mark.parametrize("revoked", [True, False])
-def test_a_lease_whose_keys_are_being_told_changes_or_goes(steps: int, revoked: bool) -> None:
+def test_a_lease_changes_or_is_revoked_while_its_keys_are_being_sent(steps: int, revoked: bool) -> None:
     with sorted_lists_for(TINY):
         session = Session(0, sizes=TINY)
         session.propose(RequestKind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=60))
@@ -187,7 +187,7 @@ TWICE = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=EVERYTHING)]
         ("/etcdserverpb.KV/Txn", ONE_BY_ONE),
     ],
 )
-def test_what_is_read_slowly_stays_while_its_history_is_compacted(
+def test_a_slow_read_keeps_its_data_while_its_history_is_compacted(
     steps: int, path: str, request_: Any
 ) -> None:
     with sorted_lists_for(TINY):

@@ -22,7 +22,7 @@ def test_every_input_of_the_corpus_passes_and_every_seed(name: str) -> None:
             raise
 
 
-def test_the_corpus_is_small_and_knows_its_targets() -> None:
+def test_the_corpus_is_small_and_has_a_file_for_each_target() -> None:
     files = list(CORPUS.iterdir())
     assert {path.stem for path in files} == set(TARGETS)
     assert sum(path.stat().st_size for path in files) < MAX_BYTES

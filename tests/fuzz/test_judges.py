@@ -60,7 +60,7 @@ def make_view() -> Callable[..., PeerView]:
     return make
 
 
-def test_a_good_answer_passes(make_view: Callable[..., PeerView]) -> None:
+def test_a_valid_response_passes(make_view: Callable[..., PeerView]) -> None:
     view = make_view((4, 10))
     view.received(frame(SETTINGS, ACK, 0) + ANSWER + frame(DATA, END_STREAM, 1, bytes(10)))
     view.settled()
@@ -95,7 +95,7 @@ def test_each_broken_rule_is_noticed(make_view: Callable[..., PeerView], output:
         make_view((4, 10)).received(output)
 
 
-def test_an_answer_after_the_peers_reset_is_noticed(make_view: Callable[..., PeerView]) -> None:
+def test_a_response_after_the_peers_reset_is_noticed(make_view: Callable[..., PeerView]) -> None:
     view = make_view()
     view.sent(frame(RST_STREAM, 0, 1, bytes(4)))
     view.received(ANSWER)  # may have been sent before the reset arrived
@@ -103,7 +103,7 @@ def test_an_answer_after_the_peers_reset_is_noticed(make_view: Callable[..., Pee
         view.received(frame(DATA, 0, 1))
 
 
-def test_what_is_left_unanswered_is_noticed(make_view: Callable[..., PeerView]) -> None:
+def test_unacknowledged_settings_are_noticed(make_view: Callable[..., PeerView]) -> None:
     view = make_view()
     with pytest.raises(AssertionError, match="SETTINGS"):
         view.settled()
@@ -136,7 +136,7 @@ def test_a_bad_end_of_a_call_is_noticed(trailers: list[tuple[bytes, bytes]], dat
         (b"gzip", b"\0\0\0\0\3abd"),
     ],
 )
-def test_a_badly_compressed_or_wrong_answer_is_noticed(encoding: bytes, data: bytes) -> None:
+def test_a_badly_compressed_or_wrong_response_is_noticed(encoding: bytes, data: bytes) -> None:
     first = [(b":status", b"200"), (b"content-type", b"application/grpc"), (b"grpc-encoding", encoding)]
     stream = SeenStream()
     stream.data = data
@@ -149,7 +149,7 @@ def test_a_badly_compressed_or_wrong_answer_is_noticed(encoding: bytes, data: by
 
 
 @pytest.mark.parametrize("sent", [b"", b"abc", b"abcdef"])
-def test_a_long_answer_of_another_size_is_noticed(sent: bytes) -> None:
+def test_a_long_response_of_the_wrong_size_is_noticed(sent: bytes) -> None:
     async def send(out: AnswerParts) -> None:
         out.begin(4)
         await out.send(sent)
@@ -212,7 +212,7 @@ def test_a_change_that_differs_in_steps_is_noticed(
             log.apply()
 
 
-def test_a_range_that_is_not_of_its_revision_is_noticed() -> None:
+def test_a_range_that_does_not_match_its_revision_is_noticed() -> None:
     session = Session(0x80)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"z")
     answer = rpc_pb2.RangeResponse(header=rpc_pb2.ResponseHeader(revision=8))
@@ -254,7 +254,7 @@ def cut_short(payload: bytes, from_: int, to: int) -> object:
         (peers, "identify", lambda *_: Caller(peers.SENDER, ())),
     ],
 )
-def test_a_reader_of_peers_that_takes_too_much_is_caught(
+def test_a_peer_reader_that_accepts_too_much_is_caught(
     module: Any, name: str, broken: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run_all() -> None:
