@@ -59,7 +59,7 @@ class RecordingHost:
 
     def weigh(self) -> int:
         weight = self.engine.held.weigh()
-        assert weight >= 0, "less than nothing is held"
+        assert weight >= 0, "the held size is negative"
         return weight
 
     def largest(self) -> int:
@@ -89,7 +89,7 @@ class _Neighbour:
         return 0
 
     def evict(self) -> None:
-        raise AssertionError("the wrong one is sent away")
+        raise AssertionError("the wrong connection is evicted")
 
 
 class Sender:
@@ -134,7 +134,7 @@ class Sender:
     def check(self) -> None:
         """Check that a sender that waits for buffer space is woken when there is some."""
         if self._waits and not self.over:
-            assert self._room or not self.call.writable, "nobody was told of room"
+            assert self._room or not self.call.writable, "the waiting sender was not woken"
 
     def begin(self, size: int) -> None:
         self.call.on_writable(self._on_room)

@@ -158,7 +158,7 @@ class Server:
     def _seen(self, call: Call) -> None:
         """Check that an inline handler runs once per call, and that the metadata survives a round trip."""
         assert isinstance(call, ServerCall)
-        assert call.open, "a call that is over is handled"
+        assert call.open, "a finished call is handled"
         key = (id(self), call.stream_id)
         assert key not in self._calls, "handled twice"
         self._calls.add(key)
@@ -170,7 +170,7 @@ class Server:
             if name != "content-type" and not name.startswith(":")
         ]
         again = from_headers(to_headers(pairs))
-        assert list(again.pairs()) == pairs, "metadata changes on the way"
+        assert list(again.pairs()) == pairs, "metadata changes in a round trip"
 
     def _echo(self, call: Call, request: Any) -> bytes:
         self._seen(call)
@@ -420,34 +420,34 @@ class Server:
         goodbyes = self.engine._draining._unanswered is not None
         assert len(self.deadlines) == goodbyes, "a deadline outlives its call"
         for pending in self.pendings:
-            assert pending.on_settled is None, "an answer is still waited for"
+            assert pending.on_settled is None, "a response is still awaited"
             pending.settle(b"")
         for pending, _ in self.later:
-            assert pending.on_settled is None, "a long answer is still waited for"
+            assert pending.on_settled is None, "a long response is still awaited"
         for sender in self.host.senders:
             assert not sender.call.open
             sender.step()
-            assert sender.over, "an answer is sent to nobody"
+            assert sender.over, "a response is sent after its call"
         for call in self.host.started:
             assert not call.open
             ended_by_others = id(call) not in self.host.done
-            assert call.cancelled == bool(self.host.cancelled[id(call)]) == ended_by_others, "nobody was told"
+            assert call.cancelled == bool(self.host.cancelled[id(call)]) == ended_by_others, "cancel missed"
             self.engine.answer(call, b"late")
             self.engine.fail(call, StatusError(Code.UNKNOWN, "late"))
             if isinstance(call, StreamCall):
                 call.send(b"late")
                 self.engine.finish(call)
         self.engine.lost()
-        assert len(self.deadlines) == 0, "a goodbye outlives its connection"
+        assert len(self.deadlines) == 0, "a GOAWAY's deadline outlives its connection"
         assert not self.engine._lingering._streams, "a stream lingers after the end"
-        assert self.host.weigh() == 0, "something is held for nobody"
+        assert self.host.weigh() == 0, "memory is held after the end"
         self.engine.http2.abandon()
         self.check()
 
     def _judge(self) -> None:
         for stream_id, stream in self.view.streams.items():
             for section in stream.sections:
-                assert all(is_sound(*field) for field in section), "a field that is none"
+                assert all(is_sound(*field) for field in section), "an invalid header field"
             if stream.ended:
                 expected = self._expected.get(stream_id)
                 judge(stream, self.paths.get(stream_id, b""), expected)
@@ -471,8 +471,8 @@ def judge(stream: SeenStream, path: bytes, expected: bytes | None = None) -> Non
         flag, length = struct.unpack_from(">BI", rest)
         assert len(rest) >= 5 + length, "half a message"
         payload, rest = rest[5 : 5 + length], rest[5 + length :]
-        assert flag == 0 or first.get(b"grpc-encoding") == b"gzip", "compressed, and nobody was told"
+        assert flag == 0 or first.get(b"grpc-encoding") == b"gzip", "compressed without grpc-encoding"
         payloads.append(gzip.decompress(payload) if flag else payload)
     if path in UNARY:
         assert len(payloads) == (status == b"0"), "an OK has one message, a failure none"
-        assert expected is None or not payloads or payloads[0] == expected, "another answer"
+        assert expected is None or not payloads or payloads[0] == expected, "the wrong response"

@@ -47,11 +47,11 @@ class HangError(BaseException):
 def main() -> int:
     raw = argparse.RawDescriptionHelpFormatter
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=raw)
-    parser.add_argument("targets", nargs="*", help="which ones; all four by default")
-    parser.add_argument("--cpu-minutes", type=float, default=20.0, help="for each target")
-    parser.add_argument("--jobs", type=int, default=2, help="targets at a time")
+    parser.add_argument("targets", nargs="*", help="default: frames, headers, calls and requests")
+    parser.add_argument("--cpu-minutes", type=float, default=20.0, help="CPU time for each target")
+    parser.add_argument("--jobs", type=int, default=2, help="how many targets run at once")
     parser.add_argument("--output", type=Path, default=Path("/tmp/rusd-fuzz"))
-    parser.add_argument("--keep", type=Path, metavar="OUTPUT", help="choose what to keep from a campaign")
+    parser.add_argument("--keep", type=Path, metavar="OUTPUT", help="update the corpus from a campaign")
     parser.add_argument("--fuzz", help=argparse.SUPPRESS)
     parser.add_argument("--measure", help=argparse.SUPPRESS)
     options = parser.parse_args()

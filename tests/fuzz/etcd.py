@@ -202,7 +202,7 @@ class Etcd:
         """Run one iteration of the apply loop: apply entries, respond, and send events."""
         self.log.slice()
         store, hub = self.machine.store, self.hub
-        assert hub.current_revision == store.current_revision, "a revision is there, and watchers don't know"
+        assert hub.current_revision == store.current_revision, "the watch hub missed a revision"
         assert hub.compact_revision == store.compact_revision
         self.tell_watchers()
 
@@ -214,7 +214,7 @@ class Etcd:
             if not watch.queue:
                 return
             watch.give_turns()
-        raise AssertionError("telling does not end")
+        raise AssertionError("sending events does not finish")
 
     def settle(self) -> None:
         """Apply everything."""
@@ -223,7 +223,7 @@ class Etcd:
                 break
             self.slice()
         else:
-            raise AssertionError("applying does not end")
+            raise AssertionError("applying does not finish")
         self.tell_watchers()
 
     def expire(self, seconds: float) -> None:
@@ -270,7 +270,7 @@ class Etcd:
         """Check that the follower, and a member that loads a snapshot, have the same state."""
         own = digest(self.machine)
         self.follower.check()
-        assert digest(self.follower) == own, "a follower came to another state"
+        assert digest(self.follower) == own, "a follower has a different state"
         cut = state_snapshot.cut(self.machine, 1, self.log.term, [MEMBER], [])
         chunks = []
         while (chunk := cut.dump.next_chunk()) is not None:
@@ -279,7 +279,7 @@ class Etcd:
         restored = StateMachine(sizes=self.machine.sizes)
         state_snapshot.load(restored, cut.header, chunks)
         restored.check()
-        assert digest(restored) == own, "a snapshot restores another state"
+        assert digest(restored) == own, "a snapshot restores a different state"
 
 
 class Answers:

@@ -140,7 +140,7 @@ def open_log(source: Source) -> None:
             pass
         else:
             raise AssertionError("opened, though its scan fails") from None
-        assert read_all(disk) == files, "refused, and yet something was changed"
+        assert read_all(disk) == files, "the log was rejected, but a file changed"
         return
     try:
         log, recovered = wal.open(disk, DIRECTORY, segment_bytes=SEGMENT)

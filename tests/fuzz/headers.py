@@ -79,9 +79,9 @@ class Both:
         theirs = self._decode_theirs(block)
         if ours is None:
             assert code in (ErrorCode.COMPRESSION_ERROR, ErrorCode.ENHANCE_YOUR_CALM)
-            assert theirs is None or refusal == "integer too long", f"refused here only: {refusal}"
+            assert theirs is None or refusal == "integer too long", f"only we reject: {refusal}"
             return None
-        assert theirs is not None, "refused there only"
+        assert theirs is not None, "only the library rejects it"
         self._compare(ours, theirs)
         return ours
 

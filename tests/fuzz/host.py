@@ -62,7 +62,7 @@ class ScriptedHost:
         self.act(stream_id, choice)
 
     def on_reset(self, stream_id: int, error_code: int) -> None:
-        assert stream_id in self.known, "a reset of a stream nobody knows"
+        assert stream_id in self.known, "a reset of an unknown stream"
         assert stream_id not in self.dead, "reset twice"
         assert 0 <= error_code < 1 << 32
         self.dead.add(stream_id)

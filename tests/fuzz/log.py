@@ -73,7 +73,7 @@ class Watched:
         now = before
         while True:
             state = seen(self.machine)
-            assert state == now or now is before, "a change that came in two parts"
+            assert state == now or now is before, "a change became visible in two parts"
             now = state if state != before else before
             self.machine.store.check()
             yield
@@ -81,7 +81,7 @@ class Watched:
                 next(steps)
             except StopIteration as stop:
                 after = seen(self.machine)
-                assert now is before or after == now, "a change that came in two parts"
+                assert now is before or after == now, "a change became visible in two parts"
                 self._done(request, stop.value)
                 return stop.value
             except STATE_ERRORS as error:
@@ -89,7 +89,7 @@ class Watched:
                 raise
 
     def _refused(self, error: Exception, before: object) -> None:
-        assert seen(self.machine) == before, "refused, and yet something changed"
+        assert seen(self.machine) == before, "a request was rejected, but the state changed"
         self.outcomes.append(type(error))
 
     def apply_configuration(self, data: bytes) -> object:
@@ -274,7 +274,7 @@ class Log:
             if not self.pending:
                 return
             self.slice()
-        raise AssertionError("applying does not end")
+        raise AssertionError("applying does not finish")
 
     def hold(self) -> None:
         """Delay applying, as a test hook that inspects each entry does.  Reads wait for these entries."""
@@ -302,7 +302,7 @@ class Log:
         except STATE_ERRORS:
             pass
         else:
-            assert type(result) is not GeneratorType, "a pause in a turn that never ends"
+            assert type(result) is not GeneratorType, "a pause despite an unlimited budget"
         ours, theirs = self._machine.outcomes.popleft(), self._follower.outcomes.popleft()
         assert ours == theirs, f"{decoded.kind.name}: {ours!r} in steps and {theirs!r} on a follower"
 

@@ -147,7 +147,7 @@ class PeerView:
         """Check ``data``, which is the connection's whole pending output.  Raises :class:`AssertionError`."""
         for kind, flags, stream_id, payload in self._out.feed(data):
             assert self.goaway in (None, 0), "a frame after a fatal GOAWAY"
-            assert len(payload) <= self._max_frame, "a frame larger than the peer takes"
+            assert len(payload) <= self._max_frame, "a frame larger than the peer accepts"
             assert (kind == CONTINUATION) == (self._block is not None), "a broken header block"
             self._frame(kind, flags, stream_id, payload)
         assert not self._out.rest, "half a frame"
@@ -188,7 +188,7 @@ class PeerView:
             case 0x6:
                 assert len(payload) == 8 and not stream_id
                 if flags & ACK:
-                    assert self._pings and payload == self._pings.popleft(), "another ping's answer"
+                    assert self._pings and payload == self._pings.popleft(), "the wrong PING's ACK"
             case 0x7:
                 assert len(payload) >= 8 and not stream_id
                 self.goaway = int.from_bytes(payload[4:8], "big")
@@ -227,7 +227,7 @@ class PeerView:
                 assert stream_id & 1 and stream_id > self._last_opened, "a stream opened out of order"
                 self._last_opened = stream_id
             else:
-                assert stream_id in self._opened, "an answer to a stream that nobody opened"
+                assert stream_id in self._opened, "a response on a stream that was never opened"
         stream.ended = bool(flags & END_STREAM)
 
     def _fragment(self, flags: int, stream_id: int, payload: bytes) -> None:

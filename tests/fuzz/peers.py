@@ -179,8 +179,8 @@ def take_snapshot(source: Source) -> None:
         ended = False
     # Anything after the end marker is not read.
     assert ended or payloads[: len(whole)] != whole, "a whole snapshot was refused"
-    assert not ended or received == sent, "a snapshot ended well that is another one"
-    assert received == sent[: len(received)], "what came out did not go in"
+    assert not ended or received == sent, "a different snapshot was accepted"
+    assert received == sent[: len(received)], "a chunk was received that was not sent"
 
 
 async def _next(chunks: Chunks) -> bytes | None:
@@ -196,7 +196,7 @@ def now(work: Coroutine[Any, Any, T]) -> T:
         work.send(None)
     except StopIteration as stop:
         return stop.value  # type: ignore[no-any-return]
-    raise AssertionError("it waits")
+    raise AssertionError("the coroutine waits")
 
 
 # -- callers and HTTP responses --------------------------------------------------------------------------
@@ -224,7 +224,7 @@ def let_in(source: Source) -> None:
     except RefusedError:
         caller = None
     if caller is None:
-        assert metadata != GOOD, "a peer is turned away"
+        assert metadata != GOOD, "a valid peer is refused"
         return
     assert caller.member_id == int(metadata["x-server-from"], 16) not in (0, REMOVED, RECEIVER)
     assert int(metadata["x-etcd-cluster-id"], 16) == HERE.cluster_id

@@ -175,7 +175,7 @@ class Session:
             at, result = self.etcd.log.results[id(request)]
             expected = OUTPUTS[method.path][1].FromString(result)
             expected.header.CopyFrom(answer.header)
-            assert answer == expected, "an answer that is not its result"
+            assert answer == expected, "a response differs from the applied result"
             assert answer.header.revision == at
         elif isinstance(request, TxnRequest) and read_only(request):
             branch = request.success if answer.succeeded else request.failure
@@ -189,7 +189,7 @@ class Session:
         at = request.revision if request.revision > 0 else revision
         expected = self.etcd.parts.past[at].answer(request)
         expected.header.CopyFrom(answer.header)
-        assert answer == expected, "an answer that is not of its revision"
+        assert answer == expected, "a response does not match its revision"
 
     def _without_tasks(self, method: Method, request: Any) -> None:
         """Do the main work of the methods that run as tasks in the real server."""
@@ -353,7 +353,7 @@ class Session:
     def finish(self) -> None:
         self.settle()
         self.work(MAX_SLICES)
-        assert not self._jobs, "an answer without an end"
+        assert not self._jobs, "a long response never finishes"
         for client in self.watches:
             assert client._failure is None, client._failure
         self.etcd.check()

@@ -216,14 +216,14 @@ def test_a_range_that_does_not_match_its_revision_is_noticed() -> None:
     session = Session(0x80)
     request = rpc_pb2.RangeRequest(key=b"a", range_end=b"z")
     answer = rpc_pb2.RangeResponse(header=rpc_pb2.ResponseHeader(revision=8))
-    with pytest.raises(AssertionError, match="not of its revision"):
+    with pytest.raises(AssertionError, match="does not match its revision"):
         session._judge_range(request, answer, 8)
 
 
 def test_decoders_that_differ_are_noticed() -> None:
     both = headers.Both(2000)
     both.ours.decode(b"\x40\1a\1b")  # only our decoder gets this table entry
-    with pytest.raises(AssertionError, match="refused there only"):
+    with pytest.raises(AssertionError, match="only the library rejects"):
         both.decode(b"\xbe")
 
 
