@@ -148,7 +148,7 @@ class Parser(argparse.ArgumentParser):
     def _refuse_flag(self, word: str, previous: str) -> NoReturn:
         before = self._option_string_actions.get(previous)
         if before is not None and before.nargs is None:
-            self.error(f"{previous} needs a value. If that is {word}, write {previous}={word}")
+            self.error(f"{previous} needs a value. If the value is {word}, write {previous}={word}")
         name = word.partition("=")[0]
         others = [other for other, usual in OTHER_NAMES.items() if usual in self._flags()]
         guess = did_you_mean(name, self._flags())

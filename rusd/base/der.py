@@ -56,7 +56,7 @@ class Reader:
             if size < 0x80 or digits[0] == 0:
                 raise ValueError("a length is not in its shortest form")
         if start + size > len(data):
-            raise ValueError("an element is cut off")
+            raise ValueError("an element is truncated")
         self._position = start + size
         return tag, data[start : start + size]
 
@@ -128,5 +128,5 @@ class Reader:
         """Read an object identifier whose components must fit in 31 bits, as Go requires in some fields."""
         oid = self.oid()
         if any(int(number) >= 2**31 for number in oid.split(".")):
-            raise ValueError(f"the object identifier {oid} has too large a number")
+            raise ValueError(f"the object identifier {oid} has a component that is too large")
         return oid

@@ -248,7 +248,7 @@ class Elections(Reads):
         The vote of this replica for itself counts only when it is durable
         (:meth:`count_own_vote`).
         """
-        assert self.role is not Role.LEADER, "a leader starts no election"
+        assert self.role is not Role.LEADER, "a leader never starts an election"
         self.term += 1
         self.vote = self.id
         self.restart_clock()

@@ -294,11 +294,11 @@ class Log:
         for entry in self._entries:
             index += 1
             if entry.index != index:
-                raise InvariantViolation(f"the log has entry {entry.index} in the place of entry {index}")
+                raise InvariantViolation(f"the log has entry {entry.index} in place of entry {index}")
             if entry.term < term:
                 raise InvariantViolation(f"entry {index} of term {entry.term} follows one of term {term}")
             term = entry.term
         if index != self.last_index:
             raise InvariantViolation(f"the log ends at entry {index}, but last_index is {self.last_index}")
         if self._bytes != sum(len(entry.data) for entry in self._entries):
-            raise InvariantViolation("the log's count of bytes is wrong")
+            raise InvariantViolation("the log's byte count is wrong")

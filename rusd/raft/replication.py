@@ -374,7 +374,7 @@ class Replication(Membership):
 
     def install(self, snapshot: Snapshot) -> None:
         """Replace the log by ``snapshot``, and hand the snapshot to the caller with the next ``Ready``."""
-        assert snapshot.index > self.commit_index, "a snapshot never takes a replica back"
+        assert snapshot.index > self.commit_index, "a snapshot never rolls a replica back"
         self.replace_log(snapshot.index, snapshot.term, snapshot.configuration)
         self.commit_index = self.delivered_index = snapshot.index
         self._snapshot = snapshot

@@ -231,13 +231,13 @@ class State:
                 all(peer.match <= log.last_index for peer in peers.values()),
                 "a peer's match is beyond the leader's log",
             ),
-            (campaigns or not self._votes, "it counts votes, but is no candidate"),
-            (leads or self._transfer_target == NOBODY, "it hands over the leadership, but does not lead"),
+            (campaigns or not self._votes, "it counts votes, but is not a candidate"),
+            (leads or self._transfer_target == NOBODY, "it is transferring leadership, but does not lead"),
             (not configuration.voters & configuration.learners, "a replica is both voter and learner"),
             (configured == sorted(set(configured)), "the configurations are out of order"),
             (configured[0] <= log.base_index, "the configuration at the log's base is missing"),
             (configured[-1] <= log.last_index, "a configuration is still there, but its entry was deleted"),
-            (leads or not (self._gathering or self._confirming), "reads wait, but it does not lead"),
+            (leads or not (self._gathering or self._confirming), "reads are waiting, but it does not lead"),
             (self._read_index <= self.commit_index, "the read index is not committed"),
         ]
 

@@ -17,5 +17,5 @@ def test_a_short_identifier_has_numbers_of_31_bits() -> None:
     assert Reader(bytes.fromhex("06065587ffffff7f")).short_oid() == f"2.5.{2**31 - 1}"
     too_large = bytes.fromhex("0606558880808000")
     assert Reader(too_large).oid() == f"2.5.{2**31}"
-    with pytest.raises(ValueError, match="too large a number"):
+    with pytest.raises(ValueError, match="a component that is too large"):
         Reader(too_large).short_oid()

@@ -58,7 +58,7 @@ def address_of(url: str) -> PeerAddress:
     if scheme in ("unix", "unixs"):
         path = rest.removeprefix("//")
         if not path:
-            raise PeerError(f"bad peer URL {url}: no path of a socket")
+            raise PeerError(f"bad peer URL {url}: the socket path is missing")
         return PeerAddress(path, 0, scheme == "unixs")
     if scheme not in ("http", "https"):
         raise PeerError(f"bad peer URL {url}: the scheme must be http, https, unix or unixs")
@@ -68,5 +68,5 @@ def address_of(url: str) -> PeerAddress:
     except ValueError as error:
         raise PeerError(f"bad peer URL {url}: {error}") from error
     if not host or not port:
-        raise PeerError(f"bad peer URL {url}: no host and port")
+        raise PeerError(f"bad peer URL {url}: the host or the port is missing")
     return PeerAddress(host, port, scheme == "https")

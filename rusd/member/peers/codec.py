@@ -95,7 +95,7 @@ class Encoder:
     def _add(self, message: Message, parts: list[bytes]) -> None:
         entries, context, snapshot = message.entries, message.context, message.snapshot
         if len(context) > _MAX_CONTEXT:
-            raise ValueError(f"the context has {len(context)} bytes, and at most {_MAX_CONTEXT} are possible")
+            raise ValueError(f"the context has {len(context)} bytes, but the limit is {_MAX_CONTEXT}")
         flags = _REJECT if message.reject else 0
         if snapshot is not None:
             flags |= _HAS_SNAPSHOT
@@ -151,7 +151,7 @@ def encode_answer(payload: bytes, *, is_blank: bool, uses: int, reads: int) -> b
 def decode_answer(answer: bytes) -> tuple[bytes, bool, int, int]:
     """Decode a response into ``(payload, is_blank, uses, reads)``.  Raises :class:`MalformedError`."""
     if len(answer) < 4 or answer[0] != _ANSWER:
-        raise MalformedError("the answer is incomplete or has an unknown kind")
+        raise MalformedError("the response is incomplete or has an unknown kind")
     return answer[4:], answer[1] != 0, answer[2], answer[3]
 
 
@@ -190,7 +190,7 @@ def _decode_messages(payload: bytes, from_: int, to: int) -> list[Message]:
     while at < end:
         message, at = _decode_message(payload, at, from_, to)
         if message.type is MessageType.INSTALL_SNAPSHOT:
-            raise MalformedError("an INSTALL_SNAPSHOT message came without a snapshot")
+            raise MalformedError("an INSTALL_SNAPSHOT message arrived without a snapshot")
         messages.append(message)
     if at != end:
         raise MalformedError("the message is incomplete")
@@ -218,7 +218,7 @@ def _decode_message(payload: bytes, at: int, from_: int, to: int) -> tuple[Messa
     entries: Sequence[Entry] = ()
     if count:
         if kind != MessageType.APPEND_ENTRIES or index + count >= _NO_INDEX:
-            raise MalformedError("the message has entries that are not possible there")
+            raise MalformedError("the message has entries, but its type or index does not allow them")
         entries, at = _decode_entries(payload, at, index, count, log_term)
         if entries[-1].term > term:
             raise MalformedError("an entry has a later term than its message")

@@ -26,8 +26,8 @@ CALL_PREFIX = "/rusdpb.Peer/"
 PROBE_PATH = "/rusdpb.Peer/Probe"
 
 HTTP2_ADVICE = (
-    "members of rusd speak HTTP/2 to each other, so a proxy between them must pass TCP "
-    "(nginx: stream, HAProxy: mode tcp), and no member can be etcd"
+    "rusd members speak HTTP/2 to each other, so a proxy between them must forward TCP "
+    "(nginx: stream, HAProxy: mode tcp), and etcd can't be a member"
 )
 """The hint shown to the operator when the other end of a peer connection speaks a different protocol."""
 

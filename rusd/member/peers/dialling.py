@@ -66,7 +66,7 @@ class Dialling(AbstractAsyncContextManager[Client]):
         except OSError as error:
             reason = _reason(error)
             if reason == NO_PROTOCOL_ALERT:
-                reason = f"the server offers no HTTP/2 ({reason}); {HTTP2_ADVICE}"
+                reason = f"the server does not support HTTP/2 ({reason}); {HTTP2_ADVICE}"
             raise PeerError(f"{self._url}: {reason}") from None
         self._connection = over(
             channel,

@@ -100,7 +100,7 @@ class FetchCall:
         except EndOfRequests:
             pass
         finally:
-            self._end(StatusError(Code.UNAVAILABLE, "the peer's call for a snapshot has ended"))
+            self._end(StatusError(Code.UNAVAILABLE, "the peer's call to fetch a snapshot ended"))
 
     def _take_report(self, report: bytes) -> None:
         if report == _STORED:

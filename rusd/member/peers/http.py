@@ -82,7 +82,7 @@ async def fetch_removed(
     )
     ids = _parse(body)
     if not isinstance(ids, list) or not all(isinstance(each, int) for each in ids):
-        raise PeerError("the answer is not a list of ids")
+        raise PeerError("the response is not a list of ids")
     return ids
 
 
@@ -103,10 +103,10 @@ async def fetch_version(
     )
     versions = _parse(body)
     if not isinstance(versions, dict):
-        raise PeerError("the answer contains no version")
+        raise PeerError("the response contains no version")
     server, cluster = versions.get("etcdserver"), versions.get("etcdcluster")
     if not isinstance(server, str) or not isinstance(cluster, str):
-        raise PeerError("the answer contains no version")
+        raise PeerError("the response contains no version")
     return server, cluster
 
 
@@ -128,7 +128,7 @@ async def fetch_downgrade_enabled(
         dialer=dialer,
     )
     if body not in (b"true", b"false"):
-        raise PeerError("the answer is neither true nor false")
+        raise PeerError("the response is neither true nor false")
     return body == b"true"
 
 
@@ -163,7 +163,7 @@ async def get(
             environment.clock, deadline, lambda: _ask(environment, address, path, dialer, connect_timeout)
         )
     except trio.TooSlowError:
-        raise PeerError(f"no answer in {timeout:g} s") from None
+        raise PeerError(f"no response within {timeout:g} s") from None
     except (OSError, trio.ClosedResourceError, h11.ProtocolError) as error:
         raise PeerError(str(error)) from error
 
@@ -186,7 +186,7 @@ async def _ask(
         try:
             channel = await finish_by(clock, clock.monotonic() + connect_timeout, connect)
         except trio.TooSlowError:
-            raise PeerError(f"no connection in {connect_timeout:g} s") from None
+            raise PeerError(f"could not connect within {connect_timeout:g} s") from None
         channel = await address.start_tls(channel, dialer, HTTP1)
         opened.callback(channel.close)
         return await _exchange(channel, address.authority, path)
@@ -211,7 +211,7 @@ async def _exchange(channel: Channel, authority: str, path: str) -> tuple[dict[b
         elif isinstance(event, h11.Data):
             body += event.data
             if len(body) > _MAX_BYTES:
-                raise PeerError(f"the answer has more than {_MAX_BYTES} bytes")
+                raise PeerError(f"the response exceeds {_MAX_BYTES} bytes")
     return headers, bytes(body)
 
 
@@ -219,7 +219,7 @@ async def _next_event(connection: h11.Connection, channel: Channel) -> h11.Event
     while True:
         event = connection.next_event()
         if isinstance(event, h11.ConnectionClosed) or event is h11.PAUSED:
-            raise PeerError("the peer closed the connection before the end of its answer")
+            raise PeerError("the peer closed the connection before the end of its response")
         if isinstance(event, h11.Event):
             return event
         await channel.wait_readable()
@@ -235,7 +235,7 @@ def parse_cluster(headers: dict[bytes, bytes], body: bytes) -> tuple[int, list[M
     """
     cluster_id = headers.get(b"x-etcd-cluster-id", b"")
     if not _HEX_ID.fullmatch(cluster_id):
-        raise PeerError("the answer contains no cluster id")
+        raise PeerError("the response contains no cluster id")
     listed = _parse(body)
     if not isinstance(listed, list) or not listed:
         raise PeerError("failed to get raft cluster member(s) from the given URLs")
@@ -245,7 +245,7 @@ def parse_cluster(headers: dict[bytes, bytes], body: bytes) -> tuple[int, list[M
 def _member(entry: Any) -> Member:
     number = entry.get("id") if isinstance(entry, dict) else None
     if type(number) is not int or not 0 < number < _NO_ID:
-        raise PeerError("the answer contains a malformed member")
+        raise PeerError("the response contains a malformed member")
     return Member(
         id=number,
         peer_urls=_texts(entry.get("peerURLs")),
@@ -258,13 +258,13 @@ def _member(entry: Any) -> Member:
 def _texts(value: Any) -> tuple[str, ...]:
     """Return a tuple of strings.  Go writes an empty list as null."""
     if not isinstance(value, list | None):
-        raise PeerError("the answer contains a malformed member")
+        raise PeerError("the response contains a malformed member")
     return tuple(map(_text, value or ()))
 
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise PeerError("the answer contains a malformed member")
+        raise PeerError("the response contains a malformed member")
     return value.encode(errors="replace").decode()  # an unpaired surrogate can't be encoded
 
 
@@ -272,4 +272,4 @@ def _parse(body: bytes) -> Any:
     try:
         return json.loads(body)
     except (ValueError, RecursionError) as error:
-        raise PeerError(f"the answer is not JSON: {error}") from error
+        raise PeerError(f"the response is not JSON: {error}") from error

@@ -155,7 +155,7 @@ class Service:
         context = self._context
         if not context.takes_answers:
             raise StatusError(
-                Code.PERMISSION_DENIED, "the peer answers with messages, which it was not offered"
+                Code.PERMISSION_DENIED, "the peer sent messages as responses, which this member did not allow"
             )
         try:
             payload, is_blank, uses, reads = decode_answer(answer)

@@ -132,9 +132,7 @@ class _Sender:
         call.send(payload)
         if not had_room:
             timeout = self._context.timing.snapshot_message_timeout
-            await self._wait_until(
-                lambda: call.writable, timeout, "the peer has stopped reading the snapshot"
-            )
+            await self._wait_until(lambda: call.writable, timeout, "the peer stopped reading the snapshot")
         if call.error is not None:
             raise PeerError(call.error.message)
         if call.ended:
@@ -144,7 +142,7 @@ class _Sender:
         """Wait until the peer has stored the snapshot."""
         call = self._call
         call.end()
-        complaint = "the peer did not confirm in time that it has stored the snapshot"
+        complaint = "the peer did not confirm in time that it stored the snapshot"
         await self._wait_until(lambda: call.ended, self._context.timing.snapshot_answer_timeout, complaint)
         if call.error is not None:
             raise PeerError(call.error.message)
@@ -260,7 +258,7 @@ class Incoming:
                 if self._is_arriving():
                     self._report_progress()
                 elif context.now() >= deadline:
-                    raise PeerError("the sender has stopped sending in the middle of the snapshot") from error
+                    raise PeerError("the sender stopped sending in the middle of the snapshot") from error
             except (EndOfRequests, StatusError) as error:
                 raise PeerError("the sender ended the call before the end of the snapshot") from error
             else:
@@ -315,7 +313,7 @@ class Chunks:
             pieces.append(piece)
             size += len(piece)
             if size > MAX_CHUNK_BYTES:
-                raise PeerError(f"a chunk of the snapshot has more than {MAX_CHUNK_BYTES} bytes")
+                raise PeerError(f"a snapshot chunk exceeds {MAX_CHUNK_BYTES} bytes")
             if last:
                 self._chunks += 1
                 self._bytes += size

@@ -271,7 +271,7 @@ class PeerTransport:
     def _way_changed(self, member: int, way: PeerStream) -> None:
         peer = self._peers.get(member)
         if peer is not None and self._service.inbox is not None:
-            peer.way_changed(way, "the peer's stream has ended")
+            peer.way_changed(way, "the peer's stream ended")
 
     def _lost(self, peer: int) -> None:
         """Disconnect from a peer whose last stream has ended, unless it is a known member."""
@@ -379,7 +379,7 @@ class PeerTransport:
             with self._context.within(timeout):
                 return await _call(channel, CALL_PREFIX + method, payload, timeout)
         except TimeoutError as error:
-            raise PeerError(f"member {peer:x} has not answered in {timeout:g} s") from error
+            raise PeerError(f"member {peer:x} did not respond within {timeout:g} s") from error
 
     def _channel(self, peer: int) -> PeerChannel:
         known = self._peers.get(peer)
@@ -416,7 +416,7 @@ async def _call(channel: PeerChannel, path: str, payload: bytes, timeout: float)
                 raise PeerError(error.message) from error
             raise
     if answer is None:
-        raise PeerError(f"member {channel.peer:x} gave no answer")
+        raise PeerError(f"member {channel.peer:x} sent no response")
     return answer
 
 

@@ -166,7 +166,7 @@ class Applier:
         """Resume applying entries, now that the state machine has loaded the snapshot :attr:`installing`."""
         snapshot, self.installing = self.installing, None
         assert snapshot is not None, "installed() was called, but no snapshot is being installed"
-        assert snapshot.index > self.applied_index, "a snapshot never takes the state back"
+        assert snapshot.index > self.applied_index, "a snapshot never rolls the state back"
         while self.committed and self.committed[0].index <= snapshot.index:
             self.committed.popleft()
         if self._first_half is not None and self._first_half.index <= snapshot.index:

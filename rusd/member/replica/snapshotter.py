@@ -250,7 +250,7 @@ class Snapshotter:
         await self._threads.run(self._verify, newest[0])
         await self._replica.with_log(partial(self._data_dir.prune, keep=1))
         self._only_index = newest[0].index
-        self._log.warn("the disk is nearly full; keeping one snapshot only", snapshot_index=self._only_index)
+        self._log.warn("the disk is nearly full; keeping only one snapshot", snapshot_index=self._only_index)
         return True
 
     async def at_or_after(self, index: int) -> SnapshotName:

@@ -127,7 +127,7 @@ class DataDir:
         if (noted and marker is None) or any(name != wanted for name in self.snapshots()):
             raise MissingLogError(
                 f"{noted or self.wal_directory}: the log of this member is missing; put the log back "
-                "(is its disk mounted?), give its --wal-dir, or move the data directory away to begin anew"
+                "(is its disk mounted?), pass its --wal-dir, or move the data directory away to start over"
             )
         return wal.create(
             self._disk,
@@ -249,7 +249,7 @@ class DataDir:
             return self._disk.lock(posixpath.join(directory, "lock"))
         except BlockingIOError as error:
             path = self.path if directory == self.member_directory else directory
-            raise DataDirLockedError(f"{path}: another process uses this data directory") from error
+            raise DataDirLockedError(f"{path}: another process is using this data directory") from error
 
     def _note_wal_directory(self) -> None:
         """Record the log's location, so that the server won't create a new log if it goes missing.

@@ -125,7 +125,7 @@ class ScannedLog:
         wanted = ", ".join(f"{marker.term:016x}-{marker.index:016x}" for marker in self.markers) or "none"
         raise MissingSnapshotError(
             f"{self.directory}: the log begins at index {first}, and there is no usable snapshot of the "
-            f"entries before it (snapshots noted in the log: {wanted}); {RESTORE_ADVICE}"
+            f"entries before it (snapshots recorded in the log: {wanted}); {RESTORE_ADVICE}"
         )
 
 
@@ -156,7 +156,7 @@ def scan(
     log = ScannedLog(directory)
     segments = segment_names(disk, directory)
     if not segments:
-        raise FormatError(f"{directory}: no log here")
+        raise FormatError(f"{directory}: no log in this directory")
     for segment in segments:
         _check_follows(log, segment)
         log.segments.append(segment)
@@ -164,7 +164,7 @@ def scan(
             _scan_segment(log, file, window_bytes, is_last=segment is segments[-1], is_live=is_live)
         log.ends[segment.sequence] = log.tail
     if any(marker.index > log.positions.last_index for marker in log.markers):
-        raise _corruption(log, log.tail, "the log notes a snapshot that is newer than its last entry")
+        raise _corruption(log, log.tail, "the log records a snapshot that is newer than its last entry")
     return log
 
 
@@ -230,9 +230,7 @@ def _bad_start(log: ScannedLog, data: bytes) -> Exception:
     matching = sum(a == b for a, b in zip(data, MAGIC, strict=False))
     # If only one byte of MAGIC is wrong, this is a damaged rusd log, not another program's file.
     if matching < len(MAGIC) - 1 and not is_zero(data[:SECTOR_BYTES]):
-        return FormatError(
-            f"{log.path}: this is not a log of rusd; rusd can't use the data directory of an etcd"
-        )
+        return FormatError(f"{log.path}: this is not a rusd log; rusd can't use an etcd data directory")
     return _corruption(log, 0, "the first batch of the segment is damaged")
 
 
@@ -296,7 +294,7 @@ def _add_opening_and_marker(log: ScannedLog, payload: bytes, offset: int) -> Non
 
 def _add_opening(log: ScannedLog, opening: Opening) -> None:
     if opening.sequence != log.segments[-1].sequence:
-        problem = f"the file was renamed; it has segment {opening.sequence}"
+        problem = f"the file was renamed; it contains segment {opening.sequence}"
         raise _corruption(log, 0, problem)
     if len(log.segments) == 1:
         log.identity = opening.identity

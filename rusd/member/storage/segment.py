@@ -69,5 +69,5 @@ def read_batches(file: DiskFile, path: str, offset: int, end: int) -> Iterator[t
             yield offset + at, payload_of(data, at, header.length)
             at += header.size
         if not data:
-            raise CorruptionError(path, offset, "the file has become shorter", RESTORE_ADVICE)
+            raise CorruptionError(path, offset, "the file was truncated", RESTORE_ADVICE)
         offset += at

@@ -232,7 +232,7 @@ class SnapshotReader:
         start = self._read(0, _START.size)
         magic, version, index, term, length = _START.unpack(start)
         if magic != _MAGIC:
-            raise self._corruption(0, "this is not a snapshot of rusd")
+            raise self._corruption(0, "this is not a rusd snapshot")
         if length > MAX_CHUNK_BYTES:
             raise self._corruption(0, "the header is damaged")
         end = _START.size + length
@@ -243,7 +243,7 @@ class SnapshotReader:
         require_known_format(self.path, "snapshot", version, newest_snapshot_format())
         if (index, term) != (self.name.index, self.name.term):
             raise self._corruption(
-                0, f"the file was renamed; it has the snapshot of index {index}, term {term}"
+                0, f"the file was renamed; it contains the snapshot of index {index}, term {term}"
             )
         self._body_at = end + _CHECKSUM.size
         return start[_START.size :]

@@ -81,7 +81,7 @@ def create(
         raise ValueError(f"the first entries of this log must have the indexes {first}, {first + 1}, …")
     disk.make_directory(directory)
     if segment_names(disk, directory):
-        raise FileExistsError(f"{directory}: there is a log already")
+        raise FileExistsError(f"{directory}: a log already exists")
     remove_leftovers(disk, directory)
     log = ScannedLog(directory)
     log.identity = identity
@@ -423,7 +423,7 @@ def _size_of(parts: list[bytes]) -> int:
 
 
 def _already_failed() -> WalFailedError:
-    return WalFailedError("the log is closed, or an earlier write or sync has failed")
+    return WalFailedError("the log is closed, or an earlier write or sync failed")
 
 
 def _make_durable(disk: Disk, file: DiskFile, log: ScannedLog) -> None:

@@ -184,7 +184,7 @@ class PendingAnswer:
         if self.error is not None:
             raise self.error.again()
         if self.payload is None:
-            raise RuntimeError("not settled yet")
+            raise RuntimeError("the response is not ready yet")
         return self.payload
 
 

@@ -165,9 +165,9 @@ class MessageReader:
 
     def check(self) -> None:
         """Assert that flow-control credit is returned exactly once for each consumed byte."""
-        assert self._owed >= 0, "gave back more than was taken in"
+        assert self._owed >= 0, "more credit was returned than bytes were received"
         waiting = self.size if self.complete else 0
-        assert self._owed <= waiting, "window for consumed bytes is held back"
+        assert self._owed <= waiting, "the credit for consumed bytes was not returned"
 
     @property
     def complete(self) -> bool:

@@ -193,9 +193,11 @@ class Registry:
         path = method.path.encode()
         service, slash, name = path.removeprefix(b"/").rpartition(b"/")
         if not (path.startswith(b"/") and service and slash and name):
-            raise ValueError(f"a method's path is /package.Service/Method, not {method.path!r}")
+            raise ValueError(
+                f"a method's path must have the form /package.Service/Method, not {method.path!r}"
+            )
         if path in self.methods:
-            raise ValueError(f"{method.path} is registered already")
+            raise ValueError(f"{method.path} is already registered")
         self.methods[path] = method
         self._services.add(service)
 

@@ -514,7 +514,7 @@ class ServerConnection:
         elif isinstance(answer, LongAnswer):
             self.start_long(call, answer)
         else:
-            self.crash(call, TypeError(f"a handler returned {type(answer).__name__}, which is no answer"))
+            self.crash(call, TypeError(f"a handler returned {type(answer).__name__} instead of a response"))
 
     # -- responses -----------------------------------------------------------------------
 
@@ -545,7 +545,7 @@ class ServerConnection:
         if waits:  # either of these may end the connection
             self.held.check_growth()
             if too_much_unread(sender, self._unread_bytes):
-                self._host.end(ErrorCode.ENHANCE_YOUR_CALM, "answers are not read")
+                self._host.end(ErrorCode.ENHANCE_YOUR_CALM, "the client is not reading its responses")
         if not self._in_turn:
             self._host.wrote()
 
@@ -784,7 +784,7 @@ class ServerConnection:
         for stream_id, call in self._calls.items():
             assert call.open, "a closed call is still listed"
             assert call.stream_id == stream_id, "a call is listed under another stream"
-            assert stream_id not in self._lingering, "an open call lingers"
+            assert stream_id not in self._lingering, "an open call is listed as lingering"
             if isinstance(call, StreamCall):
                 call.check()
         self._lingering.check()

@@ -192,7 +192,7 @@ class Connection:
         Raises :class:`NoNewStreamsError`.
         """
         if not self._client:
-            raise NoNewStreamsError("a server opens no streams")
+            raise NoNewStreamsError("a server can't open streams")
         if self.closed or self._peer_going_away:
             raise NoNewStreamsError("the connection is closing")
         settings = self.sender.peer_settings
@@ -201,7 +201,7 @@ class Connection:
             raise NoNewStreamsError(f"the peer allows {limit} concurrent streams")
         stream_id = self._next_stream_id
         if stream_id > frames.MAX_STREAM_ID:
-            raise NoNewStreamsError("stream ids are used up")
+            raise NoNewStreamsError("stream ids are exhausted")
         block = encode_static(headers)
         self._next_stream_id += 2
         stream = Stream(
@@ -224,7 +224,7 @@ class Connection:
     def ping(self, payload: bytes) -> None:
         """Send a PING.  Raises :class:`ValueError` unless ``payload`` is exactly eight bytes long."""
         if len(payload) != 8:
-            raise ValueError(f"a ping carries eight bytes, not {len(payload)}")
+            raise ValueError(f"a ping's payload must be eight bytes, not {len(payload)}")
         if not self.closed:
             self.sender.out.append(frames.frame(frames.PING, 0, 0, payload))
 
@@ -402,7 +402,7 @@ class Connection:
         self.is_foreign = True
         head = buffer[:_HEAD_LENGTH].decode("latin-1")  # the rest may not have arrived yet
         protocol = "HTTP/1" if head.startswith("HTTP/1") else "another protocol"
-        raise _protocol_error(f"the server answers in {protocol}, not in HTTP/2: it begins with {head!a}")
+        raise _protocol_error(f"the server speaks {protocol}, not HTTP/2: its response starts with {head!a}")
 
     def _check_order(self, kind: int, flags: int, stream_id: int) -> None:
         """Check that SETTINGS comes first (§3.4), and that header blocks aren't interrupted (§6.10)."""
@@ -648,7 +648,7 @@ class Connection:
 
     def _on_window_update(self, _flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise _frame_size_error("WINDOW_UPDATE without four bytes")
+            raise _frame_size_error("WINDOW_UPDATE payload is not four bytes")
         increment = frames.U32.unpack(payload)[0] & MAX_WINDOW
         sender = self.sender
         # `count_follow_up` is inlined, because clients send one or two of these frames with each call.
@@ -689,7 +689,7 @@ class Connection:
         if stream_id:
             raise _protocol_error("PING on a stream")
         if len(payload) != 8:
-            raise _frame_size_error("PING without eight bytes")
+            raise _frame_size_error("PING payload is not eight bytes")
         self._count_idle()
         if flags & frames.FLAG_ACK:
             self._events.on_ping_ack(payload)
@@ -702,7 +702,7 @@ class Connection:
         """Queue a SETTINGS or PING acknowledgement.  The number queued is limited, to prevent floods."""
         self.sender.unsent_answers += 1
         if self.sender.unsent_answers > self._limits.unsent_answers:
-            raise ConnectionViolationError(ErrorCode.ENHANCE_YOUR_CALM, "too many unread answers")
+            raise ConnectionViolationError(ErrorCode.ENHANCE_YOUR_CALM, "too many unread acknowledgements")
         self.sender.out.append(answer)
 
     def _on_goaway(self, _flags: int, stream_id: int, payload: bytes) -> None:
@@ -726,7 +726,7 @@ class Connection:
 
     def _on_rst_stream(self, _flags: int, stream_id: int, payload: bytes) -> None:
         if len(payload) != 4:
-            raise _frame_size_error("RST_STREAM without four bytes")
+            raise _frame_size_error("RST_STREAM payload is not four bytes")
         stream = self._streams.get(stream_id)
         if stream is None:
             self._refuse_idle(stream_id, "RST_STREAM")
@@ -750,7 +750,7 @@ class Connection:
             return
         stream = self._streams.get(stream_id)
         if stream is None:  # an idle stream must not be reset, so this has to be a connection error
-            raise _frame_size_error("PRIORITY without five bytes")
+            raise _frame_size_error("PRIORITY payload is not five bytes")
         self._stream_error(stream, ErrorCode.FRAME_SIZE_ERROR)
 
     def _on_push_promise(self, _flags: int, _stream_id: int, _payload: bytes) -> None:

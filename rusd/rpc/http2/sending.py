@@ -543,7 +543,7 @@ class Sender:
             stream.check()
             queued += stream.queued
         assert set(self._waiting) <= set(self.streams)
-        assert self.out or not self._relieved, "a stream is relieved, and its owner was not told"
+        assert self.out or not self._relieved, "a stream's queue drained, but on_window was not called"
         assert not self.flow.delivered
         assert self.queued_bytes == queued
         self.flow.check()

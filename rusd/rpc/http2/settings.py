@@ -79,7 +79,7 @@ def apply_settings(before: Settings, payload: bytes, *, from_server: bool) -> Se
     Raises :class:`ConnectionViolationError` for a malformed payload or a forbidden value.
     """
     if len(payload) % _ENTRY.size:
-        raise ConnectionViolationError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length is no multiple of 6")
+        raise ConnectionViolationError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS length is not a multiple of 6")
     changes: dict[str, int | bool] = {}
     for identifier, value in _ENTRY.iter_unpack(payload):
         match identifier:

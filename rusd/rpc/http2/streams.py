@@ -126,7 +126,7 @@ class FlowControl:
         Raises :class:`ValueError` if more is consumed than was delivered.
         """
         if not 0 <= length <= self.delivered:
-            raise ValueError(f"{length} bytes consumed of {self.delivered} delivered")
+            raise ValueError(f"can't consume {length} bytes: only {self.delivered} were delivered")
         self.delivered -= length
         returned = self.returned + length
         if returned * 2 < self.receive_limit or not returned:

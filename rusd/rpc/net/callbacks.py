@@ -121,7 +121,7 @@ def install(context: Any, *, verifies: bool) -> Sequence[object]:
         verify = ctypes.CFUNCTYPE(number, number, pointer)(_on_verify)
     except MemoryError:
         raise OSError(
-            "TLS needs executable memory with this build of Python, and the system refuses it; "
+            "TLS needs executable memory with this build of Python, but the system forbids it; "
             "under systemd, set MemoryDenyWriteExecute=no"
         ) from None
     lib.SSL_CTX_set_alpn_select_cb(context, _address(select), ffi.NULL)

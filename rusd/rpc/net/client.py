@@ -325,8 +325,8 @@ class _Connection(AbstractAsyncContextManager[Client]):
                 give_up=lambda reason: client.end(ErrorCode.NO_ERROR, reason),
             )
             client.watchdog.start()
-        nursery.start_soon(timer.run, name="time-outs")
-        nursery.start_soon(link.run, name="read answers")
+        nursery.start_soon(timer.run, name="timeouts")
+        nursery.start_soon(link.run, name="read responses")
         return client
 
     async def __aexit__(

@@ -194,7 +194,7 @@ class GrpcConnection:
 
     def evict(self) -> None:
         """Close the connection, because the memory budget is exceeded and this client uses the most."""
-        self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much is held for this client")
+        self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much data is buffered for this client")
 
     # -- for the engine ---------------------------------------------------------------
 

@@ -58,7 +58,7 @@ def _vector(data: bytes, position: int, length_bytes: int) -> tuple[bytes, int]:
     start = position + length_bytes
     end = start + int.from_bytes(data[position:start])
     if end > len(data):
-        raise ValueError("the handshake is cut off")
+        raise ValueError("the handshake is truncated")
     return data[start:end], end
 
 

@@ -151,7 +151,9 @@ class HttpConnection:
     def evict(self) -> None:
         """Close the connection, because the memory budget is exceeded and this client uses the most."""
         self._log.warn(
-            "closing a connection", remote_addr=self._channel.peer, reason="too much is held for it"
+            "closing a connection",
+            remote_addr=self._channel.peer,
+            reason="too much data is buffered for this client",
         )
         self._budget = None  # the budget no longer tracks this connection
         self.close()
@@ -354,7 +356,7 @@ class HttpConnection:
             if goes_on and self._is_memory_scarce():
                 if not has_warned:
                     self._log.warn(
-                        "memory is scarce; sending a message in several chunks, which etcd3gw can't read"
+                        "memory is low; sending a message in several chunks, which etcd3gw can't read"
                     )
                 goes_on, has_warned = False, True
             if not chunk.size and not goes_on:

@@ -55,7 +55,7 @@ class Head:
         self._line = line
         self._framing = [field for field in headers if field[0] in _FOR_H11]
         if size > _FOR_H11_BYTES and len(self.for_h11) - len(line) > _FOR_H11_BYTES:
-            raise _too_large(f"Host, Connection and the like have more than {_FOR_H11_BYTES} bytes")
+            raise _too_large(f"the Host, Connection and similar headers exceed {_FOR_H11_BYTES} bytes")
         self.simple = self._as_simple()
 
     @property
@@ -115,14 +115,14 @@ class Received:
             raise h11.RemoteProtocolError("illegal request line")
         end = _END.search(data, max(skipped, self._searched - 2))
         if (end.end() if end else len(data)) > self._max_bytes:
-            raise _too_large(f"the headers have more than {self._max_bytes} bytes")
+            raise _too_large(f"the headers exceed {self._max_bytes} bytes")
         if end is None:
             self._searched = len(data)
             return None
         self._searched = 0
         line, _, headers = self.take(end.end())[skipped:].partition(b"\n")
         if len(line) > _LONGEST_LINE_BYTES:
-            raise h11.RemoteProtocolError(f"the URL has more than {_LONGEST_LINE_BYTES} bytes", 414)
+            raise h11.RemoteProtocolError(f"the URL exceeds {_LONGEST_LINE_BYTES} bytes", 414)
         if headers.count(b"\n") - 1 > self._max_headers:
             raise _too_large(f"the request has more than {self._max_headers} headers")
         if not line.isascii():

@@ -315,7 +315,7 @@ class Link:
         if self._limits.two_way and self.turns != self._turns_before_stall:
             self._watch_progress()
             return
-        self._log.warn("closing a connection that takes no data", remote_addr=self._channel.peer)
+        self._log.warn("closing a connection whose peer stopped reading", remote_addr=self._channel.peer)
         self.close()
 
     # -- closing --------------------------------------------------------------------------------

@@ -106,7 +106,7 @@ class LocalCalls:
             raise self._call_filter.refusal()
         if not self._has_helpers:  # started lazily, because most servers never get such a call
             self._has_helpers = True
-            nursery.start_soon(self.timer.run, name="time-outs of JSON calls")
+            nursery.start_soon(self.timer.run, name="JSON call timeouts")
             nursery.start_soon(self._gradual.run, name="end many JSON calls")
         deadline = None if timeout is None else self.clock.monotonic() + timeout
         return LocalCall(self, method, headers, peer, deadline)
@@ -114,7 +114,7 @@ class LocalCalls:
     def start_task(self, call: LocalCall, work: Callable[[], Awaitable[None]]) -> None:
         """Run ``work`` in a task, for as long as ``call`` is open."""
         assert self._nursery is not None
-        name = f"{call.path.rpartition('/')[2].lower()} in JSON of {call.peer}"
+        name = f"{call.path.rpartition('/')[2].lower()} JSON call of {call.peer}"
         self._nursery.start_soon(run_handler, call, work, call.fail, call.crash, name=name)
 
     def log_crash(self, call: LocalCall, error: Exception) -> None:
@@ -272,7 +272,7 @@ class LocalCall(Call):
             if self.open:
                 self._owner.start_task(self, _LongAnswerTask(self, answer).run)
         elif not isinstance(answer, PendingAnswer):
-            raise TypeError(f"a handler returned {type(answer).__name__}, which is no answer")
+            raise TypeError(f"a handler returned {type(answer).__name__} instead of a response")
         elif answer.settled:
             self._settle(answer)
         elif self.open:
@@ -382,7 +382,7 @@ class LocalCall(Call):
 
     def evict(self) -> None:
         """End the call, because the server is over its memory budget and this call uses the most."""
-        reason = "too much is held for this client"
+        reason = "too much data is buffered for this client"
         self._owner.log_eviction(self, reason)
         error = StatusError(Code.UNAVAILABLE, reason)
         self.interrupt(error)

@@ -154,7 +154,7 @@ class Session:
         count: int = _ssl_write(self._ssl, text, len(text))
         if count <= 0:
             self._check(count)
-            raise OSError(errno.EPIPE, "the TLS connection has ended")
+            raise OSError(errno.EPIPE, "the TLS connection is closed")
 
     def take_output(self) -> bytes:
         """Return the bytes to send."""
@@ -183,7 +183,7 @@ def _take_reason() -> str:
     """Pop OpenSSL's error and return it in Go's wording, which is what users search for."""
     codes = list(iter(lib.ERR_get_error, 0))
     text = lib.ERR_reason_error_string(codes[0]) if codes else ffi.NULL
-    reason: str = "the connection has failed" if text == ffi.NULL else ffi.string(text).decode()
+    reason: str = "the connection failed" if text == ffi.NULL else ffi.string(text).decode()
     _, is_alert, alert = reason.partition(" alert ")
     if is_alert:
         return f"remote error: tls: {_ALERTS.get(alert, alert)}"

@@ -199,8 +199,8 @@ class Server:
         try:
             async with trio.open_nursery() as helpers:
                 self._helpers = helpers
-                helpers.start_soon(self._timer.run, name=f"time-outs at {listener.name}")
-                helpers.start_soon(self._flusher.run, name=f"send answers at {listener.name}")
+                helpers.start_soon(self._timer.run, name=f"timeouts at {listener.name}")
+                helpers.start_soon(self._flusher.run, name=f"send responses at {listener.name}")
                 helpers.start_soon(self._gradual.run, name=f"end many streams at {listener.name}")
                 helpers.start_soon(self._newcomers.run, name=f"new connections at {listener.name}")
                 if self._tls is not None:
@@ -476,7 +476,7 @@ class Server:
         if self._streams is None:
             assert self._helpers is not None
             self._streams = Poller(now=self._clock.monotonic, pace=_streams_ended_at_once)
-            self._helpers.start_soon(self._streams.run, name="ends of HTTP streams")
+            self._helpers.start_soon(self._streams.run, name="detect closed HTTP streams")
         return self._streams
 
     @contextmanager

@@ -73,4 +73,4 @@ def within(seconds: float, deadlines: Deadlines, clock: Clock) -> Iterator[None]
         finally:
             deadlines.cancel(entry)
     if scope.cancelled_caught:
-        raise TimeoutError(f"not done within {seconds:g} s")
+        raise TimeoutError(f"timed out after {seconds:g} s")

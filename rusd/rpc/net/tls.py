@@ -140,7 +140,7 @@ class TlsChannel:
         if session.has_output:  # the reply to a key update
             self._flush()
             if len(self._unsent) > _UNSENT_BYTES:
-                raise OSError(errno.ENOBUFS, "the peer asks for new keys and does not read them")
+                raise OSError(errno.ENOBUFS, "the peer keeps requesting key updates without reading them")
         return self._last(text) if session.has_ended else text or (b"" if data == b"" else None)
 
     def _last(self, text: bytes) -> bytes:
@@ -397,7 +397,7 @@ class _Steps:
         try:
             return await self._threads.run(compute)
         except RuntimeError as error:  # for example, the container's thread limit was reached
-            raise OSError(f"no thread can compute the handshake: {error}") from error
+            raise OSError(f"failed to start a thread for the handshake: {error}") from error
         finally:
             following = self._next()
             if following is None:

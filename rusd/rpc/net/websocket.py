@@ -48,7 +48,7 @@ def _checked_handshake(request: HttpRequest) -> bytes:
     """
     headers = [field for field in request.headers if field[0].startswith(_HANDSHAKE_HEADERS)]
     if sum(len(name) + len(value) for name, value in headers) > _HANDSHAKE_BYTES:
-        raise HandshakeError(f"the headers of the handshake have more than {_HANDSHAKE_BYTES} bytes")
+        raise HandshakeError(f"the handshake headers exceed {_HANDSHAKE_BYTES} bytes")
     try:
         head = h11.Request(method="GET", target=request.target, headers=headers)
         data = h11.Connection(h11.CLIENT).send(head) or b""
@@ -255,7 +255,7 @@ class ServerWebSocket:
             self._in_parts = not last
             await self._stream.send_all(self._frames.send_data(text, fin=last))
         if self._stream.lost:
-            raise BrokenPipeError("the connection of the WebSocket is lost")
+            raise BrokenPipeError("the WebSocket connection was lost")
 
     async def close(self) -> None:
         """Send a Close frame with the appropriate status code, unless one was already sent."""

@@ -101,11 +101,11 @@ def _parse(data: bytes) -> ParsedCertificate:
     version = 1 + (fields.enter(der.NESTED_FIELD).integer() if fields.has(der.NESTED_FIELD) else 0)
     serial = fields.integer()
     if outer or version not in (1, 2, 3):
-        raise ValueError("unknown version, or data behind the end")
+        raise ValueError("unknown version, or trailing data")
     if serial < 0:
         raise ValueError("negative serial number")
     if fields.whole() != algorithm:
-        raise ValueError("it names two signature algorithms")
+        raise ValueError("the inner and outer signature algorithms differ")
     issuer, validity, subject, key_info = fields.whole(), fields.enter(), fields.whole(), fields.whole()
     read_algorithm(algorithm)
     _common_name(issuer)
@@ -144,7 +144,7 @@ def _common_name(name: bytes) -> str:
             encoding, allowed = _STRING_TYPES[tag]
             text = content.decode(encoding)
             if not allowed.fullmatch(text):
-                raise ValueError(f"the string type of the name {text!r} lacks one of its characters")
+                raise ValueError(f"the name {text!r} has a character that its string type does not allow")
             if kind == _COMMON_NAME:
                 common_name = text.removesuffix("\0") if tag == _BMP_STRING else text
     return common_name
@@ -258,5 +258,5 @@ def _count(fields: der.Reader, tag: int) -> int | None:
         return None
     count = fields.integer(tag)
     if not 0 <= count < 2**63:
-        raise ValueError(f"a constraint has the length {count}")
+        raise ValueError(f"a constraint has the invalid length {count}")
     return count

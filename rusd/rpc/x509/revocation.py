@@ -18,9 +18,9 @@ def revoked_serials(data: bytes) -> frozenset[int]:
     try:
         lists = [x509.load_der_x509_crl(each) for each in _lists(data)]
     except x509.InvalidVersion as error:
-        raise ValueError("a list is not of version 2") from error
+        raise ValueError("a CRL is not version 2") from error
     if not lists:
-        raise ValueError("there is no list in PEM or DER format")
+        raise ValueError("found no CRL in PEM or DER format")
     return frozenset(abs(entry.serial_number) for each in lists for entry in each)
 
 
@@ -33,5 +33,5 @@ def _lists(data: bytes) -> Iterator[bytes]:
     # A damaged block is skipped, but its first or last line remains.  DER-encoded CRLs contain control
     # characters.
     if text.count(b"CRL-----") != 2 * len(found) or re.search(rb"[\x01-\x08]", text):
-        raise ValueError("a list is damaged or cut off")
+        raise ValueError("a CRL is damaged or truncated")
     yield from found

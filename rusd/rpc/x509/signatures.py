@@ -60,7 +60,7 @@ def load_key(key_info: bytes) -> PublicKey | None:
         not isinstance(key, PublicKey)
         or key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo) != key_info
     ):
-        raise ValueError("unsupported encoding of the public key")  # for example, a compressed point
+        raise ValueError("unsupported public key encoding")  # for example, a compressed point
     if isinstance(key, rsa.RSAPublicKey) and (
         key.key_size < _SMALLEST_RSA_BITS or key.public_numbers().e >= 2**31
     ):
@@ -86,10 +86,10 @@ def verify_signature(key: PublicKey | None, algorithm: bytes, signed: bytes, sig
             key.verify(signature, signed)
         else:
             raise ValueError(
-                f"the signature algorithm {name} is insecure, unsupported, or not that of the key"
+                f"the signature algorithm {name} is insecure, is unsupported, or does not match the key"
             )
     except InvalidSignature:
-        raise ValueError("the signature is not that of this key") from None
+        raise ValueError("the signature does not match the key") from None
 
 
 def _hash_of_pss(parameters: der.Reader) -> hashes.HashAlgorithm:
@@ -103,7 +103,7 @@ def _hash_of_pss(parameters: der.Reader) -> hashes.HashAlgorithm:
         or _hash(mask) is not function
         or (salt_bytes, trailer) != (function.digest_size, 1)
     ):
-        raise ValueError("unsupported parameters of RSA-PSS")
+        raise ValueError("unsupported RSA-PSS parameters")
     return function
 
 

@@ -250,7 +250,7 @@ class SignedTokens:
                 not_before, expiry = claims.get("nbf", 0), claims.get("exp", math.inf)
                 if isinstance(not_before, int | float) and isinstance(expiry, int | float):
                     return _Claims(Identity(user, int(revision)), not_before, expiry)
-        raise jwt.InvalidTokenError("a claim is missing or has a wrong type")
+        raise jwt.InvalidTokenError("a claim is missing or has the wrong type")
 
     def new_prefix(self) -> str:
         return ""

@@ -409,13 +409,13 @@ class AuthStore:
         """Raise :class:`AssertionError` if an invariant is broken."""
         assert not self.enabled or self.has_role(ROOT, ROOT), "access control is enabled without root"
         for name, user in self._users.items():
-            assert user.account.name == name.encode(), "a user is filed under another name"
+            assert user.account.name == name.encode(), "a user is stored under the wrong name"
             assert user.size == User(user.message()).size, "the size of a user is wrong"
         holders = {held: names for held, names in self._holders.items() if names}
         assert holders == self._find_holders(), "the roles of the users and the users of the roles differ"
         assert holders.keys() <= {ROOT, *self._roles}, "a user has a deleted role"
         for name, role in self._roles.items():
-            assert role.name == name.encode(), "a role is filed under another name"
+            assert role.name == name.encode(), "a role is stored under the wrong name"
             role.check()
         assert self.bytes_in_use == self._add_up_sizes(), "bytes_in_use is wrong"
 

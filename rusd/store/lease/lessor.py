@@ -458,7 +458,7 @@ class Lessor:
         """Verify the invariants; raises :class:`AssertionError`."""
         if not self._primary:
             kept = (self._timers, self._expiries, self._checkpoints, self._waiters)
-            assert not any(kept), "a follower keeps time"
+            assert not any(kept), "a follower has lease timers"
             return
         leases, timers = set(self._leases.ids()), self._timers.values()
         assert set(self._timers) <= leases, "a timer without a lease"
@@ -467,9 +467,9 @@ class Lessor:
         assert set(self._expiries) == {timer.entry for timer in timers}, "the queue and the timers differ"
         assert set(self._checkpoints) == {timer.checkpoint for timer in timers} - {None}, "checkpoints"
         for timer in timers:
-            assert timer.expiry <= timer.due, "looked at before it expires"
+            assert timer.expiry <= timer.due, "a timer is due before its lease expires"
             assert timer.entry is not None
-            assert timer.entry[0] <= timer.due, "looked at too late"
+            assert timer.entry[0] <= timer.due, "a timer is queued for later than it is due"
 
 
 def _seconds_left(expiry: float, now: float) -> float:

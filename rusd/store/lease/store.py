@@ -258,5 +258,5 @@ class LeaseStore:
     def check(self) -> None:
         """Verify the invariants; raises :class:`AssertionError`."""
         attached = [key for lease_id in self._leases for key in self.keys(lease_id)]
-        assert len(attached) == len(set(attached)), "a key of two leases"
+        assert len(attached) == len(set(attached)), "a key is attached to two leases"
         assert 0 not in self._leases, "a lease with id 0"

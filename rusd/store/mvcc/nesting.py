@@ -137,9 +137,9 @@ class _Parser:
             elif wire_type in _FIXED_BYTES:
                 position += _FIXED_BYTES[wire_type]
             else:
-                raise DecodeError(f"a field has the wire type {wire_type}")
+                raise DecodeError(f"a field has the unsupported wire type {wire_type}")
             if position > end:
-                raise DecodeError("a field is cut off")
+                raise DecodeError("a field is truncated")
             if not open_groups:
                 return first_tag, content, position
 
@@ -151,4 +151,4 @@ class _Parser:
             shift += 7
             if octet < 128:
                 return value, position + shift // 7
-        raise DecodeError("a number is cut off, or too long")
+        raise DecodeError("a varint is truncated or too long")

@@ -172,7 +172,7 @@ class Loader:
         from rusd.store.mvcc.store import Store
 
         if self._store is not None or len(chunk) != _HEADER.size:
-            raise SnapshotFormatError("a malformed header")
+            raise SnapshotFormatError("the header is malformed")
         _, version, current_revision, compact_revision = _HEADER.unpack(chunk)
         if version != FORMAT_VERSION:
             raise SnapshotFormatError(
@@ -212,7 +212,7 @@ class Loader:
 
     def _end(self, chunk: bytes) -> None:
         if len(chunk) != _END.size or _END.unpack(chunk)[1] != len(self._records):
-            raise SnapshotFormatError("the dump has a different number of records than it says")
+            raise SnapshotFormatError("the dump's record count does not match its records")
         self._complete = True
 
 
@@ -228,13 +228,13 @@ def _decode_records(chunk: bytes) -> list[Record]:
     key_start: int
     while position < size:
         if position + header_size > size:
-            raise SnapshotFormatError("a record is cut off")
+            raise SnapshotFormatError("a record is truncated")
         mod, create, version, lease, sub, key_length, length, key_start = unpack(chunk, position)
         position += header_size
         end = position + length
         key_end = position + key_start + key_length
         if end > size or key_end > end:
-            raise SnapshotFormatError("a record is cut off")
+            raise SnapshotFormatError("a record is truncated")
         key = chunk[position + key_start : key_end]
         # If both revisions are equal, one int object is enough for both.
         created = mod if create == mod else create

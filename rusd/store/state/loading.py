@@ -59,7 +59,7 @@ class Loading:
             summary.current_revision,
             summary.compact_revision,
         ):
-            raise SnapshotFormatError("header and history of the snapshot are of different revisions")
+            raise SnapshotFormatError("the snapshot's header and history have different revisions")
         leases = self._leases
         granted = iter(summary.leases)
         while page := list(islice(granted, budget.page)):

@@ -168,5 +168,5 @@ class Members:
     def check(self) -> None:
         """Raise :class:`AssertionError` if an invariant is broken."""
         for identity, member in self._members.items():
-            assert identity == member.id, "a member is filed under another id"
+            assert identity == member.id, "a member is stored under the wrong id"
             assert identity not in self._removed, "a removed member is still there"

@@ -214,7 +214,7 @@ def decode(data: bytes, *, lazily: bool = False) -> Proposal:
     try:
         request = (_LAZY_DECODERS if lazily else DECODERS)[kind](data[start:])
     except DecodeError as error:  # it is not a ValueError
-        raise ValueError(f"log entry of kind {kind.name} without its request: {error}") from error
+        raise ValueError(f"log entry of kind {kind.name} has no valid request: {error}") from error
     return Proposal(kind, term, request, identity)
 
 
@@ -222,7 +222,7 @@ def _decode_identity(data: bytes, start: int) -> tuple[Identity, int]:
     """Decode the identity at offset ``start``, and return it with its end offset."""
     name = start + _IDENTITY.size
     if len(data) < name:
-        raise ValueError("log entry ends before the user who sent its request")
+        raise ValueError("log entry ends before the name of the user who sent its request")
     revision, length = _IDENTITY.unpack_from(data, start)
     end = name + length
     if len(data) < end:

@@ -80,7 +80,7 @@ async def test_the_version_is_both_the_servers_and_the_clusters(kit: Any, autoju
         (answering(MEMBERS, cluster=b"none"), "no cluster id"),
         (answering(MEMBERS, cluster=b"-1"), "no cluster id"),
         (answering(MEMBERS, cluster=b"1" * 17), "no cluster id"),
-        (answering(b" " * 5_000_000), "more than"),
+        (answering(b" " * 5_000_000), "exceeds"),
     ],
 )
 async def test_an_answer_that_is_none_is_an_error_that_says_why(

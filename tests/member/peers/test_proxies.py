@@ -45,8 +45,11 @@ async def complaints(kit, scheme, respond, **options):
 @pytest.mark.parametrize(
     ("answer", "cause"),
     [
-        (BAD_REQUEST, "in HTTP/1, not in HTTP/2: it begins with 'HTTP/1.1 '"),
-        (b"<!DOCTYPE HTML>\n<html>", "in another protocol, not in HTTP/2: it begins with '<!DOCTYPE'"),
+        (BAD_REQUEST, "speaks HTTP/1, not HTTP/2: its response starts with 'HTTP/1.1 '"),
+        (
+            b"<!DOCTYPE HTML>\n<html>",
+            "speaks another protocol, not HTTP/2: its response starts with '<!DOCTYPE'",
+        ),
         (BAD_GATEWAY, "502 (Bad Gateway)"),
     ],
     ids=["HTTP/1.1", "no status line", "HTTP/2 only up to the proxy"],
@@ -60,7 +63,7 @@ async def test_the_answer_of_a_proxy_is_logged_with_the_remedy(kit, autojump_clo
     first, second = await complaints(kit, "http", respond)
     assert first == second
     assert cause in first
-    assert "must pass TCP" in first
+    assert "must forward TCP" in first
 
 
 async def test_a_proxy_that_waits_for_the_end_of_the_stream_is_named(kit, autojump_clock):
@@ -71,7 +74,7 @@ async def test_a_proxy_that_waits_for_the_end_of_the_stream_is_named(kit, autoju
 
     (line,) = await complaints(kit, "http", respond)
     assert "doesn't answer the call" in line
-    assert "must pass TCP" in line
+    assert "must forward TCP" in line
 
 
 async def test_a_member_that_joins_names_the_proxy_before_its_own_port(autojump_clock):
@@ -94,7 +97,7 @@ async def test_a_member_that_joins_names_the_proxy_before_its_own_port(autojump_
         await cluster.until(lambda: new.sink.events("failed to reach the peer"))
         (line,) = new.sink.events("failed to reach the peer")
         assert line["urls"] == [url]
-        assert "must pass TCP" in line["error"]
+        assert "must forward TCP" in line["error"]
         nursery.cancel_scope.cancel()
 
 
@@ -120,5 +123,5 @@ async def test_a_proxy_that_refuses_http2_in_its_handshake_is_named_too(kit, aut
     log = make_logger(environment.log_sink, environment.clock)
     dialer = TlsDialer(TlsSettings(self_signed=True), environment, log)
     first, _ = await complaints(kit, "https", respond, dialer=dialer)
-    assert "offers no HTTP/2" in first
-    assert "must pass TCP" in first
+    assert "does not support HTTP/2" in first
+    assert "must forward TCP" in first

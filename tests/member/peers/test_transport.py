@@ -342,14 +342,14 @@ async def test_a_handlers_status_is_the_callers_and_everything_else_a_peer_error
             await a.transport.call(2, "Refuse", b"", 5)
         assert caught.value.code is Code.UNAVAILABLE
         began = trio.current_time()
-        with pytest.raises(PeerError, match=r"not answered|deadline"):
+        with pytest.raises(PeerError, match=r"did not respond|deadline"):
             await a.transport.call(2, "Hang", b"", 3)
         assert trio.current_time() - began == pytest.approx(3)
         with pytest.raises(PeerError, match="is unknown"):
             await a.transport.call(7, "Hang", b"", 3)
         b.stop()
         await a.inbox.until(lambda: 2 in a.inbox.lost)
-        with pytest.raises(PeerError, match="not answered"):
+        with pytest.raises(PeerError, match="did not respond"):
             await a.transport.call(2, "Refuse", b"", 3)
 
 

@@ -136,7 +136,7 @@ async def test_the_spare_snapshot_gives_way_on_a_full_disk() -> None:
         disk.room = disk.used() + 900_000
         await write(etcd, 20, size=10_000)
         await take()
-        assert etcd.sink.events("the disk is nearly full; keeping one snapshot only")
+        assert etcd.sink.events("the disk is nearly full; keeping only one snapshot")
         assert snapshots(disk)[0] == before[1] != snapshots(disk)[1]
         expected = await picture(etcd)
     async with running(disk=disk.crash()) as etcd:

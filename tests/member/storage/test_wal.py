@@ -580,11 +580,11 @@ def test_nothing_can_be_written_to_a_closed_log() -> None:
 def test_files_that_are_no_log_of_rusd_are_refused() -> None:
     disk = MemoryDisk()
     disk.make_directory(DIRECTORY)
-    with pytest.raises(FormatError, match="no log here"):
+    with pytest.raises(FormatError, match="no log in this directory"):
         wal.open(disk, DIRECTORY)
     name = f"{DIRECTORY}/0000000000000000-0000000000000000.wal"
     disk.open(name, create=True).write_at(0, bytes.fromhex("0400000000000084") + bytes(600))
-    with pytest.raises(FormatError, match="not a log of rusd"):
+    with pytest.raises(FormatError, match="not a rusd log"):
         wal.open(disk, DIRECTORY)
 
 
@@ -607,7 +607,7 @@ def test_a_missing_first_segment_is_refused_without_a_snapshot() -> None:
     for index in range(1, 30):
         save(log, index, bytes(400))
     disk.remove(f"{DIRECTORY}/{disk.list_directory(DIRECTORY)[0]}")
-    with pytest.raises(MissingSnapshotError, match="noted in the log: none"):
+    with pytest.raises(MissingSnapshotError, match="recorded in the log: none"):
         wal.open(disk, DIRECTORY, segment_bytes=SMALL)
 
 

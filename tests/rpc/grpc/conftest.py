@@ -192,7 +192,7 @@ class Pair:
         self.growths += 1
         self.server.held.weigh()
         if self.growths == self.last_growth:  # the server as a whole holds too much
-            self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much is held")
+            self.end(ErrorCode.ENHANCE_YOUR_CALM, "too much data is buffered")
 
     def end(self, code: ErrorCode, reason: str) -> None:
         self.server.http2.goaway(code, reason.encode())

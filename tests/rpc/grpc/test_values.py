@@ -167,5 +167,5 @@ def test_a_path_can_be_registered_once_and_must_be_one() -> None:
     with pytest.raises(ValueError, match="already"):
         registry.inline("/a.B/C", Empty, lambda *_: b"")
     for path in ("a.B/C", "/a.B", "/a.B/", "//C"):
-        with pytest.raises(ValueError, match=r"path is /package\.Service/Method"):
+        with pytest.raises(ValueError, match=r"path must have the form /package\.Service/Method"):
             registry.inline(path, Empty, lambda *_: b"")

@@ -423,7 +423,7 @@ async def test_a_thread_that_cannot_be_started_only_refuses_the_clients_that_nee
         assert await server.compute() == ""
         assert await server.compute() == ""
         refused = {line["remote-addr"]: line["error"] for line in sink.events(REFUSED)}
-        reason = "no thread can compute the handshake: can't start new thread"
+        reason = "failed to start a thread for the handshake: can't start new thread"
         assert refused == dict.fromkeys("ad", reason)
         server.threads.are_exhausted = False
         assert await server.compute() == "c"
