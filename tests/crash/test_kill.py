@@ -1,10 +1,11 @@
-"""SIGKILL under load: what was acknowledged is there, once, at its revision, and nothing else is.
+"""Kill a server under load.  Each acknowledged write must survive, exactly once and at its revision.
 
-After each kill the whole history since the one before is read back, and every revision in it must be the work
-of exactly one request: an acknowledged one, or one of the few (at most one a writer) whose answer never came.
-One kill in three is followed by another while the server is still recovering.
+After each kill, the test reads back the history since the previous kill.  Every revision must belong to
+exactly one request: an acknowledged one, or one of the few that got no response (at most one per writer).
+Every third kill is followed by another while the server is still recovering.
 
-``RUSD_CRASH_SEED=<text>`` chooses other moments.  With ``RUSD_TEST_SERVER=etcd`` the reference is killed.
+``RUSD_CRASH_SEED=<text>`` sets the seed for the kill times.  ``RUSD_TEST_SERVER=etcd`` tests the reference
+etcd.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from tests.support.client import Client
 from tests.support.processes import Server, kind_under_test
 
 ALL_KEYS = {"key": b"\x00", "range_end": b"\x00"}
-# Small enough that snapshots and the dropping of old log happen under the kills, too.
+# Small enough that the kills also hit snapshots and the removal of old log segments.
 FLAGS = ["--snapshot-count=500"]
 
 
 @attrs.define
 class Model:
-    """What the server has to hold, built only from what was checked."""
+    """The state that the server must have, built only from verified history."""
 
     revision: int = 1
     state: dict[bytes, bytes] = attrs.Factory(dict)
@@ -39,7 +40,7 @@ class Model:
     perhaps_leases: set[int] = attrs.Factory(set)
 
     def take_round(self, history: dict[int, tuple[Change, ...]], current: int, writes: list[Write]) -> None:
-        """Match every revision with the request that made it; raises AssertionError for whatever is left."""
+        """Match each revision with the request that made it.  Raises AssertionError if one has no match."""
         assert current >= max((write.revision or 0 for write in writes), default=0), "the revision went back"
         assert current >= self.revision, "the revision went back"
         assert sorted(history) == list(range(self.revision + 1, current + 1)), "revisions are missing"
@@ -72,7 +73,7 @@ class Model:
                     self.perhaps_leases.add(lease)
 
     def check_server(self, client: Client) -> None:
-        """Compare with what the server says it holds."""
+        """Compare the model with the state that the server reports."""
         found = client.get(**ALL_KEYS)
         assert found.header.revision == self.revision
         assert {kv.key: kv.value for kv in found.kvs} == self.state
@@ -84,7 +85,7 @@ class Model:
 
 
 def read_history(client: Client, first: int, last: int) -> dict[int, tuple[Change, ...]]:
-    """All changes from revision ``first`` to ``last``, from a watch that starts in the past."""
+    """Return all changes from revision ``first`` to ``last``, using a watch that starts in the past."""
     history: defaultdict[int, list[Change]] = defaultdict(list)
     if first > last:
         return {}
@@ -102,7 +103,7 @@ def _last(response: Any) -> int:
 
 
 def kill_and_check(folder: Path, kills: int, chance: random.Random) -> None:
-    """The whole test: ``kills`` rounds of writing, killing, recovering and checking."""
+    """Run ``kills`` rounds of writing, killing, recovering and checking."""
     model = Model()
     server = Server(kind_under_test(), folder, FLAGS)
     with server:
@@ -131,7 +132,7 @@ def kill_and_check(folder: Path, kills: int, chance: random.Random) -> None:
 
 
 def run(folder: Path, kills: int) -> None:
-    """Run with a seed that a failure shows."""
+    """Run with a random seed, which a failure reports."""
     seed = os.environ.get("RUSD_CRASH_SEED") or str(random.SystemRandom().randrange(1_000_000))
     try:
         kill_and_check(folder, kills, random.Random(seed))

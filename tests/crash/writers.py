@@ -1,9 +1,9 @@
-"""Six writers that remember what they were promised.
+"""Six writers that record which of their requests were acknowledged.
 
-Each makes one request after the other until the server is gone, and notes for each what it would do to the
-store and, once answered, at which revision it did so.  A writer's last request may be unanswered: then it
-happened entirely or not at all.  All keys but one are the writer's own, so that the effect of a request is
-known when it is sent; every value is unique, so that a request carried out twice would show.
+Each writer sends one request after another until the server is gone.  It records each request's effect on the
+store and, once there is a response, its revision.  A writer's last request may get no response, and must then
+be applied completely or not at all.  All keys except one belong to a single writer, so a request's effect is
+known in advance.  Every value is unique, so a request that is applied twice would be noticed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ SHARED_KEY = b"shared"
 
 @attrs.define
 class Write:
-    """One request: what it changes, and the revision it was acknowledged with (None: no answer came)."""
+    """A request, its changes, and the revision at which it was acknowledged, or None without a response."""
 
     name: str
     request: Message
@@ -36,32 +36,32 @@ class Write:
 
 
 def put(key: bytes, value: bytes, lease: int = 0) -> Write:
-    """A Put."""
+    """Return a Put."""
     request = rpc_pb2.PutRequest(key=key, value=value, lease=lease)
     return Write("KV/Put", request, (("PUT", key, value),))
 
 
 def delete(*keys: bytes, end: bytes = b"") -> Write:
-    """A DeleteRange that deletes exactly ``keys``, which are there."""
+    """Return a DeleteRange that deletes exactly ``keys``, which must exist."""
     request = rpc_pb2.DeleteRangeRequest(key=keys[0], range_end=end)
     return Write("KV/DeleteRange", request, tuple(("DELETE", key, b"") for key in keys))
 
 
 def putting(prefix: bytes) -> Iterator[Write]:
-    """Values over a few keys."""
+    """Write new values to a few keys."""
     for number in itertools.count():
         yield put(prefix + b"%d" % (number % 7), prefix + b"=%d" % number)
 
 
 def sharing(prefix: bytes) -> Iterator[Write]:
-    """Values for the one key that several writers write; every tenth is big."""
+    """Write to the one key that several writers share.  Every tenth value is large."""
     for number in itertools.count():
         padding = b"." * (50_000 if number % 10 == 9 else 0)
         yield put(SHARED_KEY, prefix + b"=%d" % number + padding)
 
 
 def transacting(prefix: bytes) -> Iterator[Write]:
-    """Three keys in one revision, one of them deleted in the next."""
+    """Write three keys in one revision, and delete one of them in the next."""
     keys = [prefix + name for name in (b"a", b"b", b"c")]
     for number in itertools.count():
         values = [key + b"=%d" % number for key in keys]
@@ -77,7 +77,7 @@ def transacting(prefix: bytes) -> Iterator[Write]:
 
 
 def deleting(prefix: bytes) -> Iterator[Write]:
-    """A few keys, then all of them gone in one revision."""
+    """Write a few keys, then delete all of them in one revision."""
     for number in itertools.count():
         keys = [prefix + b"%d" % index for index in range(3)]
         for key in keys:
@@ -86,7 +86,7 @@ def deleting(prefix: bytes) -> Iterator[Write]:
 
 
 def leasing(prefix: bytes, first_lease: int) -> Iterator[Write]:
-    """A lease with two keys; every second one is revoked, the others stay."""
+    """Grant leases with two keys each, and revoke every second lease."""
     for lease in itertools.count(first_lease):
         yield Write("Lease/LeaseGrant", rpc_pb2.LeaseGrantRequest(ID=lease, TTL=LEASE_SECONDS), ())
         keys = [prefix + b"%d/%d" % (lease, index) for index in range(2)]
@@ -98,7 +98,7 @@ def leasing(prefix: bytes, first_lease: int) -> Iterator[Write]:
 
 
 def six_writers(round_number: int) -> list[Iterator[Write]]:
-    """The six of one round, each with keys that no other round uses (but for the shared one)."""
+    """Return the writers of one round.  No other round uses their keys, except for the shared one."""
     kinds: list[Callable[[bytes], Iterator[Write]]] = [putting, sharing, sharing, transacting, deleting]
     prefixes = [b"r%d/w%d/" % (round_number, number) for number in range(6)]
     writers = [kind(prefix) for kind, prefix in zip(kinds, prefixes, strict=False)]
@@ -108,9 +108,9 @@ def six_writers(round_number: int) -> list[Iterator[Write]]:
 def write_until_gone(
     target: str, writers: list[Iterator[Write]], enough: int, strike: Callable[[], None]
 ) -> list[Write]:
-    """Run all writers at once; after ``enough`` answers call ``strike``, which is to kill the server.
+    """Run all writers concurrently.  After ``enough`` responses, call ``strike`` to kill the server.
 
-    Returns every request made.  Ends when every writer has met the end of its connection.
+    Returns all requests that were made, once every writer has lost its connection.
     """
     answered = itertools.count(1)
     reached = threading.Event()
@@ -122,7 +122,7 @@ def write_until_gone(
                 made.append(write)
                 answer = client.call(write.name, write.request)
                 if not answer.ok:
-                    # Anything but a lost connection would be a wrong answer to a valid request.
+                    # The requests are valid, so the only acceptable error is a lost connection.
                     assert answer.code in ("UNAVAILABLE", "CANCELLED"), f"{write} was answered {answer}"
                     return made
                 write.revision = answer.message.header.revision
@@ -140,5 +140,5 @@ def write_until_gone(
 
 
 def random_pause(chance: random.Random) -> float:
-    """A few milliseconds, so that the kill meets any moment of a write."""
+    """Return a delay of a few milliseconds, so that the kill can hit any moment of a write."""
     return chance.uniform(0, 0.02)

@@ -1,7 +1,7 @@
-"""An attacker in a process of its own: ``python -m tests.floods.attack NAME PORT SECONDS``.
+"""A hostile client in its own process: ``python -m tests.floods.attack NAME PORT SECONDS``.
 
-Goes on for as long as it is told, with a new connection each time the server ends one.  Prints how
-often that was, and how many bytes it got rid of.
+It attacks for the given time, and reconnects whenever the server closes the connection.  At the end, it
+prints how many connections it made and how many bytes it sent.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ HOARDERS: dict[str, Callable[[], list[bytes]]] = {
 
 
 def script(name: str) -> list[bytes]:
-    """Yield the bytes of each send on one connection."""
+    """Return the bytes of each send on one connection."""
     if name in HOARDERS:
         return HOARDERS[name]()
     frames = itertools.islice(ATTACKS[name][0](), FRAMES_OF_A_CONNECTION)

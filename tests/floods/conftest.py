@@ -1,7 +1,7 @@
-"""An attacker, a victim and a server: real sockets, and a clock that the test moves.
+"""The harness of the flood tests: an attacker, a victim and a server, with real sockets and a manual clock.
 
-Each test lets one connection do its worst while another goes on writing and reading; it passes if
-the first is ended for the right reason and the second notices nothing.
+In each test, one connection misbehaves while another keeps writing and reading.  The test passes if the first
+is closed for the right reason and the second notices nothing.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ WATCH = "/etcdserverpb.Watch/Watch"
 
 
 def request(path: str, *extra: tuple[bytes, bytes]) -> list[tuple[bytes, bytes]]:
-    """The header fields of a call."""
+    """Return the header fields of a call."""
     return [(name, path.encode() if name == b":path" else value) for name, value in FRAMES.request] + [*extra]
 
 
 def message(request: Any, flag: int = 0) -> bytes:
-    """A message on the wire."""
+    """Return a request with gRPC's message framing."""
     payload = request if isinstance(request, bytes) else request.SerializeToString()
     return struct.pack(">BI", flag, len(payload)) + payload
 
 
 class Attacker:
-    """A raw connection.  Sending stops, without error, once the server has ended it."""
+    """A raw connection.  After the server closes it, sending does nothing and raises no error."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
@@ -59,7 +59,7 @@ class Attacker:
         os.write(self._stream.socket.fileno(), data)
 
     async def repeat(self, frames: Iterable[bytes], *, batch: int = 50) -> None:
-        """Send ``frames``, some at a time, until they or the connection are at an end."""
+        """Send ``frames`` in batches, until they run out or the connection is closed."""
         part: list[bytes] = []
         for frame in frames:
             part.append(frame)
@@ -91,7 +91,7 @@ class Attacker:
 
     @property
     def goodbye(self) -> tuple[int, str] | None:
-        """Code and reason of the last GOAWAY."""
+        """The code and reason of the last GOAWAY."""
         whole, position = self.data, 0
         found = None
         while position + 9 <= len(whole):
@@ -116,7 +116,7 @@ class Arena:
 
     @property
     def budget(self) -> Budget:
-        """The bytes that are held for clients."""
+        """The server's memory budget for its clients."""
         return self._net.budget
 
     @property
@@ -128,7 +128,7 @@ class Arena:
         return self.server.components.client_servers[-1]
 
     async def connect(self, *settings: tuple[int, int], receive_buffer: int = 0) -> Attacker:
-        """A connection that has exchanged settings."""
+        """Open a connection, and send the preface and ``settings``."""
         attacker = await self.connect_raw(receive_buffer)
         await attacker.send(FRAMES.preface, FRAMES.settings(*settings), FRAMES.settings_ack())
         return attacker
@@ -144,7 +144,7 @@ class Arena:
         return self.attackers[-1]
 
     async def go_on(self) -> None:
-        """The victim: one write and one read after the other, each of which must succeed."""
+        """Be the victim: write and read forever.  Every call must succeed."""
         while True:
             key = b"key-%d" % (self.calls % 100)
             await self.etcd.put(key, b"%d" % self.calls)
@@ -152,7 +152,7 @@ class Arena:
             self.calls += 1
 
     async def pass_time(self, seconds: float) -> None:
-        """Move the clock second by second, with time for the victim in between."""
+        """Advance the clock one second at a time, and let the victim make a call in between."""
         for _ in range(int(seconds)):
             before = self.calls
             self.clock.advance(1.0)
@@ -160,7 +160,7 @@ class Arena:
                 await trio.lowlevel.checkpoint()
 
     async def under(self, attack: Callable[[], Awaitable[None]]) -> None:
-        """Run ``attack`` beside the victim, and have the victim make some calls after it as well."""
+        """Run ``attack`` while the victim makes calls, then let the victim make a few more."""
         with trio.fail_after(GIVE_UP_SECONDS):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.go_on)
@@ -209,6 +209,6 @@ def arena() -> MakeArena:
 
 
 def watch_create(key: bytes) -> bytes:
-    """The first message of a watch stream."""
+    """Return the first message of a watch stream."""
     create = rpc_pb2.WatchCreateRequest(key=key)
     return message(rpc_pb2.WatchRequest(create_request=create))

@@ -27,7 +27,7 @@ def client_hello(curve: str) -> bytes:
 
 
 def main(port: int, connections: int, seconds: float, curve: str) -> None:
-    """Open the connections as fast as the server takes them, and keep them for ``seconds``."""
+    """Open connections as fast as the server accepts them, and keep them open for ``seconds``."""
     hello = client_hello(curve)
     connecting: dict[int, socket.socket] = {}
     stalled: list[socket.socket] = []

@@ -1,4 +1,4 @@
-"""Clients that are too slow, or gone: their time-outs end them, and other clients don't notice."""
+"""Clients that are too slow or have vanished are timed out, and other clients don't notice."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def octets(data: bytes) -> Iterator[bytes]:
         yield bytes((octet,))
 
 
-# The bytes that are sent at once, those that are sent one each second, the latest end in seconds, and the
-# reason.
+# The bytes that are sent at once, those that are sent one per second, the seconds within which the server
+# must disconnect, and the GOAWAY.
 DAWDLERS: dict[str, tuple[bytes, Callable[[], Iterator[bytes]], int, tuple[int, str] | None]] = {
     "a preface octet by octet": (b"", lambda: octets(FRAMES.preface), 11, None),
     "settings octet by octet": (
@@ -73,10 +73,10 @@ async def test_a_client_that_takes_too_long_is_disconnected(arena: MakeArena, na
         await field.gone()
 
 
-PING_ACK = bytes((0, 0, 8, 6, 1, 0, 0, 0, 0))  # the head of the frame
+PING_ACK = bytes((0, 0, 8, 6, 1, 0, 0, 0, 0))  # the frame's header
 
 
-# -- keepalive, by etcd's flags ---------------------------------------------------------------------------
+# -- etcd's keepalive flags -------------------------------------------------------------------------------
 
 
 async def test_pings_are_judged_by_the_flag(arena: MakeArena) -> None:
@@ -146,7 +146,7 @@ def has_pings(count: int, data: bytes) -> bool:
 
 
 async def test_a_message_that_comes_byte_by_byte_holds_up_no_one_else(arena: MakeArena) -> None:
-    """Its frames are whole, and it may take as long as its client's deadline allows."""
+    """Its frames are complete, so it may take as long as its client's deadline allows."""
     async with arena() as field:
         attacker = await field.connect()
         fields = request(PUT, (b"grpc-timeout", b"50S"))

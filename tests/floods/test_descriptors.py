@@ -1,4 +1,4 @@
-"""More connections than the process may have files, at every listener together."""
+"""More connections, across all listeners, than the process may have open files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ IDLE = [
     OPENED,
     OPENED + FRAMES.headers(1, request("/rusdpb.Peer/Probe")),
 ]
-"""What the connections of a crowd send before they fall silent."""
+"""What the crowd's connections send before they go silent."""
 
 LIMITED = f"""
 import resource, runpy

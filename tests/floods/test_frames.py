@@ -1,4 +1,4 @@
-"""Floods of frames: each ends its own connection with a reason, and other clients don't notice."""
+"""Floods of frames: each gets its own connection closed with a reason, and other clients don't notice."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def bomb() -> Frames:
 
 
 def small_bombs() -> Frames:
-    """Header lists over the limit, but not so far that the connection has to go at once."""
+    """Header lists that are over the limit, but not so far that the connection is closed immediately."""
     block = encode_static([*request(PUT), (b"a", bytes(70_000).replace(b"\0", b"x"))])
     parts = [block[start : start + 16_000] for start in range(0, len(block), 16_000)]
     for stream_id in ids():
@@ -151,7 +151,7 @@ async def test_a_flood_ends_its_own_connection_and_no_other(arena: MakeArena, na
 
 
 async def run(field: Arena, attacker: Attacker, frames: Frames) -> None:
-    """Send and read side by side; both end with the connection, which the server keeps for a second only."""
+    """Send and read concurrently until the server closes the connection, which lingers for a second."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(attacker.read)
         await attacker.repeat(frames)

@@ -1,6 +1,6 @@
-"""Ten thousand stalled TLS handshakes against a server process: what other clients notice.
+"""How 10,000 stalled TLS handshakes at a server process affect other clients.
 
-Prints the figures (``pytest -s``); asserts on them with room for a busy machine.
+The figures are printed (``pytest -s``).  The assertions leave a margin for a busy machine.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Clients that ask for much and read nothing: the memory that is held for them stays within its limit.
+"""Clients that request a lot and read nothing: the memory held for them stays within its limit.
 
 The server's budget is made small, so that the tests can fill it.
 """
@@ -48,12 +48,12 @@ def call(stream_id: int, path: str, body: bytes, **options: Any) -> bytes:
 
 
 def link_of(field: Arena) -> Any:
-    """The server's link of the attacker's connection."""
+    """Return the server's link for the attacker's connection."""
     return list(field.server.components.client_servers[-1]._connections)[-1].link  # type: ignore[attr-defined]
 
 
 async def until_ended(field: Arena, attacker: Attacker, send: Any) -> None:
-    """Read until the server has closed, sending beside it; the clock gives it the second it takes."""
+    """Run ``send`` while reading, and advance the clock until the server closes the connection."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(attacker.read)
         await send()
@@ -175,7 +175,7 @@ async def test_streams_beyond_the_limit_are_refused(arena: MakeArena) -> None:
 
 
 async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
-    """None of them holds much; the heaviest go, the victim stays."""
+    """No connection holds much.  The largest are closed, and the victim stays."""
     async with arena() as field:
         await prepare(field)
         attackers = [await field.connect((4, 0)) for _ in range(30)]
@@ -193,7 +193,7 @@ async def test_many_connections_share_one_budget(arena: MakeArena) -> None:
 
 
 async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:
-    """Events are not queued for it, because a watcher has a position in history."""
+    """Events are not queued for it, because a watcher only keeps its position in the history."""
     async with arena() as field:
         await prepare(field)
         attacker = await field.connect((4, 0))
@@ -211,7 +211,7 @@ async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:
 
 
 async def test_a_watcher_that_does_not_take_its_bytes_from_the_socket(arena: MakeArena) -> None:
-    """The windows are wide open, the socket is full: bounded memory, and in the end a ping that fails."""
+    """The windows are wide open, but the socket is full.  Memory stays bounded, and finally a ping fails."""
     async with arena(grpc_keepalive_interval=8.0, grpc_keepalive_timeout=3.0) as field:
         await prepare(field)
         attacker = await field.connect((4, 2**31 - 1), receive_buffer=RECEIVE_BUFFER)
@@ -256,7 +256,7 @@ async def test_answers_that_are_not_taken_from_the_socket(arena: MakeArena) -> N
 
 
 async def test_a_gzip_bomb_is_unpacked_no_further_than_a_message_may_be(arena: MakeArena) -> None:
-    """64 megabytes of nothing in 64 kilobytes: refused once two of them have come out."""
+    """64 MB of zeros, compressed to 64 kB, are rejected after 2 MB have been decompressed."""
     packer = zlib.compressobj(9, wbits=31)
     packed = b"".join(packer.compress(bytes(MIB)) for _ in range(64)) + packer.flush()
     body = message(packed, 1)
@@ -327,7 +327,7 @@ async def test_complete_requests_of_calls_that_stay_open(
 
 
 async def test_a_waiting_transaction_counts_with_its_operations(arena: MakeArena) -> None:
-    """The bytes of these requests and the lump sums for their streams would fit into the budget."""
+    """These requests would fit in the budget if only their bytes and their streams' overhead counted."""
     puts = [{"request_put": {"key": b"%d" % number}} for number in range(128)]
     body = message(rpc_pb2.TxnRequest(success=puts))
     async with arena() as field:

@@ -24,7 +24,7 @@ OPENINGS = {
 
 
 async def paused_watchers(field: Arena, protocol: str, count: int) -> list[Attacker]:
-    """Return clients for which more events wait than their sockets take."""
+    """Return clients that have more pending events than their sockets can hold."""
     clients = [await field.connect_raw(RECEIVE_BUFFER) for _ in range(count)]
     for client in clients:
         await client.send(OPENINGS[protocol])

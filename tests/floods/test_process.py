@@ -1,7 +1,6 @@
-"""Each attack against a server process, for some seconds and again and again: what a neighbour notices,
-and what it costs in memory.
+"""Run each attack on a server process for a few seconds, and measure another client and the memory.
 
-Prints the figures (``pytest -s``); asserts on them with room for a busy machine.
+The figures are printed (``pytest -s``).  The assertions leave a margin for a busy machine.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ pytestmark = pytest.mark.long
 ATTACK_SECONDS = 3.0
 ATTACKERS = 2
 CALLS_BEFORE = 400
-LARGEST_GROWTH_KB = 900 * 1024  # the budget of 512 MiB, what sockets and the allocator add to it, and room
+LARGEST_GROWTH_KB = 900 * 1024  # the 512 MiB budget, socket and allocator overhead, and a margin
 SLOWER = 3.0
 SLOWER_ON_A_BUSY_MACHINE_SECONDS = 0.2
 ROOT = Path(__file__).resolve().parents[2]
@@ -95,7 +94,7 @@ def p99(times: list[float]) -> float:
 
 
 def resident_kb(pid: int, what: str = "VmRSS") -> int:
-    """Memory of a process: now, or its peak (``VmHWM``)."""
+    """Return a process's resident memory in kB: the current value, or the peak for ``VmHWM``."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith(f"{what}:"):
             return int(line.split()[1])
@@ -103,5 +102,5 @@ def resident_kb(pid: int, what: str = "VmRSS") -> int:
 
 
 def forget_peak(pid: int) -> None:
-    """Have the peak counted from now on."""
+    """Reset a process's peak memory to its current value."""
     Path(f"/proc/{pid}/clear_refs").write_text("5")

@@ -1,4 +1,4 @@
-"""Clients that are gone at any moment of an exchange leave no error in the log, and no connection."""
+"""Clients that disconnect at any point in an exchange leave no logged error and no connection behind."""
 
 from __future__ import annotations
 

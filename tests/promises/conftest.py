@@ -1,4 +1,4 @@
-"""Random runs whose oracle is a promise of etcd's API.  They can find bugs that etcd has too."""
+"""Random runs that check the guarantees of etcd's API.  They can find bugs that etcd has too."""
 
 from __future__ import annotations
 

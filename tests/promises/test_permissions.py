@@ -1,4 +1,4 @@
-"""The permission that was last granted for a range is the one that counts, on every member."""
+"""On every member, the most recent grant for a range determines the user's access to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A linearizable call sees each change that was acknowledged before it began."""
+"""A linearizable call sees every change that was acknowledged before it started."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEY = b"counter/"
 
 
 class Counters:
-    """Numbers that only grow, in several parts of the state.  ``known`` has the highest that a client saw."""
+    """Counters in several parts of the state.  ``known`` has the highest value that a client has seen."""
 
     def __init__(self, world: World) -> None:
         self._world = world

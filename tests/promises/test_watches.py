@@ -15,7 +15,7 @@ from tests.support.calls import ConnectedCalls
 NARROW = ConnectionLimits(stream_window=65_535)
 
 WHOLE_STREAM = -1
-"""The watch id of the answer to a request for progress."""
+"""The watch id of the response to a progress request."""
 
 
 def changes(answer):
@@ -23,8 +23,10 @@ def changes(answer):
 
 
 class Watch:
-    """What one watch has received.  ``stops`` has, after each message, the revision from which etcd's client
-    would resume, and the number of events so far.
+    """What one watch has received.
+
+    For each message, ``stops`` has the revision from which etcd's client would resume after it, and the
+    number of events so far.
     """
 
     def __init__(self, span, start):

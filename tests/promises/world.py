@@ -1,4 +1,4 @@
-"""A cluster in memory in which one member after the other lags, and the random writes of its clients."""
+"""An in-memory cluster whose members take turns to lag, and its clients' random writes."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ class World:
     async def play(
         self, seconds: float, *actions: Callable[[], Awaitable[object]], lagging: list[Machine] | None = None
     ) -> None:
-        """Repeat each action in a task of its own, while members lag.  A call that fails ends its action.
+        """Repeat each action in its own task while members lag.  A failed call ends that repetition.
 
-        ``lagging`` are the members that may be cut off, by default the followers.
+        ``lagging`` lists the members that may be cut off.  The default is the followers.
         """
 
         async def repeat(action: Callable[[], Awaitable[object]]) -> None:
@@ -91,7 +91,7 @@ class World:
 
 @asynccontextmanager
 async def running_world(seed: int, **settings: Any) -> AsyncIterator[World]:
-    """Run three members.  With an odd ``seed``, their logs are so short that a lag ends with a snapshot."""
+    """Run three members.  With an odd ``seed``, the logs are so short that a lagging one needs a snapshot."""
     chance = random.Random(seed)
     if seed % 2:
         settings |= {"snapshot_count": 10, "snapshot_catchup_entries": 2}

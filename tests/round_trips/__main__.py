@@ -1,4 +1,4 @@
-"""Measures one server's round trips, and writes them into ``table.txt``."""
+"""Measure the round trips of rusd or etcd, and write them to ``table.txt``."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ class Caller:
     calls: Calls
     options: dict[str, Any]
     head_start: float
-    """The seconds by which the first of several calls precedes the others."""
+    """How many seconds before the others the first of several calls starts."""
     lease: int
     numbers: itertools.count[int]
     """Shared by the callers of a cluster, so that no name is used twice."""
@@ -42,7 +42,7 @@ class Caller:
         return [b"n%d" % next(self.numbers) for _ in range(count)]
 
     async def at_once(self, calls: list[Callable[[], Awaitable[object]]]) -> None:
-        """Make all ``calls`` without waiting for an answer.
+        """Make all ``calls`` concurrently.
 
         The first one gets a head start.  Otherwise, chance would decide whether all of them share a batch.
         """
@@ -59,7 +59,7 @@ Prepare = Callable[[Caller, int], Awaitable[list[Fields]]]
 Send = Callable[[Caller, str, list[Fields]], Awaitable[None]]
 
 
-# -- ways to send requests, and to check their answers
+# -- ways to send requests and check their responses -
 
 
 async def _unary(caller: Caller, method: str, requests: list[Fields]) -> None:
@@ -95,7 +95,7 @@ async def _one_stream(caller: Caller, method: str, requests: list[Fields], denie
 
 
 async def _in_turn(caller: Caller, method: str, requests: list[Fields], denied: bool = False) -> None:
-    """Send each request after the answer to the one before, as Go's client does when it starts watches."""
+    """Send each request after the previous response, as Go's client does when it starts watches."""
     async with caller.calls.open(method, **caller.options) as stream:
         for fields in requests:
             await stream.send(METHODS[method].request(**fields))

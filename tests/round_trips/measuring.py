@@ -1,7 +1,7 @@
-"""Counts the round trips of calls, in the same way on every kind of cluster.
+"""Count how many round trips between members a call needs, in the same way for rusd and etcd.
 
-A link between two members has a delay, and a client's link has none.  So the time of a call, divided by the
-time of a round trip, is the number of round trips for which the client has waited.
+Links between members have a delay, and clients' links have none.  So a call's duration, divided by the
+round-trip time, is the number of round trips that the client waited for.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from tests.support.calls import Calls
 MEMBERS = ("leader", "follower")
 CALLS = (1, 100)
 GROWS = 20
-"""The count for this many round trips or more, at which a measurement stops."""
+"""A measurement stops at this many round trips, which means that the count grows with the calls."""
 
 
 class Setup(enum.Enum):
@@ -43,7 +43,7 @@ class Setup(enum.Enum):
 
 
 class Cell(NamedTuple):
-    """One measurement: so many ``calls`` of a kind go to a member."""
+    """One measurement: a number of ``calls`` of one kind are sent to a member."""
 
     kind: str
     setup: Setup
@@ -64,7 +64,7 @@ class World:
     members: Mapping[str, Calls]
     """A connection to each of ``MEMBERS``."""
     set_delay: Callable[[float], None]
-    """Sets the seconds that data takes from one member to another."""
+    """Sets the one-way delay between members, in seconds."""
     round_trip_seconds: float
 
 
@@ -99,15 +99,16 @@ async def measure(
 ) -> Counts:
     """Bring a new cluster into the state ``setup``, and measure the ``wanted`` cells.
 
-    A busy machine raises a count, and so can a call that just misses a batch.  So a cell whose count is above
-    the ``expected`` one gets more ``tries``, each with a longer delay, and keeps its lowest count.
+    A busy machine can increase a count, and so can a call that just misses a batch.  So a cell whose count is
+    above the ``expected`` one is measured up to ``tries`` times, each with a longer delay, and keeps its
+    lowest count.
     """
     leader = world.members["leader"]
     await leader.put(KEY)
     lease, numbers = await leader.grant(LEASE_SECONDS), itertools.count()
     options, without_rights = await _set_up(leader, setup)
     left = [(kind, cell) for kind, cell in cells(setup) if wanted(cell)]
-    random.Random(setup.name).shuffle(left)  # or all clusters would need the processor at the same moment
+    random.Random(setup.name).shuffle(left)  # otherwise all clusters would need the CPU at once
     counts: Counts = {}
     for attempt in range(1, tries + 1):
         seconds = attempt * world.round_trip_seconds
@@ -133,7 +134,7 @@ def _is_timeout(error: BaseException) -> bool:
 
 
 async def _set_up(leader: Calls, setup: Setup) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the options for the calls of root, and for those of a user without rights."""
+    """Return the call options for root, and for a user without permissions."""
     if setup is Setup.NO_USER:
         return {}, {}
     await add_role(leader, "root")

@@ -20,7 +20,7 @@ each_setup = pytest.mark.parametrize("setup", Setup, ids=lambda setup: setup.nam
 
 
 def is_quick(cell: Cell) -> bool:
-    """Choose each single call.  Because 100 calls take time, choose those only where most checks happen."""
+    """Select all single calls.  Batches of 100 are slow, so select them only where most checks happen."""
     if cell.calls == 1:
         return True
     return cell.member == "follower" and (cell.setup is Setup.ENABLED or cell.kind == "Watch, in turn")
@@ -29,8 +29,8 @@ def is_quick(cell: Cell) -> bool:
 def leeway(cell: Cell) -> int:
     """Return by how much a count may differ from the pinned one.
 
-    These calls read twice in a row.  Their second reads arrive just as a round of heartbeats ends, so the
-    order of tasks decides whether all of them share the next one.
+    These calls read twice in a row.  Their second reads arrive just as a heartbeat round ends, so the order
+    of tasks decides whether they all share the next round.
     """
     return int(cell.calls > 1 and cell.kind in ("LeaseTimeToLive", "Campaign"))
 

@@ -22,7 +22,7 @@ from tests.support.cluster import running_cluster
 
 SIMULATED_ROUND_TRIP_SECONDS = 0.04
 REAL_ROUND_TRIP_SECONDS = 0.4
-"""Much longer than a busy machine needs for 100 calls."""
+"""Much longer than a busy machine needs to process 100 calls."""
 
 
 class _Network(MemoryTransport):
@@ -63,7 +63,7 @@ async def _leader_of(cluster: Cluster) -> Server:
 
 @asynccontextmanager
 async def _processes(subject: Subject, setup: Setup, folder: Path) -> AsyncIterator[World]:
-    """Run processes of etcd or rusd, each with a relay in front of its peer port."""
+    """Run etcd or rusd processes, each with a relay in front of its peer port."""
     folder.mkdir()
     flags = [f"--{name.replace('_', '-')}={value}" for name, value in settings(setup, folder).items()]
     ports = [free_port() for _ in range(3)]
