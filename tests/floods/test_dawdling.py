@@ -79,7 +79,7 @@ PING_ACK = bytes((0, 0, 8, 6, 1, 0, 0, 0, 0))  # the frame's header
 # -- etcd's keepalive flags -------------------------------------------------------------------------------
 
 
-async def test_pings_are_judged_by_the_flag(arena: MakeArena) -> None:
+async def test_the_flag_sets_the_minimum_time_between_pings(arena: MakeArena) -> None:
     async with arena(grpc_keepalive_min_time=20.0) as field:
         attacker = await field.connect()
         await attacker.send(FRAMES.headers(1, request(WATCH)))
@@ -145,7 +145,7 @@ def has_pings(count: int, data: bytes) -> bool:
 # -- messages -------------------------------------------------------------------------------------------
 
 
-async def test_a_message_that_comes_byte_by_byte_holds_up_no_one_else(arena: MakeArena) -> None:
+async def test_a_message_that_arrives_byte_by_byte_delays_no_other_client(arena: MakeArena) -> None:
     """Its frames are complete, so it may take as long as its client's deadline allows."""
     async with arena() as field:
         attacker = await field.connect()

@@ -135,7 +135,7 @@ FRAMES_SENT_AT_MOST = 10_000
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-async def test_a_flood_ends_its_own_connection_and_no_other(arena: MakeArena, name: str) -> None:
+async def test_a_flood_closes_its_own_connection_and_no_other(arena: MakeArena, name: str) -> None:
     frames, goodbye = ATTACKS[name]
     async with arena() as field:
         attacker = await field.connect()

@@ -62,7 +62,7 @@ async def until_ended(field: Arena, attacker: Attacker, send: Any) -> None:
             await trio.sleep(0)
 
 
-async def test_answers_behind_a_closed_window(arena: MakeArena) -> None:
+async def test_responses_behind_a_closed_window(arena: MakeArena) -> None:
     async with arena() as field:
         await prepare(field)
         attacker = await field.connect((4, 0))  # INITIAL_WINDOW_SIZE
@@ -87,7 +87,7 @@ async def test_answers_behind_a_closed_window(arena: MakeArena) -> None:
         assert field.budget.total < MIB
 
 
-async def test_answers_behind_a_window_of_one_octet(arena: MakeArena) -> None:
+async def test_responses_behind_a_window_of_one_byte(arena: MakeArena) -> None:
     async with arena() as field:
         await prepare(field)
         attacker = await field.connect((4, 1))
@@ -143,7 +143,7 @@ async def test_streams_above_the_limit_are_refused_and_the_others_stay(arena: Ma
 
 
 @pytest.mark.parametrize("end", [True, False], ids=["closed", "open"])
-async def test_small_answers_that_are_not_read(arena: MakeArena, end: bool) -> None:
+async def test_small_responses_that_are_not_read(arena: MakeArena, end: bool) -> None:
     """Each is only a few bytes, but its stream stays open until they are read."""
     async with arena() as field:
         field.budget.limit = BUDGET
@@ -210,7 +210,7 @@ async def test_a_watcher_behind_a_closed_window(arena: MakeArena) -> None:
         assert not attacker.ended
 
 
-async def test_a_watcher_that_does_not_take_its_bytes_from_the_socket(arena: MakeArena) -> None:
+async def test_a_watcher_that_does_not_read_from_its_socket(arena: MakeArena) -> None:
     """The windows are wide open, but the socket is full.  Memory stays bounded, and finally a ping fails."""
     async with arena(grpc_keepalive_interval=8.0, grpc_keepalive_timeout=3.0) as field:
         await prepare(field)
@@ -236,7 +236,7 @@ async def test_a_watcher_that_does_not_take_its_bytes_from_the_socket(arena: Mak
         assert "keepalive ping not acked" in field.sink.events("closing a connection")[0]["reason"]
 
 
-async def test_answers_that_are_not_taken_from_the_socket(arena: MakeArena) -> None:
+async def test_responses_that_are_not_read_from_the_socket(arena: MakeArena) -> None:
     async with arena(grpc_keepalive_interval=8.0, grpc_keepalive_timeout=3.0) as field:
         await prepare(field)
         attacker = await field.connect((4, 2**31 - 1), receive_buffer=RECEIVE_BUFFER)
@@ -278,7 +278,7 @@ async def test_a_gzip_bomb_is_unpacked_no_further_than_a_message_may_be(arena: M
         assert field.budget.total < MIB
 
 
-async def test_a_header_table_of_large_entries_stays_as_large_as_we_said(arena: MakeArena) -> None:
+async def test_a_header_table_of_large_entries_stays_within_the_announced_size(arena: MakeArena) -> None:
     async with arena() as field:
         attacker = await field.connect()
         block = encode_static(request("/no.Such/Method"))

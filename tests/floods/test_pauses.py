@@ -35,7 +35,7 @@ async def paused_watchers(field: Arena, protocol: str, count: int) -> list[Attac
 
 
 @pytest.mark.parametrize("protocol", OPENINGS)
-async def test_a_paused_watcher_goes_on_where_it_stopped(arena: MakeArena, protocol: str) -> None:
+async def test_a_paused_watcher_resumes_where_it_stopped(arena: MakeArena, protocol: str) -> None:
     async with arena() as field:
         [client] = await paused_watchers(field, protocol, 1)
         await field.etcd.put(b"k", b"the end")

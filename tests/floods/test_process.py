@@ -38,7 +38,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("name", [*ATTACKS, *HOARDERS])
-def test_a_neighbour_hardly_notices_and_memory_stays_bounded(server: Server, name: str) -> None:
+def test_another_client_hardly_notices_and_memory_stays_bounded(server: Server, name: str) -> None:
     client = Client(server.target)
     try:
         put(client, b"large", bytes(500_000))

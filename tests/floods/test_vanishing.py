@@ -40,7 +40,7 @@ EXCHANGES = {
 
 @pytest.mark.parametrize("reset", [False, True], ids=["closed", "reset"])
 @pytest.mark.parametrize("name", EXCHANGES)
-async def test_a_client_may_go_after_any_pass_of_the_event_loop(
+async def test_a_client_may_disconnect_after_any_pass_of_the_event_loop(
     arena: MakeArena, name: str, reset: bool
 ) -> None:
     async with arena() as field:

@@ -92,7 +92,7 @@ class Counters:
         return len(await member.members())
 
 
-async def test_no_linearizable_call_is_answered_from_old_data(seed, autojump_clock):
+async def test_no_linearizable_call_returns_stale_data(seed, autojump_clock):
     async def impatiently(action, *arguments):
         with trio.move_on_after(0.3):
             await action(*arguments)
