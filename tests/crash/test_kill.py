@@ -51,7 +51,7 @@ class Model:
                 assert found == write.changes, f"acknowledged: {write}, but the history has {found}"
         unanswered = [write.changes for write in writes if write.revision is None]
         for revision, changes in unclaimed.items():
-            assert changes in unanswered, f"revision {revision} is nobody's (or somebody's twice): {changes}"
+            assert changes in unanswered, f"revision {revision} is unexplained or a duplicate: {changes}"
             unanswered.remove(changes)
         for revision in sorted(history):
             for kind, key, value in history[revision]:

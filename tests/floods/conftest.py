@@ -83,7 +83,7 @@ class Attacker:
         """Read until ``enough`` returns true for the bytes so far."""
         while not enough(self.data):
             part = await self._stream.receive_some(65536)
-            assert part, "the server has closed"
+            assert part, "the server closed the connection"
             self.data += part
 
     def close(self) -> None:

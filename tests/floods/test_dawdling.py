@@ -63,7 +63,7 @@ async def test_a_client_that_takes_too_long_is_disconnected(arena: MakeArena, na
                 pieces = later()
                 passed = 0
                 while not attacker.ended:
-                    assert passed <= seconds, "it is still there"
+                    assert passed <= seconds, "the client is still connected"
                     await attacker.send(next(pieces, b""))
                     await field.pass_time(1)
                     passed += 1

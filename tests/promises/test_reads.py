@@ -53,7 +53,7 @@ class Counters:
         )
         least = self.known[name]
         seen = await read(self._world.member(), least)
-        assert seen >= least, f"{read.__name__} was answered from old data"
+        assert seen >= least, f"{read.__name__} returned stale data"
         self.known[name] = max(self.known[name], seen)
         self.reads += 1
 

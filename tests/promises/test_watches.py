@@ -37,7 +37,7 @@ class Watch:
     def note(self, answer):
         self.events += changes(answer)
         reached = self.events[-1][0] if answer.events else answer.header.revision
-        assert reached + 1 >= (self.stops[-1][0] if self.stops else self.start), "progress leads backwards"
+        assert reached + 1 >= (self.stops[-1][0] if self.stops else self.start), "progress goes backwards"
         self.stops.append((reached + 1, len(self.events)))
 
     def check(self, history):

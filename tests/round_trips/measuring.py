@@ -125,7 +125,7 @@ async def measure(
                     raise
         left = [(kind, cell) for kind, cell in left if counts.get(cell, math.inf) > expected.get(cell, 0)]
     status = await leader.call("Maintenance/Status", rpc_pb2.StatusRequest(), **options)
-    assert status.leader == status.header.member_id, "an election has spoilt the counts"
+    assert status.leader == status.header.member_id, "an election invalidated the counts"
     return counts
 
 
