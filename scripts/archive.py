@@ -1,4 +1,4 @@
-"""Make the files of a release: the two wheels, and an archive that needs only Linux and its C library.
+"""Build a release's files: the two wheels, and an archive that needs only Linux and its C library.
 
 The archive has a copy of the Python that runs this script, with its standard library::
 
@@ -7,7 +7,7 @@ The archive has a copy of the Python that runs this script, with its standard li
     python/bin, python/lib     Python, and the shared libraries that it needs
     python/lib/python3.N       the standard library, rusd and its requirements
 
-It is an ordinary Python and not a frozen program as PyInstaller makes them, because rusd starts members with
+It is an ordinary Python, not a frozen program like PyInstaller's, because rusd starts members with
 ``sys.executable``, shows its own source in lessons, and runs users' files, which may import any module.
 """
 
@@ -41,14 +41,14 @@ LEFT_OUT = (
     *("idlelib", "tkinter", "_tkinter*", "turtle*", "curses", "_curses*", "pydoc_data", "nis.*", "_crypt.*"),
     *("readline.*", "_gdbm.*", "_dbm.*"),  # their libraries have the GPL or a similar licence
 )
-"""The parts of the standard library that the archive doesn't have."""
+"""The parts of the standard library that the archive leaves out."""
 
 C_LIBRARY = re.compile(r"(ld-linux|ld-musl|lib(c|m|dl|rt|util|pthread|resolv)\.)")
 """The libraries that belong to the system on which the archive runs."""
 
 
 def main() -> None:
-    """Make everything in ``dist``, and print the paths."""
+    """Build everything into ``dist``, and print the paths."""
     if sys.platform != "linux":
         sys.exit("The archive is for Linux, so scripts/release must run there. scripts/build makes a wheel.")
     compiled.check_compiler()
@@ -63,7 +63,7 @@ def main() -> None:
 
 
 def pure_wheel(dist: Path) -> Path:
-    """Put the wheel in pure Python into ``dist``, and return its path."""
+    """Build the pure Python wheel into ``dist``, and return its path."""
     with tempfile.TemporaryDirectory(prefix="rusd-release-") as temporary:
         source = compiled.copy_source(Path(temporary))
         pip("wheel", "--no-deps", f"--wheel-dir={dist}", source)
@@ -71,7 +71,7 @@ def pure_wheel(dist: Path) -> Path:
 
 
 def archive(wheel: Path, dist: Path) -> Path:
-    """Put the archive with the rusd of ``wheel`` into ``dist``, and return its path."""
+    """Build the archive from ``wheel`` into ``dist``, and return its path."""
     name = f"rusd-{RUSD_VERSION}-linux-{platform.machine()}"
     print(f"Packing {name}.", file=sys.stderr, flush=True)
     with tempfile.TemporaryDirectory(prefix="rusd-release-") as temporary:
@@ -102,7 +102,7 @@ def copy_python(root: Path) -> None:
 def install(wheel: Path, packages: Path) -> None:
     """Install ``wheel`` and its requirements into the folder ``packages``."""
     pip("install", "--no-compile", f"--target={packages}", wheel)
-    shutil.rmtree(packages / "bin")  # these commands name the Python of this machine
+    shutil.rmtree(packages / "bin")  # these commands point to this machine's Python
     shutil.rmtree(packages / "trio" / "_tests")
     shutil.rmtree(packages / "trio" / "_core" / "_tests")
     for record in packages.glob("*.dist-info/direct_url.json"):
@@ -129,13 +129,13 @@ def add_libraries(root: Path, patchelf: Path) -> None:
     for path in [root / PYTHON, *modules, *copies]:
         path.chmod(0o755)
         run("strip", "--strip-unneeded", path)
-        # RPATH and not RUNPATH, because that of the program also holds for the modules in wheels.
+        # RPATH instead of RUNPATH, because a program's RPATH also applies to the modules in wheels.
         search = f"$ORIGIN/{os.path.relpath(folder, path.parent)}"
         run(patchelf, "--force-rpath", "--set-rpath", search, path)
 
 
 def add_bytecode(root: Path) -> None:
-    """Compile all modules, because Python can't keep the result where the archive is read-only.
+    """Compile all modules in advance, because Python can't cache bytecode in a read-only installation.
 
     Python is told not to compare the bytecode with its source, because copying may change the files' times.
     """
@@ -162,13 +162,13 @@ def for_all_users(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def pip(command: str, *arguments: str | Path) -> None:
-    """Run pip, which compiles nothing of rusd here."""
+    """Run pip, without compiling rusd."""
     quiet = ["--quiet", "--disable-pip-version-check"]
     run(sys.executable, "-m", "pip", command, *quiet, *arguments, RUSD_COMPILE="0")
 
 
 def run(*command: str | Path, **variables: str) -> str:
-    """Return the output of a command.  If it fails, end the process with its messages."""
+    """Return the output of a command.  If it fails, exit with its messages."""
     try:
         done = subprocess.run(
             command, env=os.environ | variables, capture_output=True, text=True, check=False

@@ -1,4 +1,4 @@
-"""The page with all commands and the options for pytest, from their parsers."""
+"""Generate the reference page for all commands and the pytest options, from their parsers."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ _DETAILS = {
     "bystander": " an unrelated key, or rewrites a watched one",
     "delete": " that the program watches",
 }
-"""What the title of a fault leaves out.  It is short, because it heads a row of the explorer's result."""
+"""Additions to the faults' titles, which are short because they head rows of the explorer's result."""
 
 NAMES = {
     "rusd explore": {
@@ -77,16 +77,16 @@ NAMES = {
         "Names of the workloads": {name: workload.summary for name, workload in WORKLOADS.items()},
     },
 }
-"""A command → the tables that explain the values of its flags, by their headings."""
+"""For each command, the tables that explain the values of its flags, by heading."""
 
 UNLISTED = {"scenarios", "faults", "workloads", "without"}
 """Flags whose row doesn't list the values, because ``NAMES`` or ``rusd learn --rules`` explains them."""
 
 WITHOUT_PARSER = {"version": "rusd version", "help": "rusd help [COMMAND [SUBCOMMAND]]"}
-"""The usage of the commands that ``rusd.cli`` answers itself."""
+"""The usage of the commands that ``rusd.cli`` handles itself."""
 
 _TERM = re.compile(r" +(?P<name>[A-Z]{2}.*?|[/{].*?|[a-z]+(?:/|\.[a-z]+))  +(?P<meaning>.+)")
-"""A line of a help that explains variables, names in braces, the paths of an HTTP API, or files."""
+"""A help line that explains variables, names in braces, HTTP paths or files."""
 
 
 def command_page() -> str:
@@ -103,7 +103,7 @@ def _parts() -> Iterator[str]:
     yield _command_table(summaries)
     for name, summary in COMMANDS.items():
         if name in MODULES:
-            # In a second worktree, `rusd.chaos` is the folder of the checkout that is installed.
+            # In a second worktree, `rusd.chaos` would be imported from the installed checkout.
             module = import_module(in_checkout(MODULES[name]))
             yield from command_parts(f"rusd {name}", module.make_parser())
         else:
@@ -135,7 +135,7 @@ def command_parts(name: str, parser: argparse.ArgumentParser, heading: str = "##
     if inherited := [action.option_strings[-1] for action in parser._actions if _is_inherited(action)]:
         program = name.partition(" ")[0]
         yield f"It takes the common flags of [`{program}`](#{program}): {code(*inherited)}."
-    if parser.epilog and has_headings:  # or it would seem to belong to the last group of flags
+    if parser.epilog and has_headings:  # otherwise it would seem to belong to the last group of flags
         yield f"{heading}# More about {name}"
     yield from _text(parser.epilog)
     commands = list(_subcommands(name, parser))
@@ -166,12 +166,12 @@ def _is_shown(action: argparse.Action) -> bool:
 
 
 def _is_inherited(action: argparse.Action) -> bool:
-    """Return whether a subcommand repeats this flag of its program, without a default of its own."""
+    """Return whether a subcommand only repeats this flag from its parent, without its own default."""
     return action.default == argparse.SUPPRESS and action.dest != "help"
 
 
 def _usage(name: str, parser: argparse.ArgumentParser) -> str:
-    """Return the usage lines.  Those of argparse depend on the terminal and on the version of Python."""
+    """Return the usage lines. argparse's own depend on the terminal and the Python version."""
     if parser.usage:
         return re.sub(r"\n +", "\n", parser.usage % {"prog": name})
     actions = list(filter(_is_shown, parser._actions))
@@ -192,7 +192,7 @@ def _written(action: argparse.Action) -> str:
 
 
 def _names(action: argparse.Action) -> list[str]:
-    """Return all names of a flag, beginning with the usual one."""
+    """Return all names of a flag, starting with the usual one."""
     names = sorted(action.option_strings, key=lambda name: not name.startswith("--"))
     others = [other for other, usual in OTHER_NAMES.items() if usual in names]
     return list(dict.fromkeys([*names, *others]))
@@ -212,7 +212,7 @@ def _row(action: argparse.Action, said_above: str = "") -> Row:
 
 
 def _default(action: argparse.Action) -> str:
-    """Return the default of an argument whose help names none."""
+    """Return the default of an argument whose help doesn't state one."""
     if action.required:
         return "required"
     if action.option_strings and action.nargs in (0, "?"):
@@ -221,7 +221,7 @@ def _default(action: argparse.Action) -> str:
 
 
 def _text(text: str | None) -> Iterator[str]:
-    """Yield the paragraphs of a help.  Indented lines are examples, or explain one name each."""
+    """Yield the paragraphs of a help text.  Indented lines are examples, or each explain one name."""
     for paragraph in (text or "").split("\n\n"):
         for is_indented, group in groupby(paragraph.splitlines(), lambda line: line.startswith(" ")):
             lines = list(group)
@@ -245,7 +245,7 @@ def _block(text: str) -> str:
 
 
 class _PytestParser:
-    """Takes the place of ``pytest.Parser``, which has no public way to list what a plugin has added."""
+    """A fake ``pytest.Parser``, because the real one has no public way to list what a plugin added."""
 
     def __init__(self) -> None:
         self.options: list[Row] = []

@@ -1,4 +1,4 @@
-"""Build the compiled wheel, or find the one that was built from the source as it is now.
+"""Build the compiled wheel, or find the one that was built from the current source.
 
 usage: compiled.py          print the folder that contains the compiled build, or nothing if there is none
        compiled.py build    make the build, and put its wheel into dist/
@@ -47,12 +47,12 @@ def main(arguments: list[str]) -> None:
 
 
 def current_build() -> Path | None:
-    """Return the folder of the build that was made from the source as it is now, if there is one."""
+    """Return the folder of the build that matches the current source, if there is one."""
     return folder if BUILDS.is_dir() and (folder := BUILDS / digest(CHECKOUT)).is_dir() else None
 
 
 def digest(checkout: Path) -> str:
-    """Return a hash of the files that a build is made from, of its Python, and of how it is optimized."""
+    """Return a hash of a build's source files, its Python, and its optimization level."""
     target = (sysconfig.get_config_var("EXT_SUFFIX"), os.environ.get("RUSD_OPTIMIZE"))
     found = hashlib.sha256(repr(target).encode())
     for name in source_files(checkout):
@@ -66,7 +66,7 @@ def digest(checkout: Path) -> str:
 def source_files(checkout: Path) -> list[str]:
     """Return the relative paths of the files that a build is made from.
 
-    They are strings, because ``pathlib`` would add 25 ms to each start by ``scripts/serve``.
+    They are strings, because ``pathlib`` would add 25 ms to every run of ``scripts/serve``.
     """
     names = [name for name in SOURCES if (checkout / name).is_file()]
     for top in SOURCES:
@@ -105,9 +105,10 @@ def build() -> None:
         (wheel,) = wheels.iterdir()
         with zipfile.ZipFile(wheel) as files:
             files.extractall(Path(temporary) / "unpacked")
-        # As pip would.  With PYTHONDONTWRITEBYTECODE, or for another user, each start would compile it again.
+        # As pip would.  Otherwise, with PYTHONDONTWRITEBYTECODE or as another user, every start would compile
+        # the bytecode again.
         compileall.compile_dir(Path(temporary) / "unpacked", quiet=1)
-        shutil.rmtree(BUILDS, ignore_errors=True)  # only the newest build can be of use
+        shutil.rmtree(BUILDS, ignore_errors=True)  # only the newest build is useful
         BUILDS.mkdir(parents=True)
         shutil.move(Path(temporary) / "unpacked", BUILDS / digest(copy))
         (CHECKOUT / "dist").mkdir(exist_ok=True)
@@ -134,7 +135,7 @@ def c_compiler() -> str:
 
 
 def check_compiler() -> None:
-    """End the process if there is no C compiler, or if Python's header files are missing."""
+    """Exit if there is no C compiler, or if Python's header files are missing."""
     compiler = c_compiler()
     headers = Path(sysconfig.get_config_var("INCLUDEPY")) / "Python.h"
     if shutil.which(compiler) and headers.exists():

@@ -1,4 +1,4 @@
-"""The reference of the control API, from the declarations in :mod:`rusd.control.commands`."""
+"""Generate the reference page for the control API, from :mod:`rusd.control.commands`."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Make or renew the checkout's virtual environment ``.venv``, with rusd installed from its source.
+"""Create or update the checkout's virtual environment ``.venv``, with rusd installed from its source.
 
 usage: environment.py [EXTRA ...]      EXTRA is an extra of setup.cfg, such as dev
 
-The installation is editable, so the server always runs the source in the checkout.  It is renewed when
-the requirements or the Python have changed, and when the checkout was moved.  If you made a ``.venv``
+The installation is editable, so the server always runs the source in the checkout.  It is updated when the
+requirements or the Python version change, and when the checkout is moved.  If you created a ``.venv``
 yourself, rusd is installed into it, provided that its Python works.
 """
 
@@ -31,7 +31,7 @@ CHECKOUT = Path(__file__).resolve().parent.parent
 ENVIRONMENT = CHECKOUT / ".venv"
 PYTHON = ENVIRONMENT / "bin" / "python"
 RECORD = ENVIRONMENT / "rusd-installed.json"
-"""The record of the installation.  It is written last, so it is missing after an interrupted one."""
+"""The record of the installation.  It is written last, so it is missing after an interruption."""
 
 INTERRUPTIONS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 
@@ -39,7 +39,7 @@ VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 
 
 def main(extras: list[str]) -> None:
-    """Return once rusd and ``extras`` are installed."""
+    """Install rusd and ``extras``, unless they are up to date."""
     if is_current(extras):
         return
     checkout = os.open(CHECKOUT, os.O_RDONLY)
@@ -49,7 +49,7 @@ def main(extras: list[str]) -> None:
 
 
 def is_current(extras: list[str]) -> bool:
-    """Return whether the last installation still fits the checkout and has ``extras``."""
+    """Return whether the last installation still matches the checkout, and includes ``extras``."""
     installed = read_record()
     if not installed or not PYTHON.exists():
         return False
@@ -59,7 +59,7 @@ def is_current(extras: list[str]) -> bool:
 
 
 def install(extras: list[str]) -> None:
-    """Install rusd and ``extras``, into a new environment if there is none that works."""
+    """Install rusd and ``extras``.  Create a new environment if there is no working one."""
     extras = [*read_record().get("extras", []), *extras]
     RECORD.unlink(missing_ok=True)
     is_new = not is_usable()
@@ -74,7 +74,7 @@ def install(extras: list[str]) -> None:
             require("ensurepip")
             run(PYTHON, "-m", "ensurepip")
         target = f"{CHECKOUT}[{','.join(extras)}]" if extras else str(CHECKOUT)
-        # The newest version of a library may have no wheel, as on Intel Macs, and need Rust to be built.
+        # The newest version of a library may have no wheel, as on Intel Macs, and need Rust to build.
         options = ("--quiet", "--disable-pip-version-check", "--prefer-binary")
         run(PYTHON, "-m", "pip", "install", *options, "--editable", target)
         add_bytecode()
@@ -94,12 +94,12 @@ def add_bytecode() -> None:
 
     With ``PYTHONDONTWRITEBYTECODE``, which many CI machines set, each start would take twice as long.
     """
-    with suppress(subprocess.CalledProcessError):  # for example, a file is just being edited
+    with suppress(subprocess.CalledProcessError):  # for example, a file is being edited
         run(PYTHON, "-m", "compileall", "-qq", CHECKOUT / "rusd", CHECKOUT / "etcdpb")
 
 
 def is_usable() -> bool:
-    """Return whether the environment has a working Python of a version that will do, and was not moved."""
+    """Return whether the environment has a working Python of a suitable version, and was not moved."""
     wanted = f"== ({VERSION.replace('.', ', ')})" if os.environ.get("PYTHON") else ">= (3, 11)"
     return runs(f"import sys; sys.exit(not sys.version_info[:2] {wanted})") and not was_moved()
 
@@ -113,27 +113,27 @@ def runs(code: str) -> bool:
 
 
 def was_moved() -> bool:
-    """Return whether the environment was made at another path.
+    """Return whether the environment was created at a different path.
 
-    Its commands contain the path of their Python, so they are broken then.
+    Its commands contain the path of their Python, so moving it breaks them.
     """
     try:
         command = (ENVIRONMENT / "bin" / "pip").read_text()
     except (OSError, UnicodeDecodeError):
-        return False  # there is no pip, so there are no commands that it has installed
+        return False  # without pip, there are no commands that it installed
     folder = re.search(r"""/[^"'\n]*/bin(?=/python)""", command)
     # The same folder can have two paths, because of symbolic links.
     return not folder or os.path.realpath(folder[0]) != os.path.realpath(PYTHON.parent)
 
 
 def create() -> None:
-    """Make an empty environment in the place of what is there."""
+    """Create an empty environment, replacing any existing one."""
     require("venv", "ensurepip")
     run(sys.executable, "-m", "venv", "--clear", ENVIRONMENT)
 
 
 def require(*modules: str) -> None:
-    """End the script if this Python lacks one of ``modules``, which Debian has in a package of its own."""
+    """Exit if this Python is missing one of ``modules``, which Debian puts in a separate package."""
     if any(find_spec(module) is None for module in modules):
         sys.exit(
             f"{sys.executable} cannot make virtual environments: its module venv is missing or incomplete.\n"
@@ -144,18 +144,19 @@ def require(*modules: str) -> None:
 def run(*command: str | Path) -> None:
     """Run a command.  Its output goes to standard error, because standard output belongs to the server.
 
-    An interrupted command is killed with all processes that it started, because they would write into the
-    environment while it is removed or made again.  For this, the command gets a session of its own.
+    An interrupted command is killed along with all its child processes, because they would write to the
+    environment while it is being removed or recreated.  That is why the command runs in its own session.
     """
     # An interruption has to wait until the id of the new process is known.
     signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTIONS)
     with subprocess.Popen(command, stdout=sys.stderr, start_new_session=True) as process:
         try:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, INTERRUPTIONS)
-            while (status := process.poll()) is None:  # wait() would miss a signal that came just before it
+            # Wait() would miss a signal that arrived just before it.
+            while (status := process.poll()) is None:
                 time.sleep(0.02)
         except BaseException:
-            with suppress(ProcessLookupError):  # it has just ended
+            with suppress(ProcessLookupError):  # it just exited
                 os.killpg(process.pid, signal.SIGKILL)
             raise
     if status:
@@ -163,7 +164,7 @@ def run(*command: str | Path) -> None:
 
 
 def read_record() -> dict[str, list[str]]:
-    """Return what :func:`describe` said about the last installation; nothing if there was none."""
+    """Return the saved :func:`describe` of the last installation, or an empty dict if there was none."""
     try:
         record: dict[str, list[str]] = json.loads(RECORD.read_text())
     except (OSError, ValueError):
@@ -172,7 +173,7 @@ def read_record() -> dict[str, list[str]]:
 
 
 def describe(extras: list[str]) -> dict[str, list[str]]:
-    """Return everything that decides whether an installation has to be renewed."""
+    """Return everything that determines whether an installation must be updated."""
     files = [(CHECKOUT / name).read_bytes() for name in ("setup.cfg", "setup.py", "pyproject.toml")]
     return {
         "extras": sorted(set(extras)),

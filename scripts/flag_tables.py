@@ -1,8 +1,8 @@
-"""Write the references of the flags, the commands and the metrics, from their definitions in the code.
+"""Generate the reference pages for the flags, commands and metrics, from their definitions in the code.
 
 usage: python -m scripts.flag_tables
 
-In other pages, a table follows a comment that names one of ``TABLES``, such as ``<!-- flags: old -->``.
+In a hand-written page, a comment such as ``<!-- flags: old -->`` marks where one of ``TABLES`` goes.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ PAGES = {
     "metrics.md": metric_page,
     "compatibility.md": lambda: with_tables((DOCS / "compatibility.md").read_text()),
 }
-"""A page → the function that returns its text."""
+"""For each page, the function that returns its text."""
 
 TABLES = {
     "without effect": {flag.name: flag.no_effect for flag in FLAGS.values() if flag.no_effect},
     "old": {name: reason for name, (_, reason) in WITHOUT_SUCCESSOR.items()},
 }
-"""A table → its flags, each with the reason why it does nothing in rusd."""
+"""For each table, its flags and the reason why each does nothing in rusd."""
 
 _TABLE = re.compile(r"(?P<comment><!-- flags: (?P<name>.+) -->)(?:\n\n\|.*(?:\n\|.*)*)?")
 
 
 def main() -> None:
-    """Renew all pages."""
+    """Regenerate all pages."""
     for name, make in PAGES.items():
         path, text = DOCS / name, make()
         if not path.exists() or path.read_text() != text:

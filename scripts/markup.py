@@ -1,4 +1,4 @@
-"""Markdown for the generated references."""
+"""Markdown helpers for the generated reference pages."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ _PAGE = re.compile(r"\bdocs/([\w/-]+\.md)")
 
 
 def prose(text: str) -> str:
-    """Return text of a help for a page: flags, variables and paths are marked as code."""
+    """Convert help text to Markdown, with flags, variables and paths marked as code."""
     marked = _CODE.sub(lambda match: code(match["quoted"] or match[0].strip("`")), text)
     return _PAGE.sub(r"[\1](../\1)", marked)
 
 
 def code(*texts: str) -> str:
-    """Return each of the texts as code, with commas between them.  Empty ones are left out."""
+    """Return the texts as a comma-separated list of code spans.  Empty texts are left out."""
     return ", ".join(f"`{text}`" for text in texts if text)
 
 
@@ -50,13 +50,13 @@ def flag_table(rows: Iterable[Row], what: str = "flag") -> str:
 
 
 def page(source: str, parts: Iterable[str]) -> str:
-    """Return a page whose first line says that it is made from ``source``."""
+    """Return a page whose first line says that it is generated from ``source``."""
     first = f"<!-- Generated from {source} by `python -m scripts.flag_tables`. -->"
     return "\n\n".join([first, *filter(None, parts)]) + "\n"
 
 
 def split_default(text: str) -> tuple[str, str]:
-    """Return a help without its remark ``(default: …)``, and that default as Markdown, or ""."""
+    """Return a help text without its ``(default: …)``, and that default as Markdown, or ""."""
     found = re.search(r" \(default: ([^)]+)\)", text)
     if found is None:
         return text, ""

@@ -1,4 +1,4 @@
-"""The page with the metrics, from their definitions in ``rusd.api.metrics``."""
+"""Generate the reference page for the metrics, from their definitions in ``rusd.api.metrics``."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ BUCKETS: dict[str, Sequence[float]] = {
     "etcd_snap_fsync_duration_seconds": doubling(0.001, 14),
     "grpc_server_handling_seconds": HANDLING_SECONDS,
 }
-"""The upper limits of each histogram's buckets.  The tests compare them with those of ``/metrics``."""
+"""The upper bounds of each histogram's buckets.  The tests compare them with those in ``/metrics``."""
 
 MISSING = (
     (code("go_*", "etcd_server_go_version"), "rusd is not written in Go."),
@@ -107,7 +107,7 @@ MISSING = (
         "They need `--metrics=extensive`.",
     ),
 )
-"""The metrics of a new etcd server that a new rusd server lacks.  A test checks the list."""
+"""The metrics that a new etcd server has and a new rusd server doesn't.  A test checks the list."""
 
 
 def metric_page() -> str:

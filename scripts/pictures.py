@@ -1,4 +1,4 @@
-"""Draw the pictures of docs/raft.md and docs/lab.md: moments of lessons, and an election in the lab.
+"""Take the screenshots for docs/raft.md and docs/lab.md: moments in lessons, and an election in the lab.
 
 usage: python -m scripts.pictures
 
@@ -30,7 +30,7 @@ COLOURS = 128  # keeps the files small
 CANDIDATES = "[...rusd.player.state.members.values()].filter(({ role }) => role.endsWith('candidate'))"
 
 MOMENTS = {"election": "vote", "log-repair": "rejected: "}
-"""For each lesson, how the text of a message on its way begins, or that of a paragraph."""
+"""For each lesson, the start of the text of the message or paragraph to show."""
 
 
 def main() -> None:
@@ -56,7 +56,7 @@ def save(picture: bytes, name: str) -> None:
 
 
 def moment(recording: dict[str, Any], text: str) -> float:
-    """Return the time of the first event whose text begins with ``text``; for a message, halfway."""
+    """Return the time of the first event whose text starts with ``text``, or a message's mid-flight time."""
     event = next(
         each
         for each in recording["events"]
@@ -72,7 +72,7 @@ def shot(tab: Page, time: float) -> bytes:
         "time => rusd.player.time === time && !rusd.parts.some((part) => part.isStale)", arg=time
     )
     tab.evaluate("new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
-    # Logs without entries would only take up room.
+    # Empty logs would only take up space.
     last = "#logs table" if tab.locator("#logs td i").count() else "#legend"
     cluster, logs = (tab.locator(name).bounding_box() for name in ("#show", last))
     assert cluster is not None
@@ -84,7 +84,7 @@ def shot(tab: Page, time: float) -> bytes:
 
 
 def shot_of_the_lab(browser: Browser) -> bytes:
-    """Return a picture of the lab's page, after its leader was killed and while others vote."""
+    """Return a picture of the lab's page during the election after its leader was killed."""
     with subprocess.Popen(
         [sys.executable, "-m", "rusd", "lab"], stdout=subprocess.PIPE, text=True
     ) as process:
@@ -113,7 +113,7 @@ def shot_of_the_lab(browser: Browser) -> bytes:
             tab.wait_for_function(
                 "[...rusd.player.state.messages.values()].some(({ type }) => type === 'vote')"
             )
-            tab.wait_for_timeout(400)  # until the votes are on their way
+            tab.wait_for_timeout(400)  # until the votes are in flight
             return tab.screenshot()
         finally:
             process.send_signal(signal.SIGINT)

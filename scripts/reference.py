@@ -1,11 +1,11 @@
-"""Write the Python reference from the docstrings: docs/reference/python.md, and a page for each module.
+"""Generate the Python reference from the docstrings: docs/reference/python.md, and a page per module.
 
 usage: python -m scripts.reference
 
 The pages have the names that ``frozen.txt`` marks as public.
 
-Docstrings may have the sections ``Args:``, ``Returns:``, ``Raises:``, ``Attributes:`` and ``Example:`` of
-Google's style.  Their text is reStructuredText, and a role such as ``:meth:`` becomes a link.
+Docstrings may have the Google-style sections ``Args:``, ``Returns:``, ``Raises:``, ``Attributes:`` and
+``Example:``.  Their text is reStructuredText, and a role such as ``:meth:`` becomes a link.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PUBLIC = [path for path in MARKS if marked("public", path) and path not in (*CLA
 """The modules that have a page with their classes and functions."""
 
 SCENARIOS = "rusd.chaos.scenarios"
-"""The links of its page stay on that page, because names such as ``Answer`` mean something else there."""
+"""This module's page links only to itself, because names such as ``Answer`` mean something else in it."""
 
 FIRST = (
     "serve Server Etcd Member Cluster Held Outage Address Lease Timeline Checkpoint run_test Node Ready "
@@ -48,13 +48,13 @@ MADE_BY_RUSD = (
     "Address Answer Checkpoint Client ClientStream Coverage Finding Held Issued KeyValue Lease Logger Member "
     "Outage Ready Run Scenario Scene SeenCall Server Timeline Wires"
 )
-"""The classes whose constructor is not shown, because a user gets their objects from rusd."""
+"""The classes whose constructor is not shown, because rusd creates their instances for the user."""
 
 USED_BY_RUSD = {path.rpartition(".")[2]: " ".join(marked("kept", path)) for path in CLASSES}
-"""By the name of a class, the methods and attributes that the reference leaves out."""
+"""For each class name, the methods and attributes that the reference leaves out."""
 
 KEPT_ALIASES = ("chaos.model.Request",)
-"""The types that are not replaced by their values, because those name internal classes."""
+"""The type aliases that are not expanded, because they refer to internal classes."""
 
 NO_DESCRIPTION = "*No description.*"
 NEEDS_CLIENT = ", with [the fixture `client`](testing.md#module-rusdtesting)"
@@ -155,7 +155,7 @@ wins. `size` with the fixture `etcd` is an error."""
 
 _CODE_BLOCK = re.compile(r"\n\n((?: {4}.*\n+)+)")
 _AROUND_FUNCTION = re.compile(r"(?:^ .*\n|(?<=\n)(?=\n(?:@|def |async def )))\n(?=\S)", re.MULTILINE)
-"""The empty lines of an example that ruff doubles, because it also formats the code in Markdown."""
+"""The blank lines in an example that ruff doubles, because it also formats the code in Markdown."""
 _DEFINITION = re.compile(r"^([^\s*].*)\n {4}", re.MULTILINE)
 _ROLE = re.compile(r":\w+:`(?P<short>~?)(?P<name>[^`<]+?)(?: <(?P<target>[^>]+)>)?`")
 
@@ -196,7 +196,7 @@ def pages() -> dict[Path, str]:
 
 
 def names_for_faults() -> Iterator[str]:
-    """Yield the end of the page of ``rusd.testing``: the methods and the errors that a test can name."""
+    """Yield the end of the ``rusd.testing`` page: the methods and errors that a test can name."""
     yield "## Methods that a fault can select"
     yield "These are the calls of etcd's API v3. rusd does not have the old API v2."
     services = groupby(METHODS, key=lambda name: name.partition("/")[0])
@@ -262,7 +262,7 @@ class Reference:
             yield from names_for_faults()
 
     def plugin(self) -> Iterator[str]:
-        """Yield the page of the plugin for pytest."""
+        """Yield the page for the pytest plugin."""
         yield PYTEST
         for name in marked("public", PLUGIN):
             yield f"## The fixture `{name}`"
@@ -300,7 +300,7 @@ class Reference:
             yield from self._docstring(member, owner.name)
 
     def _home_of(self, owner: Any, name: str) -> str:
-        """Return the class that explains a member of ``owner``, so that no text is repeated."""
+        """Return the class whose section documents a member of ``owner``, so that no text is repeated."""
         member = documented(owner, name)
         # Cluster shares these internal base classes.
         if "Member" in self._objects and member.parent in self._objects["Member"].mro():
@@ -314,7 +314,7 @@ class Reference:
         return str(owner.name)
 
     def _attribute(self, owner: Any, name: str) -> str:
-        """Return the item of a list for a field or a property."""
+        """Return the list item for a field or a property."""
         member = documented(owner, name)
         flag = FLAGS.get(name.replace("_", "-")) if owner.name == "Config" else None
         listed = {each.name: each for base in (*owner.mro(), owner) for each in section(base, "attributes")}
@@ -449,7 +449,7 @@ def section(member: Any, kind: str) -> list[Any]:
 
 
 def item(name: str, annotation: Any, default: Any, text: str) -> str:
-    """Return the item of a list for an argument or an attribute."""
+    """Return the list item for an argument or an attribute."""
     facts = [f"`{written(annotation)}`"] if annotation else []
     if default is not None and not name.startswith("*"):
         facts.append(f"default `{written(default)}`")
@@ -475,7 +475,7 @@ def written(expression: Any) -> str:
 
 
 def signature(member: Any, name: str) -> str:
-    """Return the head of a definition as a block of code.  It has the types that no ``Args:`` shows."""
+    """Return a definition's signature as a code block.  It has only the types that ``Args:`` doesn't show."""
     if member.is_attribute:
         return ""
     keyword, result = "class", ""

@@ -1,4 +1,4 @@
-"""The page with the flags of the server, from their definitions in ``rusd.config``."""
+"""Generate the reference page for the server's flags, from their definitions in ``rusd.config``."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ GENERAL = (
     ),
     ("`--help`, `-h`", "`false`", "list all flags and commands, and exit"),
 )
-"""The flags that are no settings, and so have no definition."""
+"""The flags that are not settings, and therefore have no definition."""
 
 GUIDES = {
     "Clustering": "[Run a cluster](../start.md#run-a-cluster) shows how these flags work together.",

@@ -1,13 +1,13 @@
-"""Build the documentation as a website that works without a network, and from a disk.
+"""Build the documentation as a website that works offline, straight from the disk.
 
 usage: python -m scripts.website [FOLDER]      FOLDER is build/site by default; its content is replaced
 
-Zensical makes the pages, and docs/site has its settings.  It only sees the folder docs, but the pages also
-link to the README and to the code, so that they can be read in the repository.  So this script gives Zensical
-a copy of all these files, with links that fit:
+Zensical generates the pages, with the settings in docs/site.  It sees only the docs folder, but the pages
+also link to the README and to the code, so that they can be read in the repository.  So this script gives
+Zensical a copy of all these files, with adjusted links:
 
 - The README is the first page.  The other pages in its folder, and the recipes, are pages, too.
-- A lesson on Raft is a page that shows what ``rusd learn`` prints, with a link to its film.
+- A lesson on Raft is a page that shows what ``rusd learn`` prints, with a link to its animation.
 - Other files are shown with their source.  If the text of a link is a name in the code, the link leads to its
   definition.
 
@@ -82,7 +82,7 @@ def main(arguments: list[str]) -> None:
 
 
 def build(folder: Path) -> None:
-    """Replace the content of ``folder`` by the website.  Ends the process if a link is wrong."""
+    """Replace the content of ``folder`` with the website.  Exits if a link is broken."""
     with tempfile.TemporaryDirectory(prefix="rusd-docs-") as temporary:
         work = Path(temporary)
         pages = ", ".join(f'"lessons/{name}.md"' for name in lessons())
@@ -104,14 +104,14 @@ def with_marked_flags(page: str) -> str:
 
 
 class Source:
-    """The files from which Zensical makes the website."""
+    """The files from which Zensical builds the website."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._titles = dict(
             titles(tomllib.loads((CHECKOUT / SETTINGS / "zensical.toml").read_text())["project"]["nav"])
         )
-        self._shown: dict[str, str] = {}  # pages with the source of a file: the file's path, the page's path
+        self._shown: dict[str, str] = {}  # a file's path → the path of the page with its source
 
     def write(self) -> None:
         """Write all files."""
@@ -139,7 +139,7 @@ class Source:
         path.write_bytes(content.encode() if isinstance(content, str) else content)
 
     def _place(self, path: str) -> str:
-        """Return where the website has a file of the repository."""
+        """Return the website's path for a file in the repository."""
         if path in PAGES:
             return PAGES[path]
         if lesson := _LESSON.fullmatch(path):
@@ -149,7 +149,7 @@ class Source:
         return self._shown.setdefault(path, f"source/{path}.md")
 
     def _with_links(self, text: str, page: str) -> str:
-        """Return a page of the repository with links that fit the website."""
+        """Return a page from the repository, with its links adjusted for the website."""
         here = posixpath.dirname(self._place(page))
 
         def link(match: re.Match[str]) -> str:
