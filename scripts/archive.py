@@ -176,7 +176,7 @@ def run(*command: str | Path, **variables: str) -> str:
     except FileNotFoundError:
         sys.exit(f"scripts/release needs the program {command[0]}, which is missing.")
     if done.returncode:
-        sys.exit(f"{done.stdout}{done.stderr}The release is incomplete, because {command[0]} has failed.")
+        sys.exit(f"{done.stdout}{done.stderr}The release is incomplete, because {command[0]} failed.")
     return done.stdout
 
 

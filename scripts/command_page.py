@@ -29,14 +29,14 @@ INTRODUCTION = """\
 
     rusd help explore
 
-This page has the help of each command. [The server's flags](server-flags.md) have their own page, and so
-have [the rules that all commands share](command-line.md).
+This page has the help of each command. There are separate pages for [the server's flags](server-flags.md)
+and [the rules that all commands share](command-line.md).
 
-A `TIME` is a duration such as `30s` or `1h30m`, or a plain number of seconds. A part in square brackets can
-be left out.
+A `TIME` is a duration such as `30s` or `1h30m`, or a plain number of seconds. Anything in square brackets is
+optional.
 
-The exit status is 0 after a success, and 2 for a wrong command line. A command's section names its other
-statuses, and these hold for its subcommands too, unless they name their own.
+The exit status is 0 on success, and 2 for an invalid command line. A command's section lists its other
+statuses, which also apply to its subcommands unless they list their own.
 [Ctrl-C and other signals](command-line.md#stopping-a-command) have their own rules."""
 
 GUIDES = {
@@ -52,9 +52,9 @@ GUIDES = {
 }
 
 _DETAILS = {
-    "lost": ", and is not carried out",
-    "applied": ", but is carried out",
-    "late": ", and is carried out later",
+    "lost": ", and is not applied",
+    "applied": ", but is applied",
+    "late": ", and is applied later",
     "stale": "; only for serializable reads",
     "token": "; needs --auth, or a --setup that enables access control",
     "bad-member": "; needs --endpoints with 2 or more",
@@ -134,7 +134,7 @@ def command_parts(name: str, parser: argparse.ArgumentParser, heading: str = "##
         yield table(("name", "meaning"), [(code(each), prose(text)) for each, text in names.items()], "terms")
     if inherited := [action.option_strings[-1] for action in parser._actions if _is_inherited(action)]:
         program = name.partition(" ")[0]
-        yield f"It takes the common flags of [`{program}`](#{program}): {code(*inherited)}."
+        yield f"It also accepts the common flags of [`{program}`](#{program}): {code(*inherited)}."
     if parser.epilog and has_headings:  # otherwise it would seem to belong to the last group of flags
         yield f"{heading}# More about {name}"
     yield from _text(parser.epilog)
@@ -268,5 +268,5 @@ def _pytest_parts() -> Iterator[str]:
     yield from ("## pytest", _block("pytest [options]"))
     yield "rusd's plugin adds these options. [The guide](../testing.md) shows how to use them."
     yield flag_table(parser.options)
-    yield "These settings go into `pytest.ini`, or into another configuration file of pytest:"
+    yield "These settings go in `pytest.ini`, or in any other pytest configuration file:"
     yield flag_table(parser.settings, "setting")

@@ -87,7 +87,7 @@ def build() -> None:
     check_compiler()
     with tempfile.TemporaryDirectory(prefix="rusd-build-") as temporary:
         copy, wheels = copy_source(Path(temporary)), Path(temporary) / "wheels"
-        print("Compiling rusd. This takes some minutes.", file=sys.stderr, flush=True)
+        print("Compiling rusd. This takes a few minutes.", file=sys.stderr, flush=True)
         command = [
             sys.executable,
             "-m",
@@ -101,7 +101,7 @@ def build() -> None:
             [*command, f"--wheel-dir={wheels}", copy], env={**os.environ, "RUSD_COMPILE": "1"}, check=False
         )
         if done.returncode:
-            sys.exit("rusd could not be compiled: see the message above. scripts/serve runs it without that.")
+            sys.exit("rusd could not be compiled: see the message above. scripts/serve also runs without it.")
         (wheel,) = wheels.iterdir()
         with zipfile.ZipFile(wheel) as files:
             files.extractall(Path(temporary) / "unpacked")
@@ -144,7 +144,7 @@ def check_compiler() -> None:
     sys.exit(
         f"Compiling rusd needs {missing}, which is missing. On Debian and Ubuntu, install it with:\n"
         "    sudo apt install gcc python3-dev\n"
-        "scripts/serve runs rusd without being compiled."
+        "scripts/serve can run rusd without compiling it."
     )
 
 

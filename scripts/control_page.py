@@ -11,16 +11,16 @@ from scripts.markup import code, page, table
 INTRODUCTION = """\
 # The control API
 
-This page lists each command with which a test can control a server. [The
+This page lists the commands that a test can use to control a server. [The
 guide](../testing/other-languages.md) shows how to send one.
 
 The helpers have a method for each command, with the same arguments. For example, `/hold-events` is
 `hold_events` in [Python](python/testing.md#class-member), `HoldEvents` in
 [Go](../../rusdtest/README.md), and `holdEvents` in [Node](../testing/node.md) and
-[Java](../testing/java.md). Python's reference has more details, and an example for each method.
+[Java](../testing/java.md). The Python reference has more details, and an example for each method.
 
 A command applies to a plain server, a cluster, each member of a cluster, and the fault proxy, unless its
-section names some of these.
+heading lists only some of these.
 
 Keys and values are text. With `"base64": true`, they are base64 instead, both in the arguments and in
 the result."""
@@ -30,7 +30,7 @@ RESULTS = """\
 
 - An *address* has `url`, `endpoint`, `host` and `port`, the lists `urls` and `endpoints`, and etcdctl's
   variables in `env`.
-- A *call* has its `method`, its `request` without passwords, and the name of its `client` if that has one.
+- A *call* has its `method`, its `request` without passwords, and the name of its `client` if it has one.
   The request is in the format of etcd's JSON gateway.
 - A *lease* has `id`, `ttl`, `granted_ttl`, `keys` and `client`. Its id is a decimal string, because
   JavaScript would round the number. An argument can be such a string or a number.
@@ -40,7 +40,7 @@ RESULTS = """\
 | path | response |
 |---|---|
 | `/calls` | the list of all calls |
-| `/unmet` | a list that describes the planned faults that have hit no call |
+| `/unmet` | a list that describes the planned faults that haven't hit a call |
 | `/timeline.txt`, `/timeline` | the timeline as text, or as JSON. `?values=true` adds the values of keys. |
 | `/objects.txt` | the timeline [in Kubernetes' terms](../kubernetes.md#what-a-failed-test-shows) |
 | `/ready-file` | a cluster's current ready file, which changes with its members |"""

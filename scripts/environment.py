@@ -136,7 +136,7 @@ def require(*modules: str) -> None:
     """Exit if this Python is missing one of ``modules``, which Debian puts in a separate package."""
     if any(find_spec(module) is None for module in modules):
         sys.exit(
-            f"{sys.executable} cannot make virtual environments: its module venv is missing or incomplete.\n"
+            f"{sys.executable} can't create virtual environments: its venv module is missing or incomplete.\n"
             f"On Debian and Ubuntu, install it with: sudo apt install python{VERSION}-venv"
         )
 
@@ -193,7 +193,7 @@ if __name__ == "__main__":
     except PermissionError as error:
         sys.exit(
             f"rusd could not be installed: {error.filename} belongs to another user. Run the command as that "
-            "user, or in a copy of the checkout that is your own."
+            "user, or in a copy of the checkout that you own."
         )
     except OSError as error:  # for example, the disk is full
         sys.exit(f"rusd could not be installed: {error}")

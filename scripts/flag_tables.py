@@ -46,7 +46,7 @@ def main() -> None:
         path, text = DOCS / name, make()
         if not path.exists() or path.read_text() != text:
             path.write_text(text)
-            print(f"renewed docs/reference/{name}")
+            print(f"updated docs/reference/{name}")
 
 
 def with_tables(text: str) -> str:

@@ -17,7 +17,7 @@ INTRODUCTION = f"""\
 curl http://localhost:2379/metrics
 ```
 
-This lists the server's metrics for Prometheus. Their names, types and labels are those of etcd
+This lists the server's metrics for Prometheus. Their names, types and labels are the same as in etcd
 {ETCD_VERSION}, so etcd's [dashboard and alerts](https://github.com/etcd-io/etcd/tree/main/contrib/mixin)
 work.
 
@@ -26,23 +26,23 @@ work.
 - `--metrics=extensive` adds histograms of how long calls take, but not for streams such as watches. The
   alert `etcdGRPCRequestsSlow` needs them.
 
-Each member reports its own numbers. A *counter* starts again when the process starts, and then only grows.
-A *gauge* is a current value, even if etcd has given it a name that ends in `_total`. A *histogram* is
-served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and [its buckets](#buckets) have the further label `le`.
+Each member reports its own numbers. A *counter* is reset when the process starts, and then only grows.
+A *gauge* is a current value, even if etcd gave it a name that ends in `_total`. A *histogram* is
+served as `NAME_bucket`, `NAME_sum` and `NAME_count`, and [its buckets](#buckets) have the extra label `le`.
 
-After a restart, a member applies the log since its last snapshot again. The counts of applied requests,
-such as `etcd_mvcc_put_total`, include those. The counts of puts, deletes, reads and transactions can also
-fall when the member installs a snapshot from the leader.
+After a restart, a member replays the log since its last snapshot. The counts of applied requests, such as
+`etcd_mvcc_put_total`, include the replayed ones. The counts of puts, deletes, reads and transactions can also
+drop when the member installs a snapshot from the leader.
 
 rusd keeps its keys in memory, and has no database file. So [the sizes of the database](#size-and-compaction)
-are estimates of etcd's file, and [`etcd_disk_backend_commit_duration_seconds`](#the-disk) has another meaning
-than in etcd."""
+are estimates of etcd's file size, and [`etcd_disk_backend_commit_duration_seconds`](#the-disk) means
+something different than in etcd."""
 
 LABELS = {
     "alarm_type": "`NOSPACE` or `CORRUPT`",
     "cluster_version": "a version such as `3.7`",
-    "code": "the HTTP status of the answer",
-    "From": "the id of the member that has sent, in hexadecimal",
+    "code": "the HTTP status of the response",
+    "From": "the id of the sending member, in hexadecimal",
     "grpc_code": "the status of the call, such as `OK` or `Unavailable`",
     "grpc_method": "the method, such as `Put`",
     "grpc_service": "the service, such as `etcdserverpb.KV`",
@@ -56,8 +56,8 @@ LABELS = {
     "server_version": f"a version such as `{ETCD_VERSION}`",
     "stage": "`ALPHA` or `BETA`",
     "status": "`success` or `error`",
-    "success": "`true`, or `false` if the request has failed",
-    "To": "the id of the member that receives, in hexadecimal",
+    "success": "`true`, or `false` if the request failed",
+    "To": "the id of the receiving member, in hexadecimal",
     "type": "`livez` or `readyz` for a health check; otherwise the kind of request, such as `Put`",
     "version": "always `v3`, the version of the API",
 }
@@ -96,7 +96,7 @@ MISSING = (
         "A compaction does not pause the index.",
     ),
     (code("etcd_debugging_server_watch_send_loop_*"), "rusd has no such loop."),
-    (code("etcd_debugging_store_*"), "They describe the storage of etcd 2."),
+    (code("etcd_debugging_store_*"), "They describe etcd's v2 store."),
     (code("etcd_grpc_proxy_*"), "Only `etcd grpc-proxy` uses them."),
     (
         code("etcd_server_client_requests_total"),
@@ -128,7 +128,7 @@ def _parts() -> Iterator[str]:
     histograms = sorted(name for name, metric in METRICS.items() if metric.kind == HISTOGRAM)
     yield table(("histogram", "limits"), [(code(it), _limits(BUCKETS[it])) for it in histograms], "terms")
     yield "## Which metrics exist"
-    yield "A new etcd server has 131 metrics. A new rusd server has 82 of them, and lacks the others:"
+    yield "A new etcd server has 131 metrics. A new rusd server has 82 of them. These are missing:"
     yield table(("missing", "reason"), MISSING, "terms")
 
 

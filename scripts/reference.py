@@ -72,16 +72,16 @@ with rusd.testing.Etcd() as etcd:
     print(etcd.url)
 ```
 
-The names on these pages are rusd's public interface, and keep working in later releases. **Use no others.**
+The names on these pages are rusd's public interface, and keep working in later releases. **Use only these.**
 [Some others](../../scripts/frozen.txt), and old import paths such as `rusd.net`, are only kept for existing
-programs. The content of a server's attribute `components` can change in any release.
+programs. The content of a server's `components` attribute can change in any release.
 
-Of `rusd chaos`, only [the scenarios](python/scenarios.md) have a Python interface. To check a recorded
+In `rusd chaos`, only [the scenarios](python/scenarios.md) have a Python interface. To check a recorded
 history, run the command [`rusd chaos check`](commands.md#rusd-chaos-check).
 
 ## pytest
 
-[The plugin for pytest](python/pytest.md) has the fixtures `etcd`, `etcd_session` and `etcd_cluster`, the
+[The pytest plugin](python/pytest.md) provides the fixtures `etcd`, `etcd_session` and `etcd_cluster`, the
 marker `etcd`, and [options](commands.md#pytest) such as `--etcd-binary`."""
 
 ETCDPB = """\
@@ -98,7 +98,7 @@ PREFACES = {
 Under pytest, the [fixtures](pytest.md) give you the servers. [The guide](../../testing.md) introduces them.
 
 Most examples on this page are tests, which you can save as `test_example.py` and run with `pytest`. Their
-`client` stands for your program. Install `etcd3gw`, and save this beside them as `conftest.py`:
+`client` stands for your program. Install `etcd3gw`, and save this next to them as `conftest.py`:
 
 ```python
 import etcd3gw
@@ -109,13 +109,13 @@ import pytest
 def client(etcd):
     return etcd3gw.client(etcd.host, etcd.port, api_path="/v3/")
 ```""",
-    "rusd.explore": "[The guide](../../explore.md) introduces it. A search begins with "
+    "rusd.explore": "[The guide](../../explore.md) introduces it. A search starts with "
     "[`Etcd.explore`](testing.md#etcdexplore), which has the options.",
     SCENARIOS: """\
-[The guide](../../chaos/scenarios.md#writing-your-own) introduces them. To play an example of this page, save
+[The guide](../../chaos/scenarios.md#writing-your-own) introduces them. To run an example from this page, save
 it as `mine.py` below the line `from rusd.chaos.scenarios import *`, and run `rusd chaos --scenarios mine.py`.
 
-An argument `member` is one of the numbers in `scene.members`. A `Request` is a [`Put`](#class-put),
+A `member` argument is one of the numbers in `scene.members`. A `Request` is a [`Put`](#class-put),
 [`Range`](#class-range), [`Delete`](#class-delete), [`Txn`](#class-txn), [`KeepAlive`](#class-keepalive),
 [`Revoke`](#class-revoke), [`Lock`](#class-lock) or [`Unlock`](#class-unlock). Keys and values are `str`.""",
     "rusd.raft": """\
@@ -133,7 +133,7 @@ explains how the parts work together.""",
 PYTEST = """\
 # The plugin for pytest
 
-pytest loads the plugin by itself when rusd is installed. [The guide](../../testing.md) introduces it.
+pytest loads the plugin automatically when rusd is installed. [The guide](../../testing.md) introduces it.
 [Its options and settings](../commands.md#pytest), such as `--etcd-binary`, are listed with the commands.
 
 ## The marker `etcd`
@@ -149,9 +149,9 @@ def test_five_members(etcd_cluster):
 
 The marker configures the servers of a test, a class or a module. It takes the arguments of
 [`Etcd`](testing.md#class-etcd), and for `etcd_cluster` those of [`Cluster`](testing.md#class-cluster),
-where `members` is another name for `size`. It wins over `--etcd-option`, which wins over `etcd_options`. It
-has no effect on `etcd_session`. The markers of a test, its class and its module add up, and the closest one
-wins. `size` with the fixture `etcd` is an error."""
+where `members` is another name for `size`. It overrides `--etcd-option`, which overrides `etcd_options`. It
+has no effect on `etcd_session`. The markers of a test, its class and its module are merged, and the closest
+one wins. Passing `size` with the fixture `etcd` is an error."""
 
 _CODE_BLOCK = re.compile(r"\n\n((?: {4}.*\n+)+)")
 _AROUND_FUNCTION = re.compile(r"(?:^ .*\n|(?<=\n)(?=\n(?:@|def |async def )))\n(?=\S)", re.MULTILINE)
@@ -198,7 +198,7 @@ def pages() -> dict[Path, str]:
 def names_for_faults() -> Iterator[str]:
     """Yield the end of the ``rusd.testing`` page: the methods and errors that a test can name."""
     yield "## Methods that a fault can select"
-    yield "These are the calls of etcd's API v3. rusd does not have the old API v2."
+    yield "These are the methods of etcd's v3 API. rusd does not support the old v2 API."
     services = groupby(METHODS, key=lambda name: name.partition("/")[0])
     yield "\n".join(f"- {', '.join(f'`{name}`' for name in names)}" for _, names in services)
     yield "## Errors that a fault can cause"

@@ -19,18 +19,18 @@ INTRODUCTION = f"""\
 
     rusd --data-dir example.etcd
 
-The server takes the flags of etcd {ETCD_VERSION}, with the same defaults. `rusd --help` lists them too.
+The server accepts the flags of etcd {ETCD_VERSION}, with the same defaults. `rusd --help` lists them too.
 [The other commands](commands.md) have their own page.
 
 - A duration needs a unit, as in `100ms`, `5s` or `1h30m`, unless its default is a plain number.
-- A switch alone means true. For false, you need an equals sign: `--pre-vote=false`.
-- A list has commas between its items.
+- A boolean flag without a value means true. For false, you need an equals sign: `--pre-vote=false`.
+- The items of a list are separated by commas.
 - A URL needs a port, and has no path. It can also name a unix socket: `unix:///run/etcd.sock`.
 - rusd accepts a flag that has no effect, and logs a warning.
   [Some others work differently](compatibility.md#flags) than in etcd.
 
-The exit status is 2 for an unknown flag or a malformed value, and 1 if the server can't start or has to
-give up. [Signals](../service.md#signals) have their own table."""
+The exit status is 2 for an unknown flag or a malformed value, and 1 if the server can't start or has a fatal
+error. [Signals](../service.md#signals) have their own table."""
 
 GENERAL = (
     (
@@ -42,7 +42,7 @@ GENERAL = (
     (
         "`--version`, `-V`",
         "`false`",
-        "print the versions of etcd's API and of rusd, and exit; `-V` works only alone",
+        "print the versions of etcd's API and of rusd, and exit; `-V` must be the only flag",
     ),
     ("`--help`, `-h`", "`false`", "list all flags and commands, and exit"),
 )
@@ -50,7 +50,7 @@ GENERAL = (
 
 GUIDES = {
     "Clustering": "[Run a cluster](../start.md#run-a-cluster) shows how these flags work together.",
-    "Discovery": "With [discovery](../start.md#discovery), new members find each other by themselves.",
+    "Discovery": "With [discovery](../start.md#discovery), new members find each other automatically.",
     "Security": "[TLS](../tls.md) shows how these flags work together.",
     "Access control": "[Access control](../access-control.md) explains users, roles and tokens.",
     "Monitoring and logging": "[The metrics](metrics.md) have their own page.",
@@ -60,16 +60,16 @@ GUIDES = {
 VARIABLES = (
     (
         "`ETCD_DATA_DIR` and so on",
-        "each flag has such a variable, in capitals and with underscores; giving both a flag and its "
+        "each flag has such a variable, in capitals and with underscores; setting both a flag and its "
         "variable is an error, as in etcd; an empty variable counts as unset",
     ),
     (
         "`RUSD_DEFAULT_DATA_DIR` and so on",
-        "sets a flag unless the flag or its variable `ETCD_…` is given too; it is ignored with a "
+        "sets a flag unless the flag or its variable `ETCD_…` is also set; it is ignored with a "
         "configuration file",
     ),
     ("`SSL_CERT_FILE`, `SSL_CERT_DIR`", "the certificate authorities to trust if no flag names one"),
-    ("`NOTIFY_SOCKET`", "systemd sets this, and the server reports there that it is ready"),
+    ("`NOTIFY_SOCKET`", "systemd sets this, and the server uses it to report that it is ready"),
     ("`GOFAIL_FAILPOINTS`, `GOFAIL_HTTP`", "set [crash points](../testing/crash-points.md), as for etcd"),
 )
 
@@ -106,7 +106,7 @@ def _parts() -> Iterator[str]:
     yield (
         "rusd [still accepts](compatibility.md#flags-of-etcd-34-to-36) these flags, with a warning. But a "
         "member without data\nrefuses `--discovery`, and `--proxy` unless it is `off`, because it would "
-        "found a cluster of its own."
+        "start a separate cluster."
     )
     yield table(("old flag", "meaning in rusd"), sorted(_old_rows()), "terms")
     ignored = code(*(f"--{name}" for name in sorted(IGNORED)))
@@ -138,7 +138,7 @@ def _gate_rows() -> Iterator[Row]:
         yield code(name), code(str(gate.default).lower()), _meaning(gate.about, gate.no_effect)
     for name, stage in STAGES.items():
         gates = code(*(each for each, gate in GATES.items() if gate.stage == stage))
-        yield code(name), "none", f"set all of these gates that are not given by name: {gates}"
+        yield code(name), "none", f"set all of these gates that are not set by name: {gates}"
 
 
 def _key_rows() -> Iterator[Row]:
@@ -146,7 +146,10 @@ def _key_rows() -> Iterator[Row]:
     for name, flag in FLAGS.items():
         key = key_in_file(name)
         if not key and name.endswith("-crl-file"):
-            yield code(f"--{name}"), f"{code(name)}; etcd ignores this key, and rusd obeys it with a warning"
+            yield (
+                code(f"--{name}"),
+                f"{code(name)}; etcd ignores this key, and rusd honours it with a warning",
+            )
         elif not key:
             yield code(f"--{name}"), "no key; it works only as a flag or a variable"
         elif flag.kind is DURATION:

@@ -231,7 +231,7 @@ def lesson_page(lesson: Lesson) -> str:
     painter = Painter(colours=True)
     _, *usual = play(lesson, painter)
     body = (
-        f"[Watch this lesson as a film](../films/{lesson.name}.html)\n",
+        f"[Watch this lesson as an animation](../films/{lesson.name}.html)\n",
         f"```sh\nrusd learn {lesson.name}\n```\n",
         *map(as_html, usual),
     )
@@ -248,7 +248,7 @@ def lesson_page(lesson: Lesson) -> str:
             f"**Code:** [`{rule.method}`](../source/{rule.module}.md#__codelineno-0-{line})\n",
             *body,
             "## Without the rule\n",
-            f"[Watch the film without the rule](../films/{lesson.name}-without.html)\n",
+            f"[Watch the animation without the rule](../films/{lesson.name}-without.html)\n",
             f"```sh\nrusd learn {lesson.name} --without {rule.short_name}\n```\n",
             *map(as_html, broken[same:]),
         )

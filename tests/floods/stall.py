@@ -16,7 +16,7 @@ CONNECTING_AT_ONCE = 500
 
 
 def client_hello(curve: str) -> bytes:
-    """Return the first bytes of a TLS client that offers only ``curve``, given by OpenSSL's name."""
+    """Return the first bytes of a TLS client that offers only ``curve``, which is an OpenSSL name."""
     context = ssl.create_default_context()
     context.set_ecdh_curve(curve)
     outgoing = ssl.MemoryBIO()
