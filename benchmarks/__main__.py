@@ -1,4 +1,4 @@
-"""Compare rusd with etcd: both do the same work on this machine, in turns."""
+"""Compare rusd with etcd: both do the same work on this machine, one after the other."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SERVERS = ("etcd", "rusd")
 
 
 def arguments(words: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line.  If it is wrong, print an error and end the process."""
+    """Parse the command line.  If it is invalid, print an error and exit."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     add_options(parser)
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""The cost of access control: the same calls with a token, to a server with it and to one without."""
+"""The cost of access control: the same calls with a token, to a server with it enabled and one without."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def measure_access(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 
 async def _add_users(server: Server) -> None:
-    """Add root, and a user with few rights."""
+    """Add root, and a user with few permissions."""
     grants = [
         rpc_pb2.AuthRoleGrantPermissionRequest(
             name=ROLE,
@@ -65,7 +65,7 @@ async def _add_users(server: Server) -> None:
 
 
 async def _enable(server: Server) -> str:
-    """Enable access control, and return a token of the user with few rights."""
+    """Enable access control, and return a token for the user with few permissions."""
     async with _connect(server) as client:
         await _call(client, "AuthEnable", rpc_pb2.AuthEnableRequest())
         login = rpc_pb2.AuthenticateRequest(name=USER, password=PASSWORD)

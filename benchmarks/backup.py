@@ -1,6 +1,6 @@
 """A backup of a server while clients write.
 
-A server can shorten the backup by delaying the writes, so compare their rate together with the time.
+A server can shorten the backup by delaying the writes, so look at the write rate as well as the time.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ LEAD_SECONDS = 0.3
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """Measure a Maintenance.Snapshot call, first on an idle server and then beside 64 writers."""
+    """Measure a Maintenance.Snapshot call, first on an idle server and then with 64 writers."""
     keys = bench.sizes.stored
     table = f"A backup of {keys:,} keys"
     with bench.server(subject) as server:

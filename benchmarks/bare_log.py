@@ -1,8 +1,8 @@
-"""A server that does only what every durable write needs: receive, write, sync, and answer.
+"""A server that does only what every durable write needs: receive, write, sync and respond.
 
 usage: python bare_log.py FILE
 
-Standard input is a connected socket, and FILE exists.  :mod:`benchmarks.limits` runs this program.
+Standard input must be a connected socket, and FILE must exist.  :mod:`benchmarks.limits` runs this.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import sys
 def main(path: str) -> None:
     """Overwrite the file with the requests, one after the other, until the client closes the socket."""
     connection, log = sys.stdin.fileno(), os.open(path, os.O_WRONLY)
-    sync = getattr(os, "fdatasync", os.fsync)  # macOS lacks the first
+    sync = getattr(os, "fdatasync", os.fsync)  # macOS has no fdatasync
     while request := os.read(connection, 4096):
         os.write(log, request)
         sync(log)

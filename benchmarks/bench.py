@@ -1,8 +1,8 @@
 """The common parts of all benchmarks, and the order in which they run.
 
-Each measurement starts a new server.  The servers alternate, and every second pair has the reverse
-order: etcd, rusd; rusd, etcd; etcd, rusd.  If the machine becomes slower during the run, this
-affects both in the same way.  It also makes sure that the same server isn't always the second.
+Each measurement starts a new server.  The servers alternate, and every second pair is in reverse order: etcd,
+rusd; rusd, etcd; etcd, rusd.  So if the machine slows down during the run, both are affected equally, and
+neither is always measured second.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Bench:
         return Cluster(subject, self.folder / f"cluster-{self._servers}", peer_urls)
 
     def calls(self, of_a_full_run: int) -> int:
-        """Return how many calls to make.  ``of_a_full_run`` is their number in a full run."""
+        """Return how many calls to make, given their number in a full run."""
         return max(20, round(of_a_full_run * self.sizes.calls))
 
     def settle(self) -> None:

@@ -16,7 +16,7 @@ CALLS = "Calls"
 RATE = "calls"
 CPU = "server CPU per call"
 REAL_CLIENTS = ", deadline and token"
-"""Ends the names of the rows whose calls are like those of real clients."""
+"""The suffix of the rows whose calls are like those of real clients."""
 
 WAITS = "Longest wait of another client's GET"
 PROBE_INTERVAL = "10ms"
@@ -50,7 +50,7 @@ class CallOptions:
 
 
 def call_variants(bench: Bench, deadline: str = "5s") -> tuple[CallOptions, ...]:
-    """Return the options of minimal calls, and of calls with a deadline and a token, as real clients make."""
+    """Return the options for minimal calls, and for calls with a deadline and a token like real clients'."""
     dressed: dict[str, Flag] = {"deadline": deadline, "header": f"token:{_TOKEN}"}
     real = CallOptions(REAL_CLIENTS, dressed)
     return (CallOptions("", {}), real) if bench.sizes.minimal_calls else (real,)
@@ -87,7 +87,7 @@ def _one_key(
 ) -> Iterator[Reading]:
     """Measure calls that use one key each, on one server, with every shape and every variant.
 
-    Only the gets of different rows share their keys.
+    Each row has its own keys, except that all rows of gets share theirs.
     """
     with bench.server(subject) as server:
         bench.generator.start(server)
@@ -119,7 +119,7 @@ def _one_key(
 
 
 def run_calls(bench: Bench, server: Target, op: str, shape: Shape, **flags: Flag) -> Outcome:
-    """Make calls that use one key each, beside a client that shows how long others wait."""
+    """Make calls that use one key each, while a probe measures how long another client has to wait."""
     return bench.generator.run(
         server,
         op,
@@ -143,7 +143,7 @@ def readings(row: str, outcome: Outcome, table: str = CALLS) -> Iterator[Reading
 
 
 def waits(row: str, probe: Latency) -> Iterator[Reading]:
-    """Yield how long another client had to wait, which shows for how long the server did not react."""
+    """Yield how long another client had to wait, which shows how long the server was unresponsive."""
     yield milliseconds(WAITS, row, "longest", probe.longest)
     yield milliseconds(WAITS, row, "p99", probe.p99)
 

@@ -63,7 +63,7 @@ def measure_lone_writer(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 @contextlib.contextmanager
 def _busy_loops(count: int) -> Iterator[None]:
-    """Run processes that only compute.  They also end when this process does."""
+    """Run processes that only burn CPU time.  They also exit when this process does."""
     loop = "import os\nparent = os.getppid()\nwhile os.getppid() == parent: sum(range(100_000))"
     with contextlib.ExitStack() as stack:
         for _ in range(count):

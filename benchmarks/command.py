@@ -1,4 +1,4 @@
-"""The common parts of ``python -m benchmarks`` and ``benchmarks.compare``: options, running, output."""
+"""The code that ``python -m benchmarks`` and ``benchmarks.compare`` share: options, running and output."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def measure_and_show(
 ) -> int:
     """Run the selected parts, print the results, write the requested files, and return the exit status.
 
-    If a part fails, the others are still measured.  The results name it, and the exit status is 1.
+    If a part fails, the others are still measured.  The results list the failure, and the exit status is 1.
     """
     picture: Path | None = options.plot if len(subjects) > 1 else None
     if picture:
@@ -166,7 +166,7 @@ def _announce(measurement: Measurement) -> None:
     print(*words, file=sys.stderr, flush=True)
 
 
-# -- values of the options ------------------------------------------------------------------
+# -- option values --------------------------------------------------------------------------
 
 
 def _parts(text: str) -> tuple[Part, ...]:

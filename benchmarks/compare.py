@@ -1,4 +1,4 @@
-"""Compare two commits of rusd: both do the same work on this machine, in turns."""
+"""Compare two commits of rusd: both do the same work on this machine, one after the other."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from benchmarks.servers import BenchmarkError, Subject, rusd
 
 ROOT = Path(__file__).resolve().parents[1]
 HERE = "."
-"""Stands for the files as they are now, instead of a commit."""
+"""Means the working tree instead of a commit."""
 
 
 def arguments(words: Sequence[str]) -> argparse.Namespace:
-    """Parse the command line.  If it is wrong, print an error and end the process."""
+    """Parse the command line.  If it is invalid, print an error and exit."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare", description=__doc__)
     parser.add_argument(
         "before",

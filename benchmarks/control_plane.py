@@ -37,10 +37,10 @@ T = TypeVar("T")
 
 _CONTROLLER_FLAGS = (
     "--secure-port=0",
-    # By default they make 20 and 50 requests per second, so these limits would decide all times.
+    # The defaults are 20 and 50 requests per second, which would dominate the timings.
     "--kube-api-qps=1000",
     "--kube-api-burst=1000",
-    # They end if they can't renew their lease in time, and nothing here would restart them.
+    # They exit if they can't renew their lease in time, and nothing here would restart them.
     "--leader-elect-lease-duration=300s",
     "--leader-elect-renew-deadline=200s",
 )
@@ -59,7 +59,7 @@ def find_programs() -> Path:
 
 
 class ApiError(BenchmarkError):
-    """A request has failed.  ``status`` is that of HTTP, or 0 if there was no answer."""
+    """A request failed.  ``status`` is the HTTP status, or 0 if there was no response."""
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -78,7 +78,7 @@ class Api:
         self._token = token
 
     def request(self, method: str, path: str, body: Object | None = None) -> bytes:
-        """Return the answer to one request."""
+        """Send one request, and return the response's body."""
         with self._answer(self._connection, method, path, body) as answer:
             return answer.read()
 
@@ -93,7 +93,7 @@ class Api:
         return found
 
     def watch(self, path: str) -> Iterator[tuple[str, Object]]:
-        """Yield the type and the object of each event.  The objects that exist come first, as ``ADDED``."""
+        """Yield the type and the object of each event.  Existing objects come first, as ``ADDED``."""
         with (
             contextlib.closing(self._connect()) as connection,
             self._answer(connection, "GET", f"{path}?watch=true", None) as answer,
@@ -139,12 +139,12 @@ class Kubelet(threading.Thread):
         with contextlib.closing(self._api):
             while not self._stopping.wait(POLL_SECONDS):
                 self.images = {}
-                with contextlib.suppress(ApiError):  # the next watch begins with all pods again
+                with contextlib.suppress(ApiError):  # the next watch starts with all pods again
                     for kind, pod in self._api.watch("/api/v1/pods"):
                         self._handle(kind, pod)
 
     def stop(self) -> None:
-        """End the thread.  End the API server first, because that ends the watch."""
+        """Stop the thread.  Stop the API server first, because that closes the watch."""
         self._stopping.set()
         if self.is_alive():
             self.join(PATIENCE_SECONDS)
@@ -171,10 +171,10 @@ class Kubelet(threading.Thread):
 
 
 class ControlPlane:
-    """The programs, which keep their data in the etcd at ``urls``, and their files in ``folder``.
+    """The control plane's programs, which keep their data in the etcd at ``urls`` and files in ``folder``.
 
-    As a context manager, it starts them and waits until pods can run.  Afterwards it kills them and deletes
-    the folder.  Its methods try again after an error, and raise :class:`BenchmarkError` after three minutes.
+    As a context manager, it starts them and waits until pods can run.  On exit, it kills them and deletes the
+    folder.  Its methods retry after an error, and raise :class:`BenchmarkError` after three minutes.
     """
 
     def __init__(self, urls: Sequence[str], folder: Path) -> None:
@@ -238,7 +238,7 @@ class ControlPlane:
         self._wait_for_rollout(namespace)
 
     def wait_until(self, goal: str, attempt: Callable[[], T | None]) -> T:
-        """Call ``attempt`` until its result is true, and return that.  ``goal`` is for the error."""
+        """Call ``attempt`` until its result is true, and return it.  ``goal`` is for the error message."""
         deadline, failure = time.monotonic() + PATIENCE_SECONDS, "no request has failed"
         while time.monotonic() < deadline:
             self._check_processes()
@@ -273,7 +273,7 @@ class ControlPlane:
         self._change("POST", path, body, done=http.HTTPStatus.CONFLICT)
 
     def _change(self, method: str, path: str, body: Object | None, done: int | None = None) -> None:
-        """Make a change.  The status ``done`` means that an attempt that seemed to fail has made it."""
+        """Make a change.  The status ``done`` means that an earlier attempt succeeded despite its error."""
 
         def attempt() -> bool:
             try:

@@ -1,4 +1,4 @@
-"""Compare purerpc's server with rusd's gRPC engine: both serve one servicer that answers Put at once.
+"""Compare purerpc's server with rusd's gRPC engine, using a servicer that responds to Put immediately.
 
 usage: python -m benchmarks.engines
 """
@@ -36,7 +36,7 @@ class FixedAnswer(rpc_grpc.KVServicer):
     """A KV service that stores nothing."""
 
     async def Put(self, request: Any) -> rpc_pb2.PutResponse:  # noqa: N802 - the name in etcd's API
-        """Answer at once."""
+        """Respond immediately."""
         return rpc_pb2.PutResponse(header=rpc_pb2.ResponseHeader(revision=1))
 
 

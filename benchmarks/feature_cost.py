@@ -1,8 +1,8 @@
 """The cost of a feature: the same PUTs and GETs, with the feature and without it.
 
-A server becomes slower while its data grows, and a virtual machine may change its speed by half within a
-second.  So each row is measured in many pairs of short runs, and only the runs of one pair are compared.
-The median of short runs hides the time of snapshots, so don't compare these rates with those of other parts.
+A server slows down as its data grows, and a virtual machine's speed can change by half within a second.  So
+each row is measured in many pairs of short runs, and only the runs within a pair are compared.  The median of
+short runs hides the cost of snapshots, so don't compare these rates with those of other parts.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PAIRS = 8
 """Four pairs are too few, because a snapshot in one or two runs then changes the result by a tenth."""
 
 RUN_SHARE = 0.1
-"""The calls of one run, as a share of those in the parts "put" and "get"."""
+"""The number of calls in one run, as a fraction of those in the parts "put" and "get"."""
 
 
 @attrs.frozen
@@ -43,7 +43,7 @@ class Comparison:
 
 
 def compare_rates(bench: Bench, with_feature: Side, without: Side) -> Iterator[Comparison]:
-    """Measure PUTs and GETs on both sides, in turns."""
+    """Measure PUTs and GETs on both sides, alternately."""
     for op, full in (("put", WRITES), ("get", READS)):
         for shape in bench.shapes:
             calls = bench.calls(round(full.get(shape, full[Shape(64, 1)]) * RUN_SHARE))

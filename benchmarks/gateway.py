@@ -48,7 +48,7 @@ def _measure(
         bench.generator.start(server)
         if existing_keys:
             bench.generator.fill(server, existing_keys, value=VALUE_BYTES)
-        # The warm-up is a run of its own, so that the CPU time excludes what a server sets up on first use.
+        # The warm-up is a separate run, so that the CPU time excludes what a server sets up on first use.
         bench.generator.run(server, op, calls=max(1, round(calls * WARMUP_SHARE)), **flags)
         yield from readings(row, bench.generator.run(server, op, calls=calls, **flags), TABLE)
 

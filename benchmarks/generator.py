@@ -1,7 +1,7 @@
 """Build and run the load generators, which are Go programs with the same kind of flags and reports.
 
-``load/`` needs little CPU time, and makes most loads.  ``client/`` uses etcd's Go client, and supports only
-:meth:`Generator.run`.
+``load/`` needs little CPU time, and generates most of the loads.  ``client/`` uses etcd's Go client, and
+supports only :meth:`Generator.run`.
 """
 
 from __future__ import annotations
@@ -95,8 +95,8 @@ class Generator:
     def run(self, server: Target, op: str, **flags: Flag) -> Outcome:
         """Make calls and return the result.  ``flags`` are those of the program; see ``load -help``.
 
-        Raises :class:`BenchmarkError` if an answer is wrong, or :class:`UnimplementedCallError` if
-        the server doesn't support the method.
+        Raises :class:`BenchmarkError` if a response is wrong, or :class:`UnimplementedCallError` if the
+        server doesn't support the method.
         """
         before = server.cpu_seconds()
         report = self._report(server, op, flags)
@@ -125,16 +125,16 @@ class Generator:
         return self.run(server, "load", **{"connections": 4, "streams": 2, **sizes, **flags})
 
     def start(self, server: Server) -> float:
-        """Launch the server, and return the seconds until its first answer."""
+        """Launch the server, and return the seconds until its first response."""
         began = time.time_ns()
         server.launch()
         return self.first_answer(server, began)
 
     def first_answer(self, server: Server, since: int) -> float:
-        """Wait for the first answer to a linearizable read, and return the seconds since ``since``.
+        """Wait for the first response to a linearizable read, and return the seconds since ``since``.
 
-        ``since`` is in nanoseconds since 1970.  Raises :class:`BenchmarkError` if the server ends,
-        or if it takes too long.
+        ``since`` is in nanoseconds since 1970.  Raises :class:`BenchmarkError` if the server exits or takes
+        too long.
         """
         with self._running(server, "ready", {"timeout": f"{READY_SECONDS}s"}) as process:
             while process.poll() is None:

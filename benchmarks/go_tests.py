@@ -33,7 +33,7 @@ ROWS = {
     "3 members, tuned etcd": (3, "tuned"),
     "3 members, default etcd": (3, "default"),
 }
-"""For each row, the number of members and the form of embedded etcd."""
+"""For each row, the number of members and the configuration of the embedded etcd."""
 
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -54,7 +54,7 @@ class Run:
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """rusd has only one form, so both forms of etcd are compared with the same run of it."""
+    """rusd has only one configuration, so both of etcd's are compared with the same rusd run."""
     runs: dict[tuple[str, int], Run] = {}
     for row, (members, form) in ROWS.items():
         server = form if subject.label == "etcd" else "rusd"
@@ -83,8 +83,8 @@ def _run(bench: Bench, subject: Subject, server: str, members: int) -> Run:
 def run_to_the_end(command: Sequence[str], variables: Mapping[str, str]) -> float:
     """Run a program, wait for all processes of its group, and return their CPU time in seconds.
 
-    The processes of ``rusdtest`` end after the test program, so its own CPU time does not include theirs.
-    Raises :class:`BenchmarkError` if the program fails.
+    ``rusdtest``'s processes exit after the test program, so its own CPU time doesn't include theirs.  Raises
+    :class:`BenchmarkError` if the program fails.
     """
     cpu_seconds = 0.0
     with tempfile.TemporaryFile("w+") as log, _adopting_orphans():
@@ -110,7 +110,7 @@ def run_to_the_end(command: Sequence[str], variables: Mapping[str, str]) -> floa
 
 @contextlib.contextmanager
 def _adopting_orphans() -> Iterator[None]:
-    """Make this process the parent of its descendants whose own parent ends, so that it can wait for them."""
+    """Make this process the parent of its orphaned descendants, so that it can wait for them."""
     prctl = ctypes.CDLL(None).prctl
     if prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)):
         raise BenchmarkError("this kernel lacks PR_SET_CHILD_SUBREAPER, so rusd's CPU time can't be measured")

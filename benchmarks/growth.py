@@ -83,7 +83,7 @@ def _start_again(bench: Bench, server: Server, table: str, keys: int) -> Iterato
 
 
 def _kill_and_start(bench: Bench, server: Server, keys: int) -> float:
-    """Return the seconds from SIGKILL to the first answer, and check that the server has ``keys`` keys."""
+    """Return the seconds from SIGKILL to the first response, and check the number of ``keys``."""
     killed = time.time_ns()
     server.kill()
     server.launch()
@@ -106,7 +106,7 @@ def _prune(bench: Bench, server: Server, table: str, deleted: int) -> Iterator[R
 
 
 def _kill_when_used(bench: Bench, server: Server, table: str, keys: int) -> Iterator[Reading]:
-    """Delete many keys after :func:`_prune`, and kill the server as soon as it has answered."""
+    """Delete many keys after :func:`_prune`, and kill the server as soon as it responds."""
     deleted = bench.sizes.deleted
     bench.generator.run(server, "delete-range", keys=keys, span=deleted, calls=1)
     answered = _kill_and_start(bench, server, keys - deleted)

@@ -16,11 +16,11 @@ TIME, CPU, MEMORY = "time", "CPU time", "memory"
 NAMESPACE = "shop"
 
 START_SECONDS = 7.0
-"""The start takes at least so long, so that it always includes the imports that rusd makes after 5 s."""
+"""The minimum duration of the start, so that it always includes the imports that rusd makes after 5 s."""
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """The times are those that a user waits.  CPU time and memory are the server's alone."""
+    """The times are wall-clock times.  CPU time and memory are only the server's."""
     with bench.server(subject) as server:
         began = time.monotonic()
         server.launch()

@@ -1,8 +1,8 @@
-"""Two limits of this machine, and the share of them that a server reaches.
+"""Two limits of this machine, and the fraction of them that a server reaches.
 
-A lone put can't be faster than one sync and one round trip.  Reads by many clients can hardly be faster, in
-one thread, than those of nghttpd: an HTTP/2 server in C, which sends a fixed answer here.  Each limit is
-measured directly before the server, because a virtual machine changes its speed.  The second limit is not
+A lone put can't be faster than one sync and one round trip.  With one thread, reads from many clients can
+hardly be faster than with nghttpd, an HTTP/2 server in C that sends a fixed response here.  Each limit is
+measured immediately before the server, because a virtual machine's speed varies.  The second limit is not
 strict: rusd is sometimes faster.
 """
 
@@ -33,7 +33,7 @@ _PAGE_BYTES = 4096
 
 
 def measure_limits(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """Measure a lone writer and many readers, each beside its limit."""
+    """Measure a lone writer and many readers, and compare each with its limit."""
     with bench.server(subject) as server:
         bench.generator.start(server)
         puts = bench.calls(PUTS)
@@ -70,7 +70,7 @@ def _beside(row: str, reached: float, name: str, limit: float) -> Iterator[Readi
 
 
 def synced_round_trips_per_second(folder: Path, calls: int) -> float:
-    """Return how many small writes a lone client gets from :mod:`benchmarks.bare_log`, per second.
+    """Return how many small writes per second a lone client gets from :mod:`benchmarks.bare_log`.
 
     The file in ``folder`` is written beforehand, so that a sync changes neither its size nor its blocks.
     """
@@ -117,10 +117,10 @@ def find_nghttpd() -> str | None:
 
 
 class _FixedAnswer(Server):
-    """nghttpd, which answers each Range call with the same file, and with gRPC's trailer."""
+    """nghttpd, set up to answer each Range call with the same file and a gRPC trailer."""
 
     def write_answer(self) -> None:
-        """Write a gRPC message like the answer to a GET."""
+        """Write a gRPC message that looks like the response to a GET."""
         answer = rpc_pb2.RangeResponse(count=1)
         answer.header.revision = 2
         answer.kvs.add(key=b"key/00000000", value=bytes(VALUE_BYTES), create_revision=2, mod_revision=2)

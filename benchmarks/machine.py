@@ -21,7 +21,7 @@ _SYNCS = 200
 
 
 def facts(folder: Path, subjects: Sequence[Subject]) -> dict[str, str]:
-    """Return names and values for the head of a report.  ``folder`` is where the servers keep their data."""
+    """Return the names and values for a report's header.  The servers keep their data in ``folder``."""
     disk = f"{file_system(folder)}; {_sync_microseconds(folder):.0f} µs to append 256 bytes and sync them"
     found = {
         "date": datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%d %H:%M UTC"),
@@ -53,7 +53,7 @@ def version(subject: Subject) -> str:
 
 
 def revision(checkout: Path) -> str:
-    """Return the commit of a checkout, and whether files have changed.  It is empty without a repository."""
+    """Return a checkout's commit, marked if files have changed, or "" if it is not a repository."""
     command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     return f"commit {done.stdout.strip()}" if done.returncode == 0 else ""

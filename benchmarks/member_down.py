@@ -3,7 +3,7 @@
 A failover consists mostly of the random 1 to 2 s that both servers wait before an election.
 
 Both keep only 5,000 entries for a member that is down, so it catches up from a snapshot.  A faster cluster
-accepts more writes meanwhile, so compare the rates of these writes together with the times.
+accepts more writes in the meantime, so look at the write rates as well as the times.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from rusd.rpc.net import Client
 FAILOVER = "A cluster of 3 members after kill -9 of the leader"
 WRITES_BETWEEN = 50
 TRY_SECONDS = 0.02
-"""The time between two puts through a remaining member.  It doesn't wait for earlier answers."""
+"""The interval between puts through a remaining member.  A put doesn't wait for earlier responses."""
 CALL_SECONDS = 5.0
 GIVE_UP_SECONDS = 60.0
 PUT, RANGE = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
@@ -154,7 +154,7 @@ async def _keep_open(member: Server, task_status: trio.TaskStatus[Client]) -> No
 
 
 def measure_catch_up_idle(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """Measure how long a member needs for the writes that it has missed, in a cluster without load."""
+    """Measure how long a member needs for the writes that it missed, in a cluster without load."""
     with _after_absence(bench, subject, bench.sizes.missed) as (leader, absent):
         goal = applied_index(leader)
         seconds = _restart(absent, lambda applied: applied >= goal)
@@ -195,7 +195,7 @@ def _table(bench: Bench) -> str:
 def _after_absence(
     bench: Bench, subject: Subject, missed: int, stored: int = 0
 ) -> Iterator[tuple[Server, Server]]:
-    """Provide the leader, and a killed member that has missed exactly ``missed`` puts.
+    """Provide the leader, and a killed member that missed exactly ``missed`` puts.
 
     The cluster gets ``stored`` keys before the kill.  After the block, the member must have all missed keys.
     """

@@ -27,7 +27,7 @@ _STATUS = "/etcdserverpb.Maintenance/Status"
 
 @attrs.frozen
 class Status:
-    """The answer to a Status call: ids of the member and its leader, the applied index and the term."""
+    """A Status response: the ids of the member and its leader, the applied index and the term."""
 
     member: int
     leader: int
@@ -88,7 +88,7 @@ class Cluster:
         return sum(member.cpu_seconds() for member in self.members if member.running)
 
     async def wait_for_leader(self) -> Server:
-        """Do the same as :meth:`leader`, for callers inside Trio."""
+        """Like :meth:`leader`, for callers inside Trio."""
         with trio.move_on_after(ELECTED_SECONDS):
             while True:
                 found = [await status(member) for member in self.members]
@@ -126,7 +126,7 @@ def client_of(member: Server) -> AbstractAsyncContextManager[Client]:
 
 
 async def status(member: Server, timeout: float = 1.0) -> Status | None:
-    """Return the status of a member, or ``None`` if it doesn't answer within ``timeout`` seconds."""
+    """Return a member's status, or ``None`` if it doesn't respond within ``timeout`` seconds."""
     request = rpc_pb2.StatusRequest().SerializeToString()
     try:
         async with client_of(member) as client:

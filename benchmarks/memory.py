@@ -1,4 +1,4 @@
-"""Benchmarks of small databases: the time until an empty server answers, and memory.
+"""Benchmarks of small databases: the time until an empty server responds, and memory.
 
 The memory of a million keys is measured in :mod:`benchmarks.growth`.
 """

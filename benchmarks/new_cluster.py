@@ -22,7 +22,7 @@ _PUT = "/etcdserverpb.KV/Put"
 
 
 def measure(bench: Bench, subject: Subject) -> Iterator[Reading]:
-    """Start three processes on empty folders, and put a key through each member as soon as it answers."""
+    """Start three processes without data, and put a key through each member as soon as it responds."""
     cluster = bench.cluster(subject)
     with contextlib.ExitStack() as stack:
         stack.push(cluster)

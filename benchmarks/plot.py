@@ -1,7 +1,7 @@
 """Plot the calls per second, and the server's CPU time per call.
 
-All axes begin at 0.  A bar is the median of all alternations, and its line reaches from the lowest to the
-highest value.
+All axes start at 0.  A bar is the median of all alternations, and its error bar extends from the lowest to
+the highest value.
 """
 
 from __future__ import annotations

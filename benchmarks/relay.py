@@ -1,6 +1,6 @@
 """A slow network between the members of a cluster: the proxy of ``rusd chaos`` in front of each peer port.
 
-It needs no privileges, but it can't lose packets as a full queue of a router does.
+It needs no privileges, but it can't drop packets as a router with a full queue does.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Relay:
         self._rule = Rule()
 
     def slow_down(self, delay: float, bytes_per_second: float = 0.0) -> None:
-        """Set the seconds that data takes in each direction, and each link's bandwidth.  0 is no limit."""
+        """Set the one-way delay in seconds, and each link's bandwidth, where 0 is unlimited."""
         old, self._rule = self._rule, Rule(delay=delay, bandwidth=bytes_per_second)
         for way in itertools.product([None, ANY_MEMBER, *range(len(self._members))], repeat=2):
             link = self._proxy.network.link(*way)
@@ -36,7 +36,7 @@ class Relay:
             link.add(self._rule)
 
     async def serve(self, ports: Sequence[int], sender: int | None = None) -> None:
-        """Pass the connections to each of ``ports`` on to the member with the same index, until cancelled.
+        """Forward the connections on each of ``ports`` to the member with the same index, until cancelled.
 
         Without a ``sender``, the proxy looks up the process behind each new connection.
         """

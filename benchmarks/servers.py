@@ -25,15 +25,15 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
 class BenchmarkError(Exception):
-    """A measurement is impossible or has failed.  The message says why."""
+    """A measurement failed or is impossible.  The message says why."""
 
 
 @attrs.frozen
 class Subject:
-    """A server program.
+    """A server program to measure: etcd, or one build of rusd.
 
-    ``command`` is the beginning of its command line, and ``environment`` is added to that of this
-    process.  ``revision`` says which source code it is.
+    ``command`` is the start of its command line, and ``environment`` is added to this process's environment.
+    ``revision`` identifies its source code.
     """
 
     label: str
@@ -57,13 +57,13 @@ def rusd(checkout: Path, label: str = "rusd", revision: str = "") -> Subject:
     """Return the rusd in a checkout.  It runs with the same Python as this process."""
     if not (checkout / "rusd" / "__main__.py").is_file():
         raise BenchmarkError(f"no rusd in {checkout}")
-    # Python keeps the compiled modules, as it does for an installed package.
+    # Let Python cache the bytecode, as it does for an installed package.
     environment = {"PYTHONPATH": str(checkout), "PYTHONDONTWRITEBYTECODE": ""}
     return Subject(label, (sys.executable, "-P", "-m", "rusd"), environment, revision=revision)
 
 
 def compiled(checkout: Path) -> Path:
-    """Return the folder of the compiled build that fits the source in ``checkout``.
+    """Return the folder of the compiled build that matches the source in ``checkout``.
 
     Raises :class:`BenchmarkError` if there is none.
     """
@@ -128,7 +128,7 @@ class Server(ServerProcess):
         return settings
 
     def check(self) -> None:
-        """Raise :class:`BenchmarkError` with the end of the log if the process has ended."""
+        """Raise :class:`BenchmarkError` with the end of the log if the process has exited."""
         try:
             super().check()
         except StartError as error:
@@ -158,8 +158,8 @@ class Server(ServerProcess):
 
     def cpu_seconds(self) -> float:
         """Return the CPU time that all its threads have used so far, in user space and in the kernel."""
-        # This is the id that clock_getcpuclockid(3) returns on Linux.  /proc/PID/stat counts only in steps
-        # of 10 ms, and /proc/PID/task forgets the threads that have ended.
+        # This is the id that clock_getcpuclockid(3) returns on Linux. /proc/PID/stat counts only in steps of
+        # 10 ms, and /proc/PID/task forgets the threads that have exited.
         return time.clock_gettime(~self.pid << 3 | 2)
 
     def disk_bytes(self) -> int:

@@ -1,4 +1,4 @@
-"""Reads beside writes, on a disk whose syncs take 10 ms."""
+"""Reads during writes, on a disk whose syncs take 10 ms."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Benchmarks of a cluster of three members on a slow network: does it keep its leader, and its writes?"""
+"""Benchmarks of three members on a slow network: does the cluster keep its leader and accept writes?"""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from rusd.testing.ports import free_port
 
 TABLE = "A cluster of 3 members with slow links"
 LARGE_BYTES = 400_000
-"""At 1 Mbit/s, a put of this size through a follower just fits into the time limit of a request."""
+"""At 1 Mbit/s, a put of this size through a follower just fits within the request timeout."""
 CALL_SECONDS = 60.0
 
 
@@ -62,7 +62,7 @@ class _Run:
         self._cluster: Cluster = bench.cluster(subject, [f"http://127.0.0.1:{port}" for port in self._ports])
 
     async def outcome(self) -> list[Reading] | BenchmarkError:
-        """Return the readings, or the error that has prevented them."""
+        """Return the readings, or the error that prevented them."""
         relay = Relay(self._cluster.members)
         return await with_background(partial(relay.serve, self._ports), partial(self._measure, relay))
 

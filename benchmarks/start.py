@@ -1,4 +1,4 @@
-"""Benchmark of the CPU time that a start needs.  On a busy machine, it decides how long the start takes."""
+"""Benchmark of the CPU time at startup.  On a busy machine, it determines how long a start takes."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ def _cpu_until_healthy(server: Server) -> float:
 
 
 def _is_healthy(server: Server) -> bool:
-    """Ask ``/health``.
+    """Request ``/health``.
 
-    This costs the server nothing while its port is closed.  Once it is open, the request waits for the
-    answer, so that it is not repeated.
+    This costs the server nothing while its port is closed.  Once the port is open, the request waits for the
+    response, so it is not repeated.
     """
     with contextlib.closing(http.client.HTTPConnection(server.address, timeout=READY_SECONDS)) as connection:
         try:

@@ -105,7 +105,7 @@ TABLES = {
         for measure in (go_tests.MEAN, go_tests.CPU, go_tests.FIRST)
     },
 }
-"""For each row of each table, its row and its measure in the full results."""
+"""For each row of each table, the row and the measure in the full results that it comes from."""
 
 
 def select(series: Sequence[Series]) -> list[Series]:

@@ -1,1 +1,1 @@
-"""Whether the verdicts of `rusd explore` on small programs are right, and the same each time."""
+"""Measure whether the verdicts of `rusd explore` on small programs are correct and repeatable."""

@@ -1,4 +1,4 @@
-"""Search each program of a set several times, and replay each bug that is found."""
+"""Explore each program in a set several times, and replay each bug that is found."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _TOKEN = re.compile(r"^Repeat it:.* --replay (\S+)$", re.MULTILINE)
 
 @dataclass(frozen=True)
 class Program:
-    """The `arguments` with which a user would explore a program. Without a `bug`, it is correct."""
+    """A program, and the `arguments` that a user would explore it with.  Without a `bug`, it is correct."""
 
     name: str
     arguments: Sequence[str]
@@ -75,7 +75,7 @@ def arguments() -> argparse.Namespace:
 
 
 def make_explorer(folder: Path, cache: Path) -> Explorer:
-    """Build the programs in Go, if the set has any."""
+    """Build the set's Go programs, if it has any, and return the runner."""
     cache.mkdir(parents=True, exist_ok=True)
     if (folder / "go").is_dir():
         subprocess.run(["go", "build", "-C", folder / "go", "-o", cache / "programs"], check=True)
@@ -86,7 +86,7 @@ def make_explorer(folder: Path, cache: Path) -> Explorer:
 
 @contextlib.contextmanager
 def busy_cores(count: int) -> Iterator[None]:
-    """Run so many endless loops during the block."""
+    """Run ``count`` busy loops during the block."""
     with contextlib.ExitStack() as stack:
         for _ in range(count):
             loop = stack.enter_context(subprocess.Popen(["sh", "-c", "while :; do :; done"]))
@@ -95,13 +95,13 @@ def busy_cores(count: int) -> Iterator[None]:
 
 
 def tokens_of_bugs(result: str) -> set[str]:
-    """Return the tokens of the stories that are no warnings."""
+    """Return the replay tokens of the findings that are not warnings."""
     stories = [each for each in result.split("\n\n") if not each.startswith("Warning")]
     return {token for story in stories for token in _TOKEN.findall(story)}
 
 
 def main() -> int:
-    """Return 0 if each search has the status that its program deserves, and each replay fails."""
+    """Return 0 if each search has the expected status, and each replay fails."""
     options = arguments()
     folder = HERE / f"{options.set}-set"
     tables = tomllib.loads((folder / "programs.toml").read_text())

@@ -1,4 +1,4 @@
-"""The limits of the machine, beside which the servers are shown."""
+"""The machine's limits, which the servers are compared with."""
 
 from __future__ import annotations
 

@@ -40,13 +40,13 @@ def command(server: str, folder: Path, text: str) -> list[str]:
 
 
 def ask_without_certificate(folder: Path, port: int) -> bytes:
-    """Return the beginning of an answer over TLS, or nothing if the server refuses the client."""
+    """Return the start of a response over TLS, or empty bytes if the server refuses the client."""
     context = ssl.create_default_context(cafile=folder / "ca.crt")
     with (
         create_connection(("127.0.0.1", port), PATIENCE_SECONDS) as plain,
         context.wrap_socket(plain, server_hostname="127.0.0.1") as secure,
     ):
-        try:  # with TLS 1.3, the refusal comes after the client's handshake
+        try:  # with TLS 1.3, the refusal arrives after the client's handshake
             secure.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
             return secure.recv(100)
         except (ssl.SSLError, ConnectionError):

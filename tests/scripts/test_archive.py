@@ -1,4 +1,4 @@
-"""The archive of a release.  These tests pack the wheel in pure Python, because compiling takes minutes."""
+"""A release's archive.  These tests pack the pure Python wheel, because compiling takes minutes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def output(*command: str | Path, folder: Path) -> str:
-    """Run a command among the settings of another Python."""
+    """Run a command with environment variables that are meant for another Python."""
     (folder / "trio.py").write_text("raise SystemExit('a module of another program was imported')")
     hostile = {"PYTHONPATH": str(folder), "PYTHONHOME": str(folder), "PATH": "/usr/bin:/bin"}
     done = subprocess.run(

@@ -1,6 +1,6 @@
-"""``scripts/serve`` and ``scripts/test`` on machines that lack something.
+"""``scripts/serve`` and ``scripts/test`` on machines where something is missing.
 
-A stand-in for Python records how it is called, so that nothing is downloaded.
+A fake Python records how it is called, so that nothing is downloaded.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ TOOLS = ("cat", "dirname", "env", "mkdir", "sh")
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A checkout without a ``.venv``, with what the scripts look at."""
+    """A checkout without a ``.venv``, with only the files that the scripts read."""
     there = tmp_path / "a checkout"
     there.mkdir()
     shutil.copytree(ROOT / "scripts", there / "scripts", ignore=shutil.ignore_patterns("__pycache__"))
@@ -32,7 +32,7 @@ def checkout(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def programs(tmp_path: Path) -> Path:
-    """A folder that is all of PATH: no Python in it."""
+    """A folder to use as the whole PATH.  It has no Python."""
     folder = tmp_path / "bin"
     folder.mkdir()
     for tool in TOOLS:
@@ -96,7 +96,7 @@ esac
 
 @pytest.fixture
 def installing(programs: Path, tmp_path: Path) -> dict[str, str]:
-    """A Python that installs; what its users need in their environment."""
+    """Install the fake Python, and return the environment variables that it needs."""
     stand_in = tmp_path / "stand-in"
     script(stand_in, PYTHON_THAT_INSTALLS)
     (programs / "python3").symlink_to(stand_in)
@@ -235,7 +235,8 @@ def test_a_failed_installation_leaves_nothing_and_can_be_tried_again(
 def test_an_interrupted_installation_is_finished(
     checkout: Path, programs: Path, installing: dict[str, str]
 ) -> None:
-    (checkout / ".venv" / "bin").mkdir(parents=True)  # kill -9 while the environment was made
+    # As after kill -9 while the environment was being created.
+    (checkout / ".venv" / "bin").mkdir(parents=True)
     assert serve(checkout, programs, **installing).returncode == 0
     record = json.loads((checkout / ".venv" / "rusd-installed.json").read_text())
     assert record["extras"] == []
