@@ -18,7 +18,7 @@ WARNS = Search.read(0, "found after 5 s: Warning, no-backoff: 370 calls per seco
 CRASHED = Search.read(1, "Traceback (most recent call last):\n")
 
 
-def test_a_bug_is_found_only_if_a_rule_tells_the_versions_apart():
+def test_a_bug_is_found_only_if_a_rule_distinguishes_the_versions():
     plain = replace(load()[0], remaining={})
     searches = {
         "found": (LOST, PASSES),

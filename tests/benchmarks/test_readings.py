@@ -52,7 +52,7 @@ def test_after_a_failed_alternation_the_others_are_still_paired_correctly() -> N
     assert series[0].ratio("etcd", "rusd") == Ratio(1.75, 1.5, 2.0)
 
 
-def test_an_operation_that_one_server_lacks_has_a_median_and_no_ratio() -> None:
+def test_an_operation_that_one_server_does_not_support_has_a_median_and_no_ratio() -> None:
     series = collect([("etcd", 1, reading(5.0)), ("rusd", 1, reading(None))])
     assert (series[0].median("etcd"), series[0].median("rusd")) == (5.0, None)
     assert series[0].ratio("etcd", "rusd") is None

@@ -26,7 +26,7 @@ signal.pause()
 """
 
 
-def test_the_cpu_time_includes_threads_that_have_ended(tmp_path: Path) -> None:
+def test_the_cpu_time_includes_threads_that_have_exited(tmp_path: Path) -> None:
     with Server(Subject("worker", (sys.executable, "-I", "-c", WORKS_IN_A_THREAD)), tmp_path) as server:
         server.launch()
         server.wait_until(lambda: server.log_tail() == "done", 60)

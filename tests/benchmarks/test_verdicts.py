@@ -9,7 +9,7 @@ from rusd.explore.frontends.flags import parse_flags
 
 
 @pytest.mark.parametrize("path", sorted(HERE.glob("*-set/programs.toml")), ids=lambda path: path.parent.name)
-def test_half_of_a_set_is_correct_and_the_explorer_takes_its_arguments(path):
+def test_half_of_a_set_is_correct_and_the_explorer_accepts_its_arguments(path):
     programs = [Program(name, **table) for name, table in tomllib.loads(path.read_text()).items()]
     assert 2 * sum(bool(each.bug) for each in programs) == len(programs)
     assert all(parse_flags(each.arguments) for each in programs)

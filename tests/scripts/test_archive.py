@@ -81,7 +81,7 @@ def test_the_explorer_runs_commands(root: Path, tmp_path: Path) -> None:
     )
 
 
-def test_the_grader_tells_the_same_story_each_time(root: Path, tmp_path: Path) -> None:
+def test_the_grader_prints_the_same_trace_each_time(root: Path, tmp_path: Path) -> None:
     (tmp_path / "raft.py").write_text('raise SystemError(hash("a text"))')
     command = [root / "bin" / "rusd", "course", "check", tmp_path / "raft.py"]
     first, second = (subprocess.run(command, capture_output=True, check=False, timeout=100) for _ in range(2))

@@ -119,7 +119,7 @@ def test_an_old_python_is_refused_by_name(checkout: Path, programs: Path) -> Non
     assert "python3 is Python 3.9.2" in done.stderr
 
 
-def test_a_newer_python_beside_an_old_one_is_found(
+def test_a_newer_python_next_to_an_old_one_is_found(
     checkout: Path, programs: Path, installing: dict[str, str]
 ) -> None:
     (programs / "python3").rename(programs / "python3.12")
@@ -201,7 +201,7 @@ def test_an_environment_is_the_same_behind_a_symbolic_link(
     assert (environment / "tool").exists()
 
 
-def test_an_environment_that_was_moved_is_made_anew(
+def test_an_environment_that_was_moved_is_recreated(
     checkout: Path, programs: Path, installing: dict[str, str], tmp_path: Path
 ) -> None:
     assert serve(checkout, programs, **installing).returncode == 0
@@ -243,7 +243,7 @@ def test_an_interrupted_installation_is_finished(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_an_interruption_ends_the_installation_and_leaves_nothing(
+def test_an_interruption_stops_the_installation_and_leaves_nothing(
     number: int, checkout: Path, programs: Path, installing: dict[str, str]
 ) -> None:
     process = subprocess.Popen(
@@ -264,7 +264,7 @@ def test_an_interruption_ends_the_installation_and_leaves_nothing(
     assert not (checkout / ".venv").exists()
 
 
-def test_an_interruption_at_the_start_of_a_command_ends_it_too(
+def test_an_interruption_at_the_start_of_a_command_stops_it_too(
     checkout: Path, programs: Path, installing: dict[str, str]
 ) -> None:
     with Path(installing["PYTHONPATH"], "sitecustomize.py").open("a") as customization:

@@ -24,7 +24,7 @@ os.execv(sys.executable, [sys.executable, *sys.argv[1:]])
 
 
 @pytest.mark.parametrize("command", ["etcd", "etcdutl"])
-def test_ctrl_c_while_python_starts_ends_the_command_quietly(command, tmp_path) -> None:
+def test_ctrl_c_while_python_starts_exits_the_command_quietly(command, tmp_path) -> None:
     program(compiled.c_compiler())
     archive.add_commands(tmp_path / "bin")
     python = tmp_path / archive.PYTHON
