@@ -25,7 +25,7 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
         "--servers", type=_servers, default=SERVERS, help="measure only this server: etcd or rusd"
     )
     parser.add_argument(
-        "--pure", action="store_true", help="measure rusd's source as it is, instead of the compiled build"
+        "--pure", action="store_true", help="measure rusd in pure Python instead of the compiled build"
     )
     parser.add_argument(
         "--docs",
@@ -37,7 +37,7 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
     parser.add_argument(
         "--summary",
         action="store_true",
-        help="measure etcd and both builds, and print the tables of the manual",
+        help="measure etcd and both builds, and print the manual's tables",
     )
     if parser.parse_args(words).summary:
         parser.set_defaults(**summary.OPTIONS)
@@ -73,7 +73,7 @@ def _subjects(options: argparse.Namespace) -> list[Subject]:
 def _servers(text: str) -> tuple[str, ...]:
     names = tuple(text.split(","))
     if not set(names) <= set(SERVERS):
-        raise argparse.ArgumentTypeError(f"unknown server in {text!r}; known are {' and '.join(SERVERS)}")
+        raise argparse.ArgumentTypeError(f"unknown server in {text!r}; choose from {' and '.join(SERVERS)}")
     return names
 
 

@@ -37,7 +37,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         type=_shapes,
         default=SHAPES,
         metavar="NxM,…",
-        help="clients x calls in flight of each, for example 1x1,4x64",
+        help="clients x calls in flight per client, for example 1x1,4x64",
     )
     parser.add_argument(
         "--alternations",
@@ -52,7 +52,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         help=f"the same for parts that take minutes (default: as above, but at most {HEAVY_ALTERNATIONS})",
     )
     parser.add_argument(
-        "--quick", action="store_true", help="only test that everything works; the numbers mean nothing"
+        "--quick", action="store_true", help="only check that everything works; the numbers mean nothing"
     )
     parser.add_argument(
         "--directory", type=Path, help="a folder for the servers' data, which must be on a disk"

@@ -27,7 +27,7 @@ def arguments(words: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.compare", description=__doc__)
     parser.add_argument(
         "before",
-        help=f"a commit, {HERE} for the files as they are now, or the absolute path of a checkout or a build",
+        help=f"a commit, {HERE} for the working tree, or the absolute path of a checkout or a build",
     )
     parser.add_argument("after", help="the commit to compare with it")
     add_options(parser)

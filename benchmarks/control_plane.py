@@ -52,7 +52,7 @@ def find_programs() -> Path:
     for name in PROGRAMS:
         if not (folder / name).is_file():
             raise BenchmarkError(
-                f"{name} is not in KUBEBUILDER_ASSETS; set that to the folder bin of conda-forge's "
+                f"{name} is not in KUBEBUILDER_ASSETS; set it to the bin folder of conda-forge's "
                 "kubernetes-server"
             )
     return folder
@@ -239,7 +239,7 @@ class ControlPlane:
 
     def wait_until(self, goal: str, attempt: Callable[[], T | None]) -> T:
         """Call ``attempt`` until its result is true, and return it.  ``goal`` is for the error message."""
-        deadline, failure = time.monotonic() + PATIENCE_SECONDS, "no request has failed"
+        deadline, failure = time.monotonic() + PATIENCE_SECONDS, "no request failed"
         while time.monotonic() < deadline:
             self._check_processes()
             try:
@@ -248,7 +248,7 @@ class ControlPlane:
             except ApiError as error:
                 failure = str(error)
             time.sleep(POLL_SECONDS)
-        raise BenchmarkError(f"waited {PATIENCE_SECONDS:.0f} s in vain until {goal}; {failure}")
+        raise BenchmarkError(f"timed out after {PATIENCE_SECONDS:.0f} s waiting until {goal}; {failure}")
 
     def _wait_for_rollout(self, namespace: str) -> None:
         path = f"{_deployments(namespace)}/web"
@@ -365,7 +365,7 @@ class ControlPlane:
             if process.poll() is not None:
                 lines = (self._folder / f"{name}.log").read_text(errors="replace").splitlines()
                 raise BenchmarkError(
-                    "\n".join([f"{name} has ended with {process.returncode}:", *lines[-20:]])
+                    "\n".join([f"{name} exited with status {process.returncode}:", *lines[-20:]])
                 )
 
 

@@ -67,5 +67,5 @@ PARTS = (
     Part("lone-put", "Go client: Put by 1 client", measure_lone_put),
     Part("large-put", "Go client: Put of 512 KiB by 8 clients", measure_large_put),
     Part("keepalive-once", "Go client: KeepAliveOnce by 64 clients", measure_keepalive_once),
-    Part("past-watchers", "Go client: 2,000 watchers that begin in the past", measure_past_watchers),
+    Part("past-watchers", "Go client: 2,000 watchers that start in the past", measure_past_watchers),
 )

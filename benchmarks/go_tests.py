@@ -113,7 +113,7 @@ def _adopting_orphans() -> Iterator[None]:
     """Make this process the parent of its orphaned descendants, so that it can wait for them."""
     prctl = ctypes.CDLL(None).prctl
     if prctl(_PR_SET_CHILD_SUBREAPER, ctypes.c_ulong(1)):
-        raise BenchmarkError("this kernel lacks PR_SET_CHILD_SUBREAPER, so rusd's CPU time can't be measured")
+        raise BenchmarkError("the kernel has no PR_SET_CHILD_SUBREAPER, so rusd's CPU time can't be measured")
     try:
         yield
     finally:

@@ -98,7 +98,7 @@ def synced_round_trips_per_second(folder: Path, calls: int) -> float:
 def _call(client: socket.socket, request: bytes) -> None:
     client.sendall(request)
     if not client.recv(1):
-        raise BenchmarkError("the process that measures the syncs has ended")
+        raise BenchmarkError("the process that measures the syncs exited")
 
 
 # -- nghttpd --------------------------------------------------------------------------------
@@ -110,7 +110,7 @@ def find_nghttpd() -> str | None:
     found = shutil.which("nghttpd") or shutil.which("nghttpd", path="/usr/sbin")
     if found is None:
         print(
-            "benchmarks: the limit of reads is left out without nghttpd: apt install nghttp2-server",
+            "benchmarks: skipping the read limit, which needs nghttpd: apt install nghttp2-server",
             file=sys.stderr,
         )
     return found
@@ -134,6 +134,4 @@ class _FixedAnswer(Server):
         return ["--no-tls", "--no-content-length", "--trailer=grpc-status: 0", *more, *where]
 
 
-PARTS = (
-    Part("limits", "PUT 1x1 beside one sync and one round trip; GET 64x1 beside nghttpd", measure_limits),
-)
+PARTS = (Part("limits", "PUT 1x1 vs. one sync and one round trip; GET 64x1 vs. nghttpd", measure_limits),)

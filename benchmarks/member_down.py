@@ -219,7 +219,7 @@ def _restart(member: Server, has_caught_up: Callable[[int], bool]) -> float:
         member.check()
         if time.monotonic() - began > GIVE_UP_SECONDS:
             label = member.subject.label
-            raise BenchmarkError(f"{label}: the member has not caught up in {GIVE_UP_SECONDS:.0f} s")
+            raise BenchmarkError(f"{label}: the member didn't catch up in {GIVE_UP_SECONDS:.0f} s")
         time.sleep(POLL_SECONDS)
     return time.monotonic() - began
 
@@ -228,7 +228,7 @@ def applied_index(leader: Server) -> int:
     """Return the index of the last entry that the leader has applied."""
     found = trio.run(status, leader, CALL_SECONDS)
     if found is None:
-        raise BenchmarkError(f"{leader.subject.label}: the leader doesn't answer")
+        raise BenchmarkError(f"{leader.subject.label}: the leader doesn't respond")
     return found.applied
 
 

@@ -60,7 +60,7 @@ def measure_emptied(bench: Bench, subject: Subject) -> Iterator[Reading]:
 
 
 PARTS = (
-    Part("memory", "start-up, and memory idle and with few keys", measure_memory),
+    Part("memory", "startup time, and memory when idle and with few keys", measure_memory),
     Part("one-key", "144,000 writes to one key: their rate, and the memory afterwards", measure_one_key),
     Part("emptied", "memory with 150,000 keys, and after deleting, compacting and defrag", measure_emptied),
 )

@@ -45,7 +45,7 @@ def draw(path: Path, facts: Mapping[str, str], subjects: Sequence[str], series: 
     pyplot = require()
     panels = select(series)
     if not panels:
-        raise BenchmarkError(f"there is nothing to plot, only {', '.join(OPERATIONS)} are")
+        raise BenchmarkError(f"there is nothing to plot; only {', '.join(OPERATIONS)} can be plotted")
     heights = [PANEL_INCHES + len(subjects) * BAR_INCHES * len(rows) for rows in panels.values()]
     figure, axes = pyplot.subplots(
         len(panels),

@@ -15,7 +15,7 @@ NOTHING = "-"
 _READING_HELP = """\
 Each number is the median of all alternations. An alternation measures the servers, one directly after
 the other. The ratio compares {1} with {0} in each alternation. The table shows the median of these ratios
-and, in brackets, the lowest and the highest. **A ratio of 1 or more means that {1} is as good or better.**"""
+and, in parentheses, their range. **A ratio of 1 or more means that {1} is as good or better.**"""
 
 
 def page(

@@ -53,4 +53,4 @@ def _write_and_read(bench: Bench, server: Server) -> Outcome:
     )
 
 
-PARTS = (Part("slow-disk", "GET beside PUT, on a disk that syncs in 10 ms", measure),)
+PARTS = (Part("slow-disk", "GET during PUTs, on a disk that syncs in 10 ms", measure),)

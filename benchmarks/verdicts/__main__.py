@@ -56,11 +56,11 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.verdicts", description=__doc__)
     add = parser.add_argument
     add("set", choices=["steady", "unseen"])
-    add("--only", default="", metavar="NAMES", help="programs, or beginnings of their names, with commas")
+    add("--only", default="", metavar="NAMES", help="comma-separated program names, or prefixes of names")
     add("--times", type=int, default=1, metavar="N", help="searches of each program (default: 1)")
     add("--replays", type=int, default=1, metavar="N", help="replays of each token of a bug (default: 1)")
-    add("--jobs", type=int, default=1, metavar="N", help="searches at once (default: 1)")
-    add("--busy", action="store_true", help="keep each core busy with a loop meanwhile")
+    add("--jobs", type=int, default=1, metavar="N", help="concurrent searches (default: 1)")
+    add("--busy", action="store_true", help="keep each core busy with a loop during the searches")
     add(
         "--cache",
         type=Path,
@@ -108,7 +108,7 @@ def main() -> int:
     names = tuple(options.only.split(","))
     programs = [Program(name, **table) for name, table in tables.items() if name.startswith(names)]
     if not programs:
-        sys.exit(f"no program is called {options.only}. Choose from: {', '.join(tables)}")
+        sys.exit(f"no program is named {options.only}. Choose from: {', '.join(tables)}")
     explorer = make_explorer(folder, options.cache.absolute() / options.set)
     is_right = True
     with busy_cores((os.cpu_count() or 1) if options.busy else 0), ThreadPoolExecutor(options.jobs) as pool:
