@@ -41,7 +41,7 @@ IN_MEMORY = ":memory:"
 ROTATION_DEFAULT = '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
 NO_BBOLT = "rusd doesn't use bbolt, which is etcd's database"
-NO_TRACING = "rusd sends no traces"
+NO_TRACING = "rusd doesn't send traces"
 
 _PEER_URLS = (Url("http", "localhost", 2380),)
 _CLIENT_URLS = (Url("http", "localhost", 2379),)
@@ -94,8 +94,8 @@ class Config:
     data_dir: str = flag(
         STRING,
         "",
-        "the directory for the data (default: <name>.etcd); with :memory:, the data is lost when the server "
-        "ends, and the cluster can have only one member",
+        "the data directory (default: <name>.etcd); with :memory:, the data is lost when the server exits, "
+        "and the cluster can have only one member",
     )
     wal_dir: str = flag(
         STRING, "", "a separate directory for the write-ahead log (default: inside the data directory)"
@@ -103,10 +103,10 @@ class Config:
     snapshot_count: int = flag(
         UINT64,
         10000,
-        "take a snapshot once more than this many entries of the Raft log, such as writes and grants of "
-        "leases, have been applied since the last one; the log on the disk is then shortened; with 10000 "
-        "or more, rusd also waits until the log has grown by 16 MiB and by half the size of the data, "
-        "because each snapshot writes all data",
+        "take a snapshot once more than this many Raft log entries, such as writes and lease grants, have "
+        "been applied since the last snapshot; the log on disk is then truncated; with 10000 or more, rusd "
+        "also waits until the log has grown by 16 MiB and by half the size of the data, because each "
+        "snapshot writes all data",
         zero_is_default=True,
     )
     heartbeat_interval: int = flag(
@@ -115,14 +115,14 @@ class Config:
     election_timeout: int = flag(
         UINT,
         1000,
-        "start an election after this many milliseconds without a heartbeat, or at random up to twice as "
-        "many; it must be at least 5 times --heartbeat-interval, and at most 50000; it also sets the "
-        "timeout of requests (5s plus twice this) and the shortest TTL of leases (1.5 times this, rounded "
-        "up)",
+        "start an election after this many milliseconds without a heartbeat, randomized up to twice as "
+        "long; it must be at least 5 times --heartbeat-interval, and at most 50000; it also sets the "
+        "request timeout (5s plus twice this value) and the minimum lease TTL (1.5 times this value, "
+        "rounded up)",
         unit="milliseconds",
     )
     initial_election_tick_advance: bool = flag(
-        BOOL, True, "after a start, hold the first election without waiting for a whole election timeout"
+        BOOL, True, "at startup, hold the first election without waiting for a full election timeout"
     )
     listen_peer_urls: tuple[Url, ...] = attrs.field(
         default=_PEER_URLS,
@@ -130,7 +130,7 @@ class Config:
         metadata=describe(
             URLS,
             "the URLs on which this member listens for the other members (its peers); the host must be an "
-            "IP address or localhost; port 0 takes a free port, but only in a cluster of one member",
+            "IP address or localhost; port 0 picks a free port, but only in a single-member cluster",
         ),
     )
     listen_client_urls: tuple[Url, ...] = attrs.field(
@@ -139,7 +139,7 @@ class Config:
         metadata=describe(
             URLS,
             "the URLs on which this member listens for clients; the host must be an IP address or "
-            "localhost; in rusd, port 0 takes a free port, which the ready file and the log then show",
+            "localhost; in rusd, port 0 picks a free port, which is reported in the ready file and the log",
         ),
     )
     listen_client_http_urls: tuple[Url, ...] = attrs.field(
@@ -159,15 +159,15 @@ class Config:
     max_wals: int = flag(
         UINT,
         5,
-        "how many files of the write-ahead log to keep",
+        "how many write-ahead log files to keep",
         no_effect="rusd keeps the log files that it needs",
     )
     quota_backend_bytes: int = flag(
         INT64,
         2 << 30,
-        "when the data with its history reaches this many bytes, raise the alarm NOSPACE, and refuse puts "
-        "and new leases; to recover, compact, defragment and disarm the alarm; a negative number means no "
-        "limit",
+        "when the data, including its history, reaches this many bytes, raise the NOSPACE alarm and reject "
+        "puts and new leases; to recover, compact, defragment and disarm the alarm; a negative number means "
+        "no limit",
         zero_is_default=True,
         unit="bytes",
     )
@@ -181,28 +181,27 @@ class Config:
     backend_batch_interval: float = flag(
         DURATION,
         0.1,
-        "the longest time between two commits of etcd's database",
+        "the maximum time between commits of etcd's database",
         zero_is_default=True,
         no_effect=NO_BBOLT,
     )
     backend_batch_limit: int = flag(
         INT,
         10000,
-        "the largest number of operations in one commit of etcd's database",
+        "the maximum number of operations in one commit of etcd's database",
         zero_is_default=True,
         no_effect=NO_BBOLT,
     )
     max_txn_ops: int = flag(
         UINT,
         128,
-        "the largest number of comparisons in a transaction, and of operations in each of its two branches; "
-        "a nested transaction may use only what the outer ones leave of this number",
+        "the maximum number of comparisons in a transaction, and of operations in each of its two branches; "
+        "a nested transaction shares this limit with the transactions that enclose it",
     )
     max_request_bytes: int = flag(
         UINT,
         1572864,
-        "the largest size of a request that writes, in bytes; a gRPC request that only reads may be 512 KiB "
-        "larger",
+        "the maximum size of a write request, in bytes; a read-only gRPC request may be 512 KiB larger",
         unit="bytes",
     )
     max_concurrent_streams: int = flag(
@@ -214,16 +213,16 @@ class Config:
     grpc_keepalive_min_time: float = flag(
         DURATION,
         5.0,
-        "disconnect a client that keeps sending pings with less than this time between them; for a client "
-        "without open calls, that time is always 2h; 0 means 5m",
+        "disconnect a client that keeps sending pings less than this far apart; for a client without open "
+        "calls, the minimum interval is always 2h; 0 means 5m",
     )
     grpc_keepalive_interval: float = flag(
-        DURATION, 7200.0, "ping a client that has been silent for this long; 0 turns the pings off"
+        DURATION, 7200.0, "ping a client that has been silent for this long; 0 disables pings"
     )
     grpc_keepalive_timeout: float = flag(
         DURATION,
         20.0,
-        "disconnect a client that doesn't answer a ping within this time; 0 turns the pings off",
+        "disconnect a client that doesn't answer a ping within this time; 0 disables pings",
     )
     socket_reuse_port: bool = flag(BOOL, False, "let other processes listen on the same ports (SO_REUSEPORT)")
     socket_reuse_address: bool = flag(
@@ -245,13 +244,14 @@ class Config:
     feature_gates: Mapping[str, bool] = flag(
         FEATURE_GATES,
         MappingProxyType({}),
-        f"turn optional features on or off, as Name=true,Other=false; the names are {', '.join(GATES)}",
+        "enable or disable optional features, in the form Name=true,Other=false; the names are "
+        f"{', '.join(GATES)}",
     )
     memory_mlock: bool = flag(
         BOOL,
         False,
         "keep the data from being swapped to disk",
-        no_effect="switch swap off for the process instead",
+        no_effect="disable swap for the process instead",
         was_experimental=True,
     )
     enable_grpc_gateway: bool = flag(BOOL, True, "also serve the API as JSON over HTTP, under /v3/")
@@ -261,8 +261,8 @@ class Config:
         converter=as_urls,
         metadata=describe(
             URLS,
-            "the URLs that the other members use to reach this member; the cluster stores them at the first "
-            "start, so change them later with `etcdctl member update`",
+            "the URLs that the other members use to reach this member; the cluster stores them when the "
+            "member first starts, so use `etcdctl member update` to change them later",
             heading="Clustering",
         ),
     )
@@ -271,40 +271,40 @@ class Config:
         converter=as_urls,
         metadata=describe(
             URLS,
-            "the URLs of this member in the member list, where clients look them up; with "
-            "--listen-client-urls as a flag or a variable, it is required unless a port there is 0; in a "
-            "configuration file and in Python, it is optional",
+            "the client URLs that this member publishes in the member list; required if "
+            "--listen-client-urls is set as a flag or an environment variable, unless one of its ports is "
+            "0; optional in a configuration file and in Python",
         ),
     )
     initial_cluster: str = flag(
         STRING,
         f"default={_PEER_URLS[0]}",
-        "all members of the cluster, including this one, as name=url,other=url; repeat a name if its member "
-        "has several URLs; a member that has data ignores it; without this flag, the member is alone, and "
-        "needs a --name if it has --initial-advertise-peer-urls",
+        "all members of the cluster, including this one, in the form name=url,other=url; repeat a name if "
+        "its member has several URLs; ignored if the member already has data; without this flag, the member "
+        "forms a single-member cluster, and needs a --name if --initial-advertise-peer-urls is set",
     )
     initial_cluster_state: str = flag(
         one_of("new", "existing"),
         "new",
-        '"new" creates a cluster; "existing" joins one that is running, after `etcdctl member add`; a '
-        "member that has data ignores it",
+        '"new" creates a cluster; "existing" joins a running cluster, after `etcdctl member add`; ignored '
+        "if the member already has data",
     )
     initial_cluster_token: str = flag(
         STRING,
         "etcd-cluster",
-        "any text, the same for all members; it tells apart clusters that have the same URLs; it is used "
-        "only when a new cluster is created",
+        "any string, which must be the same on all members; it distinguishes clusters that have the same "
+        "URLs; it is used only when a new cluster is created",
     )
     force_new_cluster: bool = flag(
         BOOL,
         False,
-        "keep the data, but remove all other members from the cluster (unsafe); this happens at every start "
-        "with the flag, so remove it afterwards",
+        "keep the data, but remove all other members from the cluster (unsafe); this happens at every "
+        "startup while the flag is set, so remove the flag afterwards",
     )
     strict_reconfig_check: bool = flag(
         BOOL,
         True,
-        "refuse to add, promote or remove a member if too few working members would be left for a majority",
+        "refuse to add, promote or remove a member if too few healthy members would be left for a quorum",
     )
     pre_vote: bool = flag(
         BOOL, True, "before starting an election, ask the other members whether they would vote for this one"
@@ -312,15 +312,16 @@ class Config:
     max_learners: int = flag(
         INT,
         1,
-        "how many learners (members without a vote) the cluster may have; the leader's value decides "
-        "whether one can be added; a new member refuses to join a cluster that has more than its own value",
+        "how many learners (non-voting members) the cluster may have; the leader's value decides whether "
+        "one can be added; a new member refuses to join a cluster that has more learners than its own value "
+        "allows",
     )
     auto_compaction_mode: str = flag(
         STRING,
         "periodic",
-        'with "periodic", --auto-compaction-retention is a time, and the leader compacts once in that time, '
-        'but after the first time at least every hour; with "revision", it counts revisions, and the leader '
-        "compacts every 5 minutes",
+        'with "periodic", --auto-compaction-retention is a duration, and the leader compacts once per '
+        'period, but at least hourly after the first compaction; with "revision", the retention is a number '
+        "of revisions, and the leader compacts every 5 minutes",
     )
     auto_compaction_retention: str = flag(
         STRING,
@@ -338,8 +339,8 @@ class Config:
             error='invalid value "{}"',
         ),
         "write-only",
-        "what to do with data in the format of etcd 2",
-        no_effect="rusd never has data of etcd's v2 API",
+        "what to do with data in the etcd v2 format",
+        no_effect="rusd never stores etcd v2 data",
         deprecated="--v2-deprecation is deprecated and scheduled for removal in v3.8. "
         "The default value is enforced, ignoring user input.",
     )
@@ -347,7 +348,7 @@ class Config:
     discovery_srv: str = flag(
         STRING,
         "",
-        "at the first start, find the members in the DNS SRV records `_etcd-server-ssl._tcp` (https) and "
+        "at first startup, look up the members in the DNS SRV records `_etcd-server-ssl._tcp` (https) and "
         "`_etcd-server._tcp` (http) of this domain; it can't be used with --initial-cluster or "
         "--discovery-endpoints",
         heading="Discovery",
@@ -355,8 +356,8 @@ class Config:
     discovery_srv_name: str = flag(
         STRING,
         "",
-        "a suffix for the names of the SRV records, so that one domain can have several clusters; with `a`, "
-        "they are `_etcd-server-ssl-a._tcp` and `_etcd-server-a._tcp`",
+        "a suffix for the SRV record names, so that one domain can list several clusters; with `a`, the "
+        "names are `_etcd-server-ssl-a._tcp` and `_etcd-server-a._tcp`",
     )
     discovery_token: str = flag(
         STRING,
@@ -368,45 +369,46 @@ class Config:
         converter=as_strings,
         metadata=describe(
             UNIQUE_STRINGS,
-            "the addresses of the discovery service, which is another etcd, as host:port or as URLs; a "
-            "member uses it only at its first start; it can't be used with --initial-cluster or "
-            "--discovery-srv",
+            "the addresses of the discovery service, which is another etcd cluster, as host:port or as "
+            "URLs; a member uses the service only at first startup; this flag can't be used with "
+            "--initial-cluster or --discovery-srv",
         ),
     )
     discovery_dial_timeout: float = flag(
         DURATION, 2.0, "how long to wait for a connection to the discovery service", zero_is_default=True
     )
     discovery_request_timeout: float = flag(
-        DURATION, 5.0, "how long to wait for an answer of the discovery service", zero_is_default=True
+        DURATION, 5.0, "how long to wait for a response from the discovery service", zero_is_default=True
     )
     discovery_keepalive_time: float = flag(
         DURATION,
         2.0,
         "the time between pings to the discovery service; gRPC pings at most every 10s, so the default acts "
-        "as 10s; 0 turns the pings off",
+        "as 10s; 0 disables pings",
     )
     discovery_keepalive_timeout: float = flag(
-        DURATION, 6.0, "how long to wait for the discovery service's answer to a ping; 0 turns the pings off"
+        DURATION, 6.0, "how long to wait for the discovery service to answer a ping; 0 disables pings"
     )
     discovery_insecure_transport: bool = flag(
         BOOL,
         True,
         "connect without TLS if an address in --discovery-endpoints is a plain host:port or a unix: socket; "
-        "any TLS flag for discovery, such as --discovery-cacert, overrides this",
+        "any discovery TLS flag, such as --discovery-cacert, overrides this",
     )
     discovery_insecure_skip_tls_verify: bool = flag(
         BOOL, False, "accept any certificate from the discovery service (unsafe)"
     )
-    discovery_cert: str = flag(STRING, "", "the client certificate to show to the discovery service")
-    discovery_key: str = flag(STRING, "", "the private key of --discovery-cert")
+    discovery_cert: str = flag(STRING, "", "the client certificate to present to the discovery service")
+    discovery_key: str = flag(STRING, "", "the private key for --discovery-cert")
     discovery_cacert: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that has signed the certificate of the discovery service "
-        "(default: the system's authorities)",
+        "the CA certificate for verifying the discovery service's certificate (default: the system's CAs)",
     )
-    discovery_user: str = flag(STRING, "", "the login for the discovery service, as user or as user:password")
-    discovery_password: str = flag(STRING, "", "the password of --discovery-user")
+    discovery_user: str = flag(
+        STRING, "", "the credentials for the discovery service, in the form user or user:password"
+    )
+    discovery_password: str = flag(STRING, "", "the password for --discovery-user")
     discovery_fallback: str = flag(
         one_of("exit", "proxy"),
         "exit",
@@ -417,43 +419,43 @@ class Config:
     cert_file: str = flag(
         STRING,
         "",
-        "the certificate that this member shows to clients on https URLs, as a PEM file; it is also used "
-        "for --listen-metrics-urls; new connections get a changed file without a restart",
+        "the certificate that this member presents to clients on https URLs, as a PEM file; it is also used "
+        "for --listen-metrics-urls; if the file changes, new connections use it without a restart",
         heading="Security",
     )
-    key_file: str = flag(STRING, "", "the private key of --cert-file")
+    key_file: str = flag(STRING, "", "the private key for --cert-file")
     client_cert_auth: bool = flag(
         BOOL,
         False,
-        "require every client on an https URL to show a certificate that --trusted-ca-file has signed; "
-        "without that file, rusd trusts the system's authorities; with access control, the certificate's "
-        "common name is the user of a gRPC call that has no token",
+        "require every client on an https URL to present a certificate signed by a CA in --trusted-ca-file; "
+        "without that file, rusd trusts the system's CAs; if access control is enabled, a gRPC call without "
+        "a token uses the certificate's common name as its user name",
     )
     trusted_ca_file: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that signs the certificates of clients; with this flag, "
-        "every client on an https URL must show one, even without --client-cert-auth",
+        "the CA certificate for verifying client certificates; with this flag, every client on an https URL "
+        "must present a certificate, even without --client-cert-auth",
     )
     client_cert_file: str = flag(
         STRING,
         "",
-        "the certificate that etcd shows when it calls its own client port (default: that of --cert-file); "
-        "rusd never uses it, because it makes no such calls",
+        "the certificate that etcd presents when it calls its own client port (default: same as "
+        "--cert-file); rusd never uses it, because it makes no such calls",
     )
-    client_key_file: str = flag(STRING, "", "the private key of --client-cert-file")
+    client_key_file: str = flag(STRING, "", "the private key for --client-cert-file")
     client_crl_file: str = flag(
         STRING,
         "",
-        "a file with a list of revoked client certificates (CRL), which are refused; it needs "
-        "--trusted-ca-file or --client-cert-auth, because otherwise no certificate is checked",
+        "a certificate revocation list (CRL) file; client certificates on the list are rejected; it "
+        "requires --trusted-ca-file or --client-cert-auth, because otherwise no certificate is checked",
     )
     client_cert_allowed_hostname: tuple[str, ...] = attrs.field(
         default=(),
         converter=as_strings,
         metadata=describe(
             STRINGS,
-            "accept only client certificates for one of these host names; it needs --trusted-ca-file or "
+            "accept only client certificates for one of these host names; it requires --trusted-ca-file or "
             "--client-cert-auth, because otherwise every client is accepted; it can't be used with "
             "--client-cert-allowed-cn",
         ),
@@ -461,37 +463,37 @@ class Config:
     auto_tls: bool = flag(
         BOOL,
         False,
-        "generate a self-signed certificate for the https URLs of clients, unless --cert-file is given; it "
-        "is kept in `fixtures/client` in the data directory; a member that uses it checks no certificates "
-        "of clients, even with --client-cert-auth or --trusted-ca-file",
+        "generate a self-signed certificate for the https client URLs, unless --cert-file is set; it is "
+        "stored in `fixtures/client` in the data directory; a member that uses it doesn't verify client "
+        "certificates, even with --client-cert-auth or --trusted-ca-file",
     )
-    peer_cert_file: str = flag(STRING, "", "the certificate that this member shows to the other members")
-    peer_key_file: str = flag(STRING, "", "the private key of --peer-cert-file")
+    peer_cert_file: str = flag(STRING, "", "the certificate that this member presents to the other members")
+    peer_key_file: str = flag(STRING, "", "the private key for --peer-cert-file")
     peer_client_cert_auth: bool = flag(
         BOOL,
         False,
-        "require every member that connects to an https URL to show a certificate that "
-        "--peer-trusted-ca-file has signed; without that file, rusd trusts the system's authorities",
+        "require every member that connects to an https URL to present a certificate signed by a CA in "
+        "--peer-trusted-ca-file; without that file, rusd trusts the system's CAs",
     )
     peer_trusted_ca_file: str = flag(
         STRING,
         "",
-        "the certificate of the authority (CA) that signs the certificates of members; with this flag, "
-        "every member that connects to an https URL must show one, even without --peer-client-cert-auth; it "
-        "also verifies the members that this one connects to",
+        "the CA certificate for verifying members' certificates; with this flag, every member that connects "
+        "to an https URL must present a certificate, even without --peer-client-cert-auth; the CA is also "
+        "used to verify the members that this one connects to",
     )
     peer_client_cert_file: str = flag(
         STRING,
         "",
-        "a separate certificate for the connections that this member opens to the others (default: that of "
+        "a separate certificate for the connections that this member opens to the others (default: same as "
         "--peer-cert-file)",
     )
-    peer_client_key_file: str = flag(STRING, "", "the private key of --peer-client-cert-file")
+    peer_client_key_file: str = flag(STRING, "", "the private key for --peer-client-cert-file")
     peer_crl_file: str = flag(
         STRING,
         "",
-        "a file with a list of revoked certificates of members (CRL); a member that connects with one is "
-        "refused; it needs --peer-trusted-ca-file or --peer-client-cert-auth",
+        "a certificate revocation list (CRL) file; a member that connects with a certificate on the list is "
+        "rejected; it requires --peer-trusted-ca-file or --peer-client-cert-auth",
     )
     peer_cert_allowed_cn: tuple[str, ...] = attrs.field(
         default=(),
@@ -515,21 +517,21 @@ class Config:
     peer_auto_tls: bool = flag(
         BOOL,
         False,
-        "generate a self-signed certificate for the https URLs of members, unless --peer-cert-file is "
-        "given; it is kept in `fixtures/peer` in the data directory; a member that uses it checks no "
-        "certificates of other members, even with --peer-client-cert-auth or --peer-trusted-ca-file",
+        "generate a self-signed certificate for the https peer URLs, unless --peer-cert-file is set; it is "
+        "stored in `fixtures/peer` in the data directory; a member that uses it doesn't verify other "
+        "members' certificates, even with --peer-client-cert-auth or --peer-trusted-ca-file",
     )
     peer_skip_client_san_verification: bool = flag(
         BOOL,
         False,
-        "don't check that a member's certificate names the address that it connects from",
+        "don't check that a member's certificate is valid for the address that it connects from",
         was_experimental=True,
     )
     self_signed_cert_validity: int = flag(
         UINT,
         1,
-        "how many years a certificate of --auto-tls or --peer-auto-tls is valid; at least 1; a certificate "
-        "is never renewed, so delete its files to get a new one at the next start",
+        "how many years a certificate generated by --auto-tls or --peer-auto-tls is valid; at least 1; the "
+        "certificate is never renewed, so delete its files to get a new one at the next startup",
         unit="years",
     )
     cipher_suites: tuple[str, ...] = attrs.field(
@@ -537,23 +539,21 @@ class Config:
         converter=as_strings,
         metadata=describe(
             STRINGS,
-            "the allowed cipher suites of TLS 1.2, for clients and members, by the names that they have in "
-            "Go; with an https URL for clients, they must include TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or "
+            "the allowed TLS 1.2 cipher suites for clients and members, using Go's names; with an https "
+            "client URL, the list must include TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256 or "
             "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256; it can't be used with --tls-min-version=TLS1.3",
         ),
     )
-    tls_min_version: str = flag(STRING, "TLS1.2", "the oldest allowed version of TLS: TLS1.2 or TLS1.3")
-    tls_max_version: str = flag(
-        STRING, "", "the newest allowed version of TLS: TLS1.2 or TLS1.3 (default: no limit)"
-    )
+    tls_min_version: str = flag(STRING, "TLS1.2", "the minimum TLS version: TLS1.2 or TLS1.3")
+    tls_max_version: str = flag(STRING, "", "the maximum TLS version: TLS1.2 or TLS1.3 (default: no limit)")
     cors: tuple[str, ...] = attrs.field(
         default=("*",),
         converter=as_strings,
         metadata=describe(
             ORIGINS,
-            "the origins of the web pages that may read answers of the HTTP API and open WebSockets; other "
-            "pages can still write; each needs a port, as in http://localhost:3000, but pages on port 80 or "
-            "443 get only WebSockets; * allows all",
+            "the origins of the web pages that may read HTTP API responses and open WebSockets; other pages "
+            "can still write; each origin needs a port, as in http://localhost:3000, but pages on port 80 "
+            "or 443 can only open WebSockets; * allows all origins",
         ),
     )
     host_whitelist: tuple[str, ...] = attrs.field(
@@ -561,9 +561,9 @@ class Config:
         converter=as_strings,
         metadata=describe(
             HOSTS,
-            "on the URLs for clients, answer an HTTP request without TLS only if its Host header has one of "
-            "these names; write them without a port; * allows all; gRPC calls are not checked; --control "
-            "accepts these names too, besides localhost and IP addresses",
+            "on the client URLs, serve a non-TLS HTTP request only if its Host header is one of these "
+            "names; omit the port; * allows all hosts; gRPC calls are not checked; --control also accepts "
+            "these names, in addition to localhost and IP addresses",
         ),
     )
 
@@ -571,16 +571,16 @@ class Config:
         STRING,
         "simple",
         'the kind of token that a client gets when it logs in: "simple", or "jwt" with options, as in '
-        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; the default ttl is 5m; with pub-key=FILE in place "
-        "of priv-key, the member verifies tokens but issues none; with an empty value, no client can log in "
-        "with a password",
+        "jwt,sign-method=RS256,priv-key=jwt.key,ttl=10m; the default ttl is 5m; with pub-key=FILE instead "
+        "of priv-key, the member verifies tokens but can't issue them; with an empty value, no client can "
+        "log in with a password",
         heading="Access control",
     )
     bcrypt_cost: int = flag(
         UINT,
         10,
-        "the cost of hashing a password, from 4 to 31; each step doubles the time; another number "
-        "counts as 10",
+        "the cost of hashing a password, from 4 to 31; each step doubles the time; any other number is "
+        "treated as 10",
     )
     auth_token_ttl: int = flag(
         UINT,
@@ -592,37 +592,33 @@ class Config:
     enable_pprof: bool = flag(
         BOOL,
         False,
-        "show the server's running tasks at /debug/tasks on the URLs for clients; --control turns this on "
-        "too; unlike etcd, rusd serves no profiles",
+        "show the server's running tasks at /debug/tasks on the client URLs; --control also enables this; "
+        "unlike etcd, rusd doesn't serve profiles",
         heading="Monitoring and logging",
     )
     metrics: str = flag(
         STRING,
         "basic",
-        '"basic" or "extensive", which adds histograms of how long calls take, except for streams such as '
-        'watches; any other value counts as "basic"',
+        '"basic" or "extensive", which adds latency histograms for calls, except for streams such as '
+        'watches; any other value is treated as "basic"',
     )
     listen_metrics_urls: tuple[Url, ...] = attrs.field(
         default=(),
         converter=as_urls,
         metadata=describe(URLS, "additional URLs that serve only /metrics, /health, /livez and /readyz"),
     )
-    logger: str = flag(STRING, "zap", "the logging library of etcd; zap is the only choice")
+    logger: str = flag(STRING, "zap", "etcd's logging library; zap is the only choice")
     log_outputs: tuple[str, ...] = attrs.field(
         default=("default",),
         converter=as_strings,
         metadata=describe(
             UNIQUE_STRINGS,
-            'where to write the log: "stderr", "stdout", paths of files or file: URLs; "default" means '
-            '"stderr", and must be the only item; systemd/journal is refused',
+            'where to write the log: "stderr", "stdout", file paths or file: URLs; "default" means '
+            '"stderr", and must be the only item; systemd/journal is not supported',
         ),
     )
-    log_level: str = flag(
-        STRING, "info", "the least important level to log: debug, info, warn, error, panic or fatal"
-    )
-    log_format: str = flag(
-        STRING, "json", 'the format of the log: "json" or "console", which is easier to read'
-    )
+    log_level: str = flag(STRING, "info", "the minimum log level: debug, info, warn, error, panic or fatal")
+    log_format: str = flag(STRING, "json", 'the log format: "json" or "console", which is easier to read')
     enable_log_rotation: bool = flag(
         BOOL,
         False,
@@ -631,22 +627,23 @@ class Config:
     log_rotation_config_json: str = flag(
         STRING,
         ROTATION_DEFAULT,
-        'the settings of --enable-log-rotation; "maxsize" is the size of a full log file in MiB; '
-        '"maxage" is how many days to keep old files, and "maxbackups" how many of them, where 0 '
-        'means no limit; "localtime" puts the local time into their names, in place of UTC; '
-        '"compress" packs them with gzip',
+        'the settings for --enable-log-rotation; "maxsize" is the size of a full log file in MiB; "maxage" '
+        'is how many days to keep old files, and "maxbackups" is how many old files to keep, where 0 means '
+        'no limit; "localtime" uses local time instead of UTC in their names; "compress" compresses them '
+        "with gzip",
     )
     warning_apply_duration: float = flag(
         DURATION,
         0.1,
-        "log a warning if applying a write, or answering a read of keys, takes longer than this; with 0, "
-        "each of them is logged",
+        "log a warning if applying a write, or reading keys, takes longer than this; with 0, every such "
+        "request is logged",
         was_experimental=True,
     )
     warning_unary_request_duration: float = flag(
         DURATION,
         0.3,
-        "log a warning if a whole call takes longer than this; streams such as watches don't count",
+        "log a warning if a call takes longer than this from start to finish; streams such as watches don't "
+        "count",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -656,24 +653,24 @@ class Config:
     distributed_tracing_address: str = flag(
         STRING,
         "localhost:4317",
-        "the address of the collector of traces",
+        "the address of the trace collector",
         no_effect=NO_TRACING,
         was_experimental=True,
     )
     distributed_tracing_service_name: str = flag(
-        STRING, "etcd", "the name of the service in traces", no_effect=NO_TRACING, was_experimental=True
+        STRING, "etcd", "the service name in traces", no_effect=NO_TRACING, was_experimental=True
     )
     distributed_tracing_instance_id: str = flag(
         STRING, "", "the id of this member in traces", no_effect=NO_TRACING, was_experimental=True
     )
     distributed_tracing_sampling_rate: int = flag(
-        INT, 0, "how many of a million calls to trace", no_effect=NO_TRACING, was_experimental=True
+        INT, 0, "how many calls to trace per million", no_effect=NO_TRACING, was_experimental=True
     )
 
     corrupt_check_time: float = flag(
         DURATION,
         0.0,
-        "how often the leader compares the data of all members; it raises the alarm CORRUPT if they differ; "
+        "how often the leader compares the data of all members; it raises the CORRUPT alarm if they differ; "
         "0 means never",
         was_experimental=True,
         heading="Integrity and tuning",
@@ -681,8 +678,9 @@ class Config:
     compact_hash_check_time: float = flag(
         DURATION,
         60.0,
-        "how often the leader compares the hashes from the members' last compactions; it raises the alarm "
-        "CORRUPT if they differ; this needs the feature gate CompactHashCheck; it must be more than 0",
+        "how often the leader compares the hashes from the members' last compactions; it raises the CORRUPT "
+        "alarm if they differ; this requires the CompactHashCheck feature gate; the value must be greater "
+        "than 0",
         was_experimental=True,
     )
     compaction_batch_limit: int = flag(
@@ -695,7 +693,7 @@ class Config:
     compaction_sleep_interval: float = flag(
         DURATION,
         0.01,
-        "the pause between two batches of a compaction",
+        "the pause between compaction batches",
         zero_is_default=True,
         was_experimental=True,
     )
@@ -703,45 +701,43 @@ class Config:
         DURATION,
         600.0,
         "the time between progress notifications, for watchers that ask for them and have had no events; up "
-        "to a tenth is added at random; a value below 100ms counts as 100ms",
+        "to 10 percent of random jitter is added; a value below 100ms counts as 100ms",
         zero_is_default=True,
         was_experimental=True,
     )
     bootstrap_defrag_threshold_megabytes: int = flag(
         UINT,
         0,
-        "defragment at the start if that would free at least this many MB",
+        "defragment at startup if that would free at least this many MB",
         no_effect="there is no file to defragment",
         was_experimental=True,
     )
     snapshot_catchup_entries: int = flag(
         UINT64,
         5000,
-        "how many entries of the Raft log to keep in memory, up to 16 MiB, so that a member can catch up "
-        "without a snapshot; the leader keeps more for a slow member that still answers; unlike in etcd, "
-        "this doesn't depend on when snapshots are taken",
+        "how many Raft log entries to keep in memory, up to 16 MiB, so that a member can catch up without a "
+        "snapshot; the leader keeps more for a slow member that is still responding; unlike in etcd, this "
+        "doesn't depend on when snapshots are taken",
         zero_is_default=True,
         was_experimental=True,
     )
     downgrade_check_time: float = flag(
         DURATION,
         5.0,
-        "while a cluster moves to an older version, how often to check whether all members have "
-        "moved; 0 means never",
+        "during a downgrade, how often to check whether all members run the older version; 0 means never",
         was_experimental=True,
     )
     unsafe_no_fsync: bool = flag(
         BOOL,
         False,
-        "don't wait until writes are on the disk; a crash of the machine then loses acknowledged writes "
-        "(unsafe)",
+        "don't wait until writes are on disk; a machine crash then loses acknowledged writes (unsafe)",
     )
 
     ready_file: str = flag(
         STRING,
         "",
-        "once clients can connect, write the ids and addresses to this file as JSON; "
-        '"-" means the standard output',
+        'once clients can connect, write the ids and addresses to this file as JSON; "-" means standard '
+        "output",
         heading="Only in rusd",
     )
     control: str = flag(
@@ -753,27 +749,27 @@ class Config:
         STRING,
         "",
         'the token that requests to --control must send, in the header "Authorization: Bearer TOKEN" '
-        "(default: a random one, which is in the log and the ready file)",
+        "(default: a random one, which is written to the log and the ready file)",
     )
     frozen_time: bool = flag(
         BOOL,
         False,
-        "stop the clock of leases; a test moves it with the command /advance of --control, which this "
-        "flag needs",
+        "freeze the lease clock; a test advances it with the control API's /advance command, so this flag "
+        "requires --control",
     )
     end_with_parent: bool = flag(
         BOOL,
         False,
-        "end when the parent process ends; this is always on if --ready-file is the standard output",
+        "exit when the parent process exits; this is always on if --ready-file is standard output",
     )
     max_watch_bytes: int = flag(
         UINT,
         536870912,
-        "how many bytes of memory all watchers together may use; 0 means no limit; a watcher counts "
-        "as 768 bytes, plus its key and range end; if a new watcher doesn't fit, the server finds the "
-        "connection whose watchers use the most, and ends its largest watch stream with RESOURCE_EXHAUSTED; "
-        "but if the new watcher belongs to that stream, only the new watcher is cancelled; both errors name "
-        "this flag",
+        "how many bytes of memory all watchers together may use; 0 means no limit; a watcher counts as 768 "
+        "bytes, plus its key and range end; if a new watcher doesn't fit, the server finds the connection "
+        "whose watchers use the most, and closes that connection's largest watch stream with "
+        "RESOURCE_EXHAUSTED; but if the new watcher belongs to that stream, only the new watcher is "
+        "cancelled; both errors name this flag",
         unit="bytes",
     )
     client_cert_allowed_cn: tuple[str, ...] = attrs.field(
@@ -781,22 +777,22 @@ class Config:
         converter=as_strings,
         metadata=describe(
             STRINGS,
-            "accept only client certificates with one of these common names; it needs --trusted-ca-file or "
-            "--client-cert-auth, because otherwise every client is accepted; etcd has this only in its "
-            "configuration file",
+            "accept only client certificates with one of these common names; it requires --trusted-ca-file "
+            "or --client-cert-auth, because otherwise every client is accepted; etcd has this setting only "
+            "in its configuration file",
         ),
     )
     discovery_server_name: str = flag(
         STRING,
         "",
-        "the host name that the certificate of the discovery service must have; etcd has this only in "
-        "its configuration file",
+        "the host name that the discovery service's certificate must be valid for; etcd has this setting "
+        "only in its configuration file",
     )
     discovery_auth_token: str = flag(
         STRING,
         "",
         "a token for the discovery service; it is ignored if --discovery-user and a password are given; "
-        "etcd has this only in its configuration file",
+        "etcd has this setting only in its configuration file",
     )
 
     discovery: str = ""

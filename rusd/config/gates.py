@@ -23,7 +23,7 @@ GATES: Mapping[str, Gate] = MappingProxyType(
         "CompactHashCheck": Gate(
             False,
             "ALPHA",
-            about="the leader regularly compares the hashes from the members' compactions, to detect "
+            about="the leader periodically compares the hashes from the members' compactions, to detect "
             "corruption; see --compact-hash-check-time",
         ),
         "FastLeaseKeepAlive": Gate(
@@ -41,20 +41,20 @@ GATES: Mapping[str, Gate] = MappingProxyType(
         "LeaseCheckpoint": Gate(
             False,
             "ALPHA",
-            about="record the remaining time of long leases every five minutes, so that a new leader doesn't "
-            "give them their whole TTL again",
+            about="record the remaining time of long leases every five minutes, so that a new leader "
+            "doesn't reset them to their full TTL",
         ),
         "LeaseCheckpointPersist": Gate(
             False,
             "ALPHA",
-            "the checkpoints of leases are always stored",
-            about="keep the records of LeaseCheckpoint on the disk; it needs that gate",
+            "lease checkpoints are always stored",
+            about="store lease checkpoints on disk; it requires the LeaseCheckpoint gate",
         ),
         "PriorityRequest": Gate(
             False,
             "ALPHA",
-            "requests are applied in the order of the log",
-            about="prefer some requests, such as revoking a lease, when the server is overloaded",
+            "requests are applied in log order",
+            about="prioritize some requests, such as revoking a lease, when the server is overloaded",
         ),
         "SetMemberLocalAddr": Gate(
             False,
@@ -72,7 +72,7 @@ GATES: Mapping[str, Gate] = MappingProxyType(
             True,
             "BETA",
             "it tunes etcd's database, which rusd doesn't use",
-            about="check a transaction that writes without copying the buffer for reads",
+            about="check a write transaction without copying the read buffer",
         ),
     }
 )

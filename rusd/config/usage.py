@@ -13,34 +13,34 @@ from rusd.config.gates import GATES
 USAGE = """\
 Usage:
 
-  rusd [flags]               Start a server. It takes the flags of etcd.
-  rusd --config-file PATH    Start a server with the settings in a YAML file, and no others.
+  rusd [flags]               Start a server. It accepts etcd's flags.
+  rusd --config-file PATH    Start a server using only the settings in a YAML file.
   rusd COMMAND [options]     Run one of the commands that `rusd help` lists.
-  rusd -h | --help           Show all flags of the server.
+  rusd -h | --help           Show all server flags.
   rusd -V | --version        Show the version.
 
-A flag can also be given as an environment variable: --data-dir as ETCD_DATA_DIR.
+A flag can also be set with an environment variable, such as ETCD_DATA_DIR for --data-dir.
 """
 
 COMMANDS = {
-    "run": "Run a command, such as your tests, with a server in memory",
+    "run": "Run a command, such as your tests, with an in-memory server",
     "explore": "Find races and retry bugs in a program that uses etcd",
-    "chaos": "Break a cluster on purpose, and check its answers",
-    "cluster": "Start a cluster for tests, whose members a test can kill",
+    "chaos": "Break a cluster on purpose, and check its responses",
+    "cluster": "Start a test cluster whose members your tests can kill",
     "fault-proxy": "Make calls to a real etcd fail when a test asks for it",
-    "vendor": "Copy a helper for tests and a pinned server into your project",
+    "vendor": "Copy a test helper and a pinned server into your project",
     "learn": "Learn Raft in short lessons",
     "course": "Write your own Raft, and have it graded",
     "lab": "Watch a cluster in a web page, slow it down and break it",
-    "completion": "Print a script for completion in bash, zsh or fish",
+    "completion": "Print a completion script for bash, zsh or fish",
     "version": "Show the version",
-    "help": "Show the help of a command, as in `rusd help explore`",
+    "help": "Show help for a command, as in `rusd help explore`",
 }
 
 _COMMAND_LIST = (
     "Commands:\n\n"
     + "".join(f"  rusd {name:13} {summary}\n" for name, summary in COMMANDS.items())
-    + f"  {'rusdutl':18} Work on snapshots and data directories, like etcdutl\n"
+    + f"  {'rusdutl':18} Manage snapshots and data directories, like etcdutl\n"
 )
 
 OVERVIEW = (
@@ -104,7 +104,7 @@ def unknown_command(word: str) -> str:
     """Return the error text for an unknown ``rusd WORD``, with the list of commands and the closest match."""
     known = {name: f"rusd --{name}" for name in (*FLAGS, "config-file")} | _MEANINGS
     close = closest(word.partition("=")[0], known)
-    hint = " To make a snapshot, use `etcdctl snapshot save`." if close == "snapshot" else ""
+    hint = " To take a snapshot, use `etcdctl snapshot save`." if close == "snapshot" else ""
     hint += f" Did you mean `{known[close]}`?" if close else ""
     return f'{USAGE}\n{_COMMAND_LIST}\n"{printable(word)}" is not a valid flag or command.{hint}\n'
 

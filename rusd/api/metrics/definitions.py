@@ -25,51 +25,50 @@ _METHOD = "grpc_method grpc_service grpc_type"
 
 _EXTENSIVE = "with --metrics=extensive"
 _CLUSTER = "if there are other members"
-_SENT = "once this member has begun to send a snapshot"
-_RECEIVED = "once this member has begun to receive a snapshot"
+_SENT = "once this member has started sending a snapshot"
+_RECEIVED = "once this member has started receiving a snapshot"
 
 TOPICS: Mapping[str, Mapping[str, Metric]] = {
     "The member and its cluster": {
         "etcd_server_has_leader": Metric(
-            GAUGE, "1 if this member knows a leader, and otherwise 0. Without a leader, writes fail."
+            GAUGE, "1 if this member has a leader, otherwise 0. Without a leader, writes fail."
         ),
-        "etcd_server_is_leader": Metric(GAUGE, "1 if this member is the leader, and otherwise 0."),
+        "etcd_server_is_leader": Metric(GAUGE, "1 if this member is the leader, otherwise 0."),
         "etcd_server_is_learner": Metric(
-            GAUGE, "1 if this member is a learner, which has no vote, and otherwise 0."
+            GAUGE, "1 if this member is a learner, which has no vote, otherwise 0."
         ),
         "etcd_server_leader_changes_seen_total": Metric(
             COUNTER,
-            "How often this member has seen a leader take office. The first leader counts too, and so does "
-            "a leader that returns after a time without one.",
+            "The number of leader changes that this member has seen. The first leader counts too, and so "
+            "does a leader that returns after a leaderless period.",
         ),
-        "etcd_server_id": Metric(GAUGE, "Always 1. The label has the id of this member.", "server_id"),
+        "etcd_server_id": Metric(GAUGE, "Always 1. The label holds this member's id.", "server_id"),
         "etcd_server_version": Metric(
             GAUGE,
-            "Always 1. The label has the version of etcd whose API this member serves.",
+            "Always 1. The label holds the etcd version whose API this member serves.",
             "server_version",
         ),
         "etcd_cluster_version": Metric(
-            GAUGE, "Always 1. The label has the version that the members have agreed on.", "cluster_version"
+            GAUGE, "Always 1. The label holds the version that the members have agreed on.", "cluster_version"
         ),
         "etcd_server_feature_enabled": Metric(
-            GAUGE, "1 if the feature gate is on, and otherwise 0.", "name stage"
+            GAUGE, "1 if the feature gate is enabled, otherwise 0.", "name stage"
         ),
         "etcd_debugging_server_alarms": Metric(
             GAUGE,
-            "1 for each active alarm of the cluster. The label server_id has the member that the alarm is "
-            "about.",
+            "1 for each active alarm in the cluster. The server_id label identifies the affected member.",
             "server_id alarm_type",
             only="while an alarm is active",
         ),
         "etcd_debugging_auth_revision": Metric(
-            GAUGE, "The revision of users and roles, which grows with each change of them."
+            GAUGE, "The auth revision, which increases with each change to users or roles."
         ),
         "etcd_server_learner_promote_successes": Metric(
             COUNTER, "Learners that this member has promoted to voters as the leader."
         ),
         "etcd_server_learner_promote_failures": Metric(
             COUNTER,
-            "Promotions of learners that this member has refused as the leader.",
+            "Learner promotions that this member has rejected as the leader.",
             "Reason",
             only="after the first failure",
         ),
@@ -81,13 +80,13 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_server_healthcheck": Metric(
             GAUGE,
-            "The last result of each check of /livez and /readyz: 1 if good, 0 if bad.",
+            "The last result of each /livez and /readyz check: 1 for a pass, 0 for a failure.",
             "name type",
             only="after the first check",
         ),
         "etcd_server_healthchecks_total": Metric(
             COUNTER,
-            "How often each check of /livez and /readyz had each result.",
+            "How many times each /livez and /readyz check passed or failed.",
             "name status type",
             only="after the first check",
         ),
@@ -100,13 +99,13 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             GAUGE, "The index of the last log entry that this member has applied."
         ),
         "etcd_server_proposals_pending": Metric(
-            GAUGE, "Proposals and linearizable reads that wait for their result."
+            GAUGE, "Proposals and linearizable reads that are waiting for their result."
         ),
         "etcd_server_proposals_failed_total": Metric(
             COUNTER,
-            "Proposals of this member that timed out before their entries were applied here. They may still "
-            "be applied later. A request that is refused, for example because its lease is missing, does "
-            "not count.",
+            "Proposals from this member that timed out before their entries were applied here. They may "
+            "still be applied later. A request that is rejected, for example because its lease is missing, "
+            "does not count.",
         ),
         "etcd_server_apply_duration_seconds": Metric(
             HISTOGRAM, "How long it took to apply requests.", "op success version"
@@ -120,29 +119,29 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             COUNTER,
             "Heartbeats that this member sent as the leader more than twice --heartbeat-interval after the "
             "previous one. A delay counts once for each other member. Late heartbeats point to a slow disk "
-            "or a busy processor.",
+            "or a busy CPU.",
         ),
         "etcd_server_read_indexes_failed_total": Metric(
             COUNTER,
-            "How often linearizable reads failed because the leader changed. Reads that fail together count "
-            "once.",
+            "How many times linearizable reads failed because the leader changed. Reads that fail together "
+            "count once.",
         ),
         "etcd_server_slow_read_indexes_total": Metric(
             COUNTER,
-            "How often linearizable reads timed out before the leader had confirmed them. Reads that wait "
+            "How many times linearizable reads timed out before the leader confirmed them. Reads that wait "
             "together count once. A confirmation that arrives after the timeout counts again.",
         ),
     },
-    "Calls of clients": {
+    "Client calls": {
         "grpc_server_started_total": Metric(
             COUNTER,
-            "gRPC calls of clients that have begun, including requests to the JSON gateway. A stream, such "
-            "as a watch, is one call.",
+            "Client gRPC calls that have started, including requests to the JSON gateway. A stream, such as "
+            "a watch, is one call.",
             _METHOD,
         ),
         "grpc_server_handled_total": Metric(
             COUNTER,
-            "gRPC calls of clients that have ended, by their status. Requests to the JSON gateway count too.",
+            "Client gRPC calls that have completed, by status. Requests to the JSON gateway count too.",
             f"grpc_code {_METHOD}",
         ),
         "grpc_server_msg_received_total": Metric(COUNTER, "gRPC messages from clients.", _METHOD),
@@ -153,92 +152,91 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "etcd_network_client_grpc_sent_bytes_total": Metric(COUNTER, "Bytes of gRPC messages to clients."),
         "grpc_server_handling_seconds": Metric(
             HISTOGRAM,
-            "How long unary calls took, from the complete request until the answer was ready. Streams don't "
-            "count.",
+            "How long unary calls took, from receiving the whole request until the response was ready. "
+            "Streams don't count.",
             _METHOD,
             only=_EXTENSIVE,
         ),
         "etcd_server_request_duration_seconds": Metric(
             HISTOGRAM,
-            "How long unary calls took, from the complete request until the answer was ready. Only the "
-            "services KV and Auth count, and the methods Alarm, LeaseGrant and LeaseRevoke.",
+            "How long unary calls took, from receiving the whole request until the response was ready. Only "
+            "the KV and Auth services and the Alarm, LeaseGrant and LeaseRevoke methods count.",
             "success type",
             only=_EXTENSIVE,
         ),
         "etcd_server_range_duration_seconds": Metric(
             HISTOGRAM,
-            "How long calls of Range took, including the wait for the leader's confirmation of a "
-            "linearizable read.",
+            "How long Range calls took, including the wait for the leader to confirm a linearizable read.",
             "success",
             only=_EXTENSIVE,
         ),
     },
     "Keys": {
         "etcd_debugging_mvcc_keys_total": Metric(
-            GAUGE, "The number of keys that exist now. Deleted keys and old versions don't count."
+            GAUGE, "The number of keys that currently exist. Deleted keys and old versions don't count."
         ),
         "etcd_debugging_mvcc_current_revision": Metric(
             GAUGE,
-            "The revision of the last change of a key that this member has applied, or 1 if there was none.",
+            "The revision of the last key change that this member has applied, or 1 if there was none.",
         ),
         "etcd_mvcc_put_total": Metric(
             COUNTER,
             "Puts that this member has applied, including those in transactions. Every member applies every "
-            "put, whichever member the client has called.",
+            "put, regardless of which member the client called.",
         ),
         "etcd_mvcc_delete_total": Metric(
             COUNTER,
-            "Deletes that this member has applied, including those in transactions. A delete of a range "
-            "counts once, even if no key is found. When a lease ends, each of its keys counts.",
+            "Deletes that this member has applied, including those in transactions. A range delete counts "
+            "once, even if no key is found. When a lease expires or is revoked, each of its keys counts.",
         ),
         "etcd_mvcc_range_total": Metric(
             COUNTER,
-            "Reads of a key or a range on this member: calls of Range, and reads in transactions. Calls of "
-            "RangeStream don't count.",
+            "Reads of a key or a range on this member: Range calls, and reads in transactions. RangeStream "
+            "calls don't count.",
         ),
         "etcd_mvcc_txn_total": Metric(
             COUNTER,
-            "Transactions that ran more than one operation on this member. The end of a lease with several "
-            "keys counts too. For all calls of Txn, see grpc_server_started_total.",
+            "Transactions that ran more than one operation on this member. The expiry or revocation of a "
+            "lease with several keys counts too. For all Txn calls, see grpc_server_started_total.",
         ),
         "etcd_debugging_mvcc_total_put_size_in_bytes": Metric(
             GAUGE,
-            "Bytes of the keys and values of all puts that etcd_mvcc_put_total counts. Deletes and "
+            "The total size of the keys and values in all puts counted by etcd_mvcc_put_total. Deletes and "
             "compactions don't lower the value.",
         ),
         "etcd_mvcc_db_open_read_transactions": Metric(
             GAUGE,
-            "Long reads, large writes, hashes and snapshots that are under way. A compaction waits for them "
-            "if they need revisions that the compaction would remove.",
+            "Long reads, large writes, hashes and snapshots that are in progress. A compaction waits for "
+            "them if they need revisions that the compaction would remove.",
         ),
         "etcd_mvcc_hash_duration_seconds": Metric(
-            HISTOGRAM, "How long hashing the whole state took, for calls of Hash."
+            HISTOGRAM, "The time taken to hash the whole state for Hash calls."
         ),
         "etcd_mvcc_hash_rev_duration_seconds": Metric(
             HISTOGRAM,
-            "How long hashing the history of the keys took, for calls of HashKV and for the corruption "
-            "checks that other members ask for.",
+            "The time taken to hash the key history, for HashKV calls and for corruption checks requested "
+            "by other members.",
         ),
     },
     "Size and compaction": {
         "etcd_mvcc_db_total_size_in_bytes": Metric(
             GAUGE,
             "An estimate of the size that etcd's database file would have, including freed space. rusd has "
-            "no such file, so this is neither rusd's memory nor its use of the disk. The value is the peak "
+            "no such file, so this is neither rusd's memory usage nor its disk usage. The value is the peak "
             "of etcd_mvcc_db_total_size_in_use_in_bytes since the last defragmentation. A restart or a "
             "snapshot from the leader can lower the value too. The quota applies to this size.",
         ),
         "etcd_mvcc_db_total_size_in_use_in_bytes": Metric(
             GAUGE,
             "An estimate of the space that the data would take in etcd's database file. This is neither "
-            "rusd's memory nor its use of the disk. The estimate counts every version of a key that is not "
+            "rusd's memory usage nor its disk usage. The estimate counts every version of a key that is not "
             "compacted, and leases, users, roles and alarms. So deleting a key frees space only after a "
             "compaction. The value changes in steps of 4096 bytes, and is 20480 without any data.",
         ),
         "etcd_server_quota_backend_bytes": Metric(
             GAUGE,
-            "The limit on etcd_mvcc_db_total_size_in_bytes, from --quota-backend-bytes. A put or a grant of "
-            "a lease that would reach the limit is refused, and raises the alarm NOSPACE. A negative value "
+            "The limit on etcd_mvcc_db_total_size_in_bytes, from --quota-backend-bytes. A put or lease "
+            "grant that would reach the limit is rejected, and raises the NOSPACE alarm. A negative value "
             "means no limit.",
         ),
         "etcd_debugging_mvcc_compact_revision": Metric(
@@ -247,12 +245,13 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_debugging_mvcc_db_compaction_last": Metric(
             GAUGE,
-            "When the last compaction ended, in seconds since 1970, or 0 if there was none since the start.",
+            "When the last compaction finished, in seconds since the Unix epoch, or 0 if there has been "
+            "none since startup.",
         ),
         "etcd_debugging_mvcc_db_compaction_keys_total": Metric(
             COUNTER,
-            "Old versions of keys, and records of deletions, that compactions have removed. The count grows "
-            "when a compaction ends.",
+            "Old versions of keys, and tombstones, that compactions have removed. The count is updated when "
+            "a compaction finishes.",
         ),
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds": Metric(
             HISTOGRAM,
@@ -262,31 +261,33 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds": Metric(
             HISTOGRAM, "How long compactions took, including the pauses between their batches."
         ),
-        "etcd_disk_defrag_inflight": Metric(GAUGE, "Defragmentations that are under way."),
+        "etcd_disk_defrag_inflight": Metric(GAUGE, "Defragmentations that are in progress."),
         "etcd_disk_backend_defrag_duration_seconds": Metric(
             HISTOGRAM,
-            "How long successful defragmentations took. Unlike etcd, rusd serves requests meanwhile.",
+            "How long successful defragmentations took. Unlike etcd, rusd keeps serving requests during a "
+            "defragmentation.",
         ),
     },
     "Watches": {
         "etcd_debugging_mvcc_watch_stream_total": Metric(
-            GAUGE, "Watch streams that are open. One stream can have many watchers."
+            GAUGE, "Open watch streams. One stream can have many watchers."
         ),
         "etcd_debugging_mvcc_watcher_total": Metric(GAUGE, "Watchers on all streams of this member."),
         "etcd_debugging_mvcc_slow_watcher_total": Metric(
             GAUGE,
-            "Watchers that are catching up from the history, because they began at an old revision or their "
-            "client reads too slowly.",
+            "Watchers that are catching up from the history, because they started at an old revision or "
+            "their client reads too slowly.",
         ),
         "etcd_debugging_mvcc_events_total": Metric(
             COUNTER,
-            "Events that this member has sent to watchers. An event counts once for each watcher that gets "
-            "the event.",
+            "Events that this member has sent to watchers. An event counts once for each watcher that "
+            "receives the event.",
         ),
         "etcd_debugging_mvcc_pending_events_total": Metric(
             GAUGE,
-            "New revisions that wait to be sent to watchers. A revision counts once for each of its "
-            "watchers, even with many events. Watchers that are catching up from the history don't count.",
+            "New revisions waiting to be sent to watchers. A revision counts once for each of its watchers, "
+            "even if the revision has many events. Watchers that are catching up from the history don't "
+            "count.",
         ),
     },
     "Leases": {
@@ -294,7 +295,7 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             COUNTER, "Leases that were granted, through any member of the cluster."
         ),
         "etcd_debugging_lease_renewed_total": Metric(
-            COUNTER, "Renewals of leases that this member has made as the leader."
+            COUNTER, "Lease renewals that this member has handled as the leader."
         ),
         "etcd_debugging_lease_revoked_total": Metric(
             COUNTER, "Leases that were revoked through any member of the cluster, or that expired."
@@ -307,41 +308,41 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
     "The disk": {
         "etcd_disk_wal_fsync_duration_seconds": Metric(
             HISTOGRAM,
-            "How long syncs of the write-ahead log took. Each write of a client waits for a sync, and "
-            "writes that arrive together share one.",
+            "The time taken to sync the write-ahead log. Each client write waits for a sync, and writes "
+            "that arrive together share one.",
         ),
         "etcd_disk_wal_write_duration_seconds": Metric(
-            HISTOGRAM, "How long writes to the write-ahead log took, without the syncs."
+            HISTOGRAM, "How long writes to the write-ahead log took, excluding syncs."
         ),
         "etcd_disk_wal_write_bytes_total": Metric(
             GAUGE,
-            "Bytes of records that were written to the write-ahead log since the start. This is not the "
-            "size of the log's files.",
+            "Bytes of records written to the write-ahead log since startup. This is not the size of the log "
+            "files.",
         ),
         "etcd_disk_backend_commit_duration_seconds": Metric(
             HISTOGRAM,
-            "How long syncs of this member's own snapshots took, as in etcd_snap_fsync_duration_seconds. "
+            "The time taken to sync this member's own snapshots, as in etcd_snap_fsync_duration_seconds. "
             "Unlike etcd, rusd has no database file to commit, so there are no values before the first "
             "snapshot.",
         ),
         "etcd_snap_fsync_duration_seconds": Metric(
             HISTOGRAM,
-            "How long syncs of this member's own snapshots took. A snapshot is synced after each 16 MiB, "
+            "The time taken to sync this member's own snapshots. A snapshot is synced after every 16 MiB, "
             "and at its end.",
         ),
         "etcd_debugging_snap_save_marshalling_duration_seconds": Metric(
             HISTOGRAM,
-            "How long the server worked on encoding each of this member's own snapshots, without the pauses "
-            "and the writes to the disk.",
+            "How long the server spent encoding each of this member's own snapshots, excluding pauses and "
+            "disk writes.",
         ),
         "etcd_debugging_snap_save_total_duration_seconds": Metric(
             HISTOGRAM,
-            "How long writing each of this member's own snapshots took. That includes the pauses in which "
-            "the server answers requests.",
+            "The time taken to write each of this member's own snapshots, including the pauses in which the "
+            "server handles requests.",
         ),
         "etcd_disk_backend_snapshot_duration_seconds": Metric(
             HISTOGRAM,
-            "How long making and sending each complete snapshot for a client took, as for etcdctl snapshot "
+            "The time taken to create and send each complete snapshot for a client, as for etcdctl snapshot "
             "save.",
         ),
     },
@@ -351,20 +352,19 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
         ),
         "etcd_network_active_peers": Metric(
             GAUGE,
-            "1 if this member can exchange messages with the other member in both directions, and otherwise "
-            "0.",
+            "1 if this member can exchange messages with the other member in both directions, otherwise 0.",
             "Local Remote",
             only=_CLUSTER,
         ),
         "etcd_network_disconnected_peers_total": Metric(
-            COUNTER, "How often the connection to each member was lost.", "Local Remote", only=_CLUSTER
+            COUNTER, "How many times the connection to each member was lost.", "Local Remote", only=_CLUSTER
         ),
         "etcd_network_peer_sent_bytes_total": Metric(
-            COUNTER, "Bytes of messages to each member, without snapshots.", "To", only=_CLUSTER
+            COUNTER, "Bytes of messages sent to each member, excluding snapshots.", "To", only=_CLUSTER
         ),
         "etcd_network_peer_received_bytes_total": Metric(
             COUNTER,
-            "Bytes of messages from each member, without snapshots.",
+            "Bytes of messages received from each member, excluding snapshots.",
             "From",
             only="once a member has sent a message",
         ),
@@ -384,17 +384,17 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
     },
     "Snapshots between members": {
         "etcd_network_snapshot_send_success": Metric(
-            COUNTER, "Snapshots that this member has sent, and the other has stored.", "To", only=_SENT
+            COUNTER, "Snapshots that this member has sent and the receiver has stored.", "To", only=_SENT
         ),
         "etcd_network_snapshot_send_failures": Metric(
             COUNTER, "Snapshots that this member could not send.", "To", only=_SENT
         ),
         "etcd_network_snapshot_send_inflights_total": Metric(
-            GAUGE, "Snapshots that this member is sending now.", "To", only=_SENT
+            GAUGE, "Snapshots that this member is currently sending.", "To", only=_SENT
         ),
         "etcd_network_snapshot_send_total_duration_seconds": Metric(
             HISTOGRAM,
-            "How long sending a snapshot to each member took. Failed attempts don't count.",
+            "The time taken to send a snapshot to each member. Failed attempts don't count.",
             "To",
             only=_SENT,
         ),
@@ -405,38 +405,40 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             COUNTER, "Snapshots that this member could not receive or store.", "From", only=_RECEIVED
         ),
         "etcd_network_snapshot_receive_inflights_total": Metric(
-            GAUGE, "Snapshots that this member is receiving now.", "From", only=_RECEIVED
+            GAUGE, "Snapshots that this member is currently receiving.", "From", only=_RECEIVED
         ),
         "etcd_network_snapshot_receive_total_duration_seconds": Metric(
             HISTOGRAM,
-            "How long receiving and storing a snapshot from each member took. Failed attempts don't count.",
+            "The time taken to receive and store a snapshot from each member. Failed attempts don't count.",
             "From",
             only=_RECEIVED,
         ),
         "etcd_snap_db_save_total_duration_seconds": Metric(
             HISTOGRAM,
-            "How long receiving and storing a snapshot from any leader took. Failed attempts don't count.",
+            "The time taken to receive and store a snapshot from any leader. Failed attempts don't count.",
         ),
         "etcd_snap_db_fsync_duration_seconds": Metric(
-            HISTOGRAM, "How long syncs of snapshots from the leader took."
+            HISTOGRAM, "The time taken to sync snapshots received from the leader."
         ),
         "etcd_server_snapshot_apply_in_progress_total": Metric(
-            GAUGE, "1 while this member installs a snapshot from the leader, and otherwise 0."
+            GAUGE, "1 while this member is installing a snapshot from the leader, otherwise 0."
         ),
     },
     "The process": {
         "process_cpu_seconds_total": Metric(
-            COUNTER, "The processor time of the process, in user and system mode."
+            COUNTER, "The CPU time used by the process, in user and system mode."
         ),
         "process_resident_memory_bytes": Metric(
             GAUGE,
             "The physical memory that the process uses. rusd keeps all keys and their history in memory.",
         ),
-        "process_virtual_memory_bytes": Metric(GAUGE, "The size of the address space of the process."),
+        "process_virtual_memory_bytes": Metric(GAUGE, "The size of the process's address space."),
         "process_virtual_memory_max_bytes": Metric(
-            GAUGE, "The limit on the address space of the process, or about 1.8e19 if there is none."
+            GAUGE, "The limit on the process's address space, or about 1.8e19 if there is none."
         ),
-        "process_start_time_seconds": Metric(GAUGE, "When the process started, in seconds since 1970."),
+        "process_start_time_seconds": Metric(
+            GAUGE, "When the process started, in seconds since the Unix epoch."
+        ),
         "process_open_fds": Metric(GAUGE, "How many files and sockets the process has open."),
         "process_max_fds": Metric(GAUGE, "How many files and sockets the process may open."),
         "os_fd_used": Metric(GAUGE, "How many files and sockets are open, as in process_open_fds."),
@@ -452,11 +454,11 @@ TOPICS: Mapping[str, Mapping[str, Metric]] = {
             only="on Linux",
         ),
         "promhttp_metric_handler_requests_in_flight": Metric(
-            GAUGE, "Requests for /metrics that are being answered, which is always 1."
+            GAUGE, "Requests for /metrics that are currently being served. This is always 1."
         ),
         "promhttp_metric_handler_requests_total": Metric(
             COUNTER,
-            "Requests for /metrics that were answered before this one. Only the status 200 is counted.",
+            "Requests for /metrics that were served before this one. Only status 200 is counted.",
             "code",
         ),
     },
