@@ -706,7 +706,7 @@ def test_names_and_paths_are_utf8_in_an_ascii_locale(tmp_path: Path) -> None:
     with running(tmp_path, *flags, data=str(tmp_path / "Zoë"), **ASCII_LOCALE) as server:
         assert server.log("starting an etcd server")[0]["name"] == "Zoë"
         assert (tmp_path / "Zoë" / "member").is_dir()
-        assert "rusd listens on" not in server.log_path.read_text()  # that is only for terminals
+        assert "rusd is listening on" not in server.log_path.read_text()  # that is only for terminals
         assert "scripts/build" not in server.log_path.read_text()
 
 
@@ -724,11 +724,11 @@ def test_on_a_terminal_a_start_ends_with_where_the_server_listens_and_how_to_com
         os.close(device)
         try:
             messages = (json.loads(line)["msg"] for line in screen)  # programs read terminals too
-            line = next(message for message in messages if message.startswith("rusd listens"))
+            line = next(message for message in messages if message.startswith("rusd is listening"))
             process.terminate()  # its lines in the log come after the advice, if there is any
             advice = next(messages)
         finally:
             process.kill()
-    assert re.fullmatch(r"rusd listens on (\S+)\. .* etcdctl --endpoints=\1 put greeting hello", line)
+    assert re.fullmatch(r"rusd is listening on (\S+)\. .* etcdctl --endpoints=\1 put greeting hello", line)
     is_pure = "pure Python" in run("--version").stdout
-    assert ("scripts/build makes it about twice as fast" in advice) == is_pure
+    assert ("twice as fast, run scripts/build" in advice) == is_pure

@@ -31,9 +31,9 @@ GATE_FLAGS: Mapping[str, str] = MappingProxyType(
 )
 """Maps each old flag to the feature gate that replaced it."""
 
-_NO_V2_API = "the v2 API is absent, so only clients of the v3 API work"
-_NO_V2_PROXY = "the v2 proxy is absent"
-_NO_V2_DISCOVERY = "v2 discovery is absent"
+_NO_V2_API = "rusd has no v2 API, so only v3 clients work"
+_NO_V2_PROXY = "rusd has no v2 proxy"
+_NO_V2_DISCOVERY = "rusd has no v2 discovery"
 
 WITHOUT_SUCCESSOR: Mapping[str, tuple[Kind[Any], str]] = MappingProxyType(
     {
@@ -47,7 +47,7 @@ WITHOUT_SUCCESSOR: Mapping[str, tuple[Kind[Any], str]] = MappingProxyType(
         "proxy-read-timeout": (UINT, _NO_V2_PROXY),
         "discovery": (STRING, _NO_V2_DISCOVERY),
         "discovery-proxy": (STRING, _NO_V2_DISCOVERY),
-        "log-package-levels": (STRING, "--log-level holds for all packages"),
+        "log-package-levels": (STRING, "--log-level applies to all packages"),
         "next-cluster-version-compatible": (BOOL, "rusd can't be in a cluster with etcd"),
     }
 )
@@ -81,7 +81,7 @@ def replace_old_flags(values: dict[str, Any], notices: list[Notice]) -> None:
     for old, (_, reason) in WITHOUT_SUCCESSOR.items():
         if old in values:
             del values[old]
-            notices.append(Notice("warn", f"--{old} is gone in etcd 3.7 and has no effect: {reason}"))
+            notices.append(Notice("warn", f"--{old} was removed in etcd 3.7 and has no effect: {reason}"))
 
 
 def check_new_member(values: Mapping[str, Any]) -> None:
@@ -91,7 +91,9 @@ def check_new_member(values: Mapping[str, Any]) -> None:
     members.
     """
     if values.get("proxy", "off") != "off":
-        raise refusal(f"--proxy={values['proxy']} is not supported: let clients connect to the members")
+        raise refusal(
+            f"--proxy={values['proxy']} is not supported: have clients connect to the members directly"
+        )
     if values.get("discovery"):
         raise refusal("v2 discovery is not supported: use --discovery-endpoints and --discovery-token")
 
@@ -113,4 +115,6 @@ def _turn_flags_into_gates(values: dict[str, Any], notices: list[Notice]) -> Non
 
 
 def _replaced(old: str, instead: str) -> Notice:
-    return Notice("warn", f"--{old} is gone in etcd 3.7 and still works in rusd. Use '{instead}' instead.")
+    return Notice(
+        "warn", f"--{old} was removed in etcd 3.7 but still works in rusd. Use '{instead}' instead."
+    )

@@ -166,7 +166,9 @@ def _checked(
     if not exists(f"{config.directory}/member"):
         check_new_member(values)
     if config.frozen_time and not config.control:
-        raise refusal("--frozen-time needs --control, because only its /advance lets leases expire then")
+        raise refusal(
+            "--frozen-time needs --control, because leases then expire only when a test calls /advance"
+        )
     return Parsed(validate(config, notices), tuple(notices))
 
 
@@ -407,7 +409,7 @@ def _warn_of_flags(values: Mapping[str, Any], notices: list[Notice]) -> None:
     if values.get("metrics") == "extensive":
         notices.append(Notice("warn", "--metrics=extensive has no histograms for streams, such as watches"))
     if values.get("enable-pprof"):
-        notices.append(Notice("warn", "--enable-pprof serves no profiles, but only /debug/tasks"))
+        notices.append(Notice("warn", "--enable-pprof serves no profiles, only /debug/tasks"))
 
 
 def _advertised(listen: tuple[Url, ...]) -> tuple[Url, ...]:

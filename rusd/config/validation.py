@@ -112,7 +112,9 @@ def _check_logging(config: Config) -> None:
     if "default" in config.log_outputs and len(config.log_outputs) > 1:
         raise refusal('multi logoutput for "default" is not supported yet')
     if JOURNAL in config.log_outputs:
-        raise refusal(f"--log-outputs={JOURNAL} is not supported: use stderr, which systemd keeps as well")
+        raise refusal(
+            f"--log-outputs={JOURNAL} is not supported: use stderr, which systemd also writes to its journal"
+        )
     for output in config.log_outputs:
         try:
             path_of(output)
@@ -245,11 +247,13 @@ def _check_cluster(config: Config) -> None:
     peer_urls = (*config.listen_peer_urls, *config.initial_advertise_peer_urls, *listed)
     if any(url.has_any_port for url in peer_urls):
         raise refusal(
-            "port 0 in a peer URL works only in a cluster of one member, because the others could not find it"
+            "port 0 in a peer URL works only in a single-member cluster, because other members could not "
+            "find the port"
         )
     if config.in_memory:
         raise refusal(
-            "--data-dir=:memory: works only in a cluster of one member, because the others rely on its data"
+            "--data-dir=:memory: works only in a single-member cluster, because other members would rely on "
+            "this member's data"
         )
 
 
@@ -276,9 +280,9 @@ def _warn(config: Config, notices: list[Notice]) -> None:
         }
         notices.append(Notice("warn", "quota exceeds the maximum value", fields))
     if config.unsafe_no_fsync:
-        notices.append(Notice("warn", "fsync is off: a crash of the machine loses acknowledged writes"))
+        notices.append(Notice("warn", "fsync is off: a machine crash loses acknowledged writes"))
     if config.bootstrap_defrag_threshold_megabytes:
-        reason = "rusd keeps no free pages that could be given back"
+        reason = "rusd keeps no free pages that could be reclaimed"
         notices.append(Notice("info", "Skipping defragmentation", {"reason": reason}))
 
 
@@ -293,7 +297,7 @@ def _correct(config: Config, notices: list[Notice]) -> Config:
             changes[setting.attribute] = setting.default
     if config.logger == "capnslog":  # etcd 3.4's default
         changes["logger"] = "zap"
-        notices.append(Notice("warn", "--logger=capnslog is removed in v3.5; the log has the format of zap"))
+        notices.append(Notice("warn", "--logger=capnslog is removed in v3.5; using zap's log format instead"))
     if not config.log_format:
         changes["log_format"] = FLAGS["log-format"].default
     if config.in_memory:

@@ -22,8 +22,8 @@ LOADED = (
     "and environment variables will be ignored if provided"
 )
 
-INVISIBLE = "the configuration file has an invisible character, which YAML does not take for a space"
-MISPLACED = "etcd ignores this key at the top of the configuration file, although rusd obeys it"
+INVISIBLE = "the configuration file has an invisible character, which YAML does not treat as a space"
+MISPLACED = "etcd ignores this key at the top level of the configuration file, but rusd honours it"
 
 _RESPELLED = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 
@@ -168,7 +168,9 @@ def _load(path: str, content: str | bytes) -> dict[Any, Any]:
     if document is None:
         return {}
     if not isinstance(document, dict):
-        raise refusal(f"the configuration file must hold settings like `name: a`, not {_type_name(document)}")
+        raise refusal(
+            f"the configuration file must contain settings like `name: a`, not {_type_name(document)}"
+        )
     return document
 
 

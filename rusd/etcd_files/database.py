@@ -71,7 +71,7 @@ def _lock(descriptor: int, path: str, timeout: float) -> None:
         except BlockingIOError:
             if timeout and time.monotonic() > deadline:
                 raise RefusedError(
-                    f"an etcd uses {path}; stop it first, or take a snapshot with 'etcdctl snapshot save'"
+                    f"etcd is using {path}; stop it first, or take a snapshot with 'etcdctl snapshot save'"
                 ) from None
             time.sleep(LOCK_POLL_SECONDS)
         else:
@@ -81,8 +81,8 @@ def _lock(descriptor: int, path: str, timeout: float) -> None:
 def _check_hash(data: mmap.mmap, path: str) -> None:
     if len(data) % _SECTOR_BYTES != HASH_BYTES:
         raise RefusedError(
-            f"snapshot missing hash but --skip-hash-check=false: {path} was cut off, or copied from a data "
-            "directory; in the second case, use --skip-hash-check"
+            f"snapshot missing hash but --skip-hash-check=false: {path} was truncated, or copied from a "
+            "data directory; in the second case, use --skip-hash-check"
         )
     with memoryview(data) as view, view[:-HASH_BYTES] as content:
         actual = hashlib.sha256(content).digest()

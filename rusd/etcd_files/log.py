@@ -80,7 +80,7 @@ def read_log(directory: str, *, disk: Disk | None = None, after: float = math.in
     disk = disk or ReadOnlyDisk()
     names = log_files(disk, directory)
     if not names:
-        raise RefusedError(f"{directory}: no log of etcd here; is it in another --wal-dir?")
+        raise RefusedError(f"{directory}: no etcd write-ahead log found; is it in a separate --wal-dir?")
     identity, hard_state = rusd_pb2.Identity(), HardState()
     last = snapshot = (0, 0)  # index and term
     entries: list[EtcdEntry] = []
@@ -161,7 +161,7 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
         start = position + _LENGTH_BYTES
         position = start + length + padding
         if position > len(data):
-            raise ValueError("the last record is cut off")
+            raise ValueError("the last record is truncated")
         fields = decode_fields(data[start : start + length])
         kind, expected = number_of(fields, 1), number_of(fields, 2)
         content = content_of(fields, 3)
@@ -170,7 +170,7 @@ def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
             continue
         checksum = google_crc32c.extend(checksum, content)
         if checksum != expected:
-            raise ValueError("a checksum is wrong")
+            raise ValueError("checksum mismatch")
         yield kind, content
 
 
@@ -186,7 +186,7 @@ def decode_fields(message: bytes) -> Fields:
             start, position = position, position + value
             value = message[start:position]
         elif key & 7 != VARINT:
-            raise ValueError("a field of an unknown type")
+            raise ValueError("a field has an unknown type")
         fields.setdefault(key >> 3, []).append(value)
     return fields
 

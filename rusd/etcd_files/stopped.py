@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from rusd.etcd_files.log import EtcdLog
     from rusd.store.state.proposal import AnyRequest
 
-V2_WARNING = "this etcd has had keys of the v2 API, which rusd does not have; they are left out"
+V2_WARNING = "this etcd has stored v2 API keys, which rusd does not support; they were not migrated"
 
 # The fields of etcd's ``InternalRaftRequest``.
 _HEADER = 100
@@ -152,10 +152,10 @@ def require_single_member(members: Sequence[int], own_id: int) -> None:
     if list(members) != [own_id]:
         count = f"{len(members)} members" if len(members) > 1 else "other members"
         raise RefusedError(
-            f"the cluster has {count}, and only a single one can be converted after it has run; start the "
-            "cluster, run 'etcdctl snapshot save', and restore that file for each new member with 'rusdutl "
-            "snapshot restore' or 'etcdutl snapshot restore'; if the others are lost for good, start rusd "
-            "with --force-new-cluster"
+            f"the cluster has {count}, and once a cluster has run, it can be converted only if it has a "
+            "single member; start the cluster, run 'etcdctl snapshot save', and restore that file for each "
+            "new member with 'rusdutl snapshot restore' or 'etcdutl snapshot restore'; if the other members "
+            "are permanently lost, start rusd with --force-new-cluster"
         )
 
 
@@ -198,7 +198,7 @@ def _leave_alone(machine: StateMachine, own_id: int, changes: Sequence[_Change],
                 own = attrs.evolve(own, peer_urls=member.peer_urls)
     if own is None:
         raise RefusedError(
-            "this member is not in its own list of members; use another one, or restore its member/snap/db "
+            "this member is not in its own member list; use another member, or restore its member/snap/db "
             "with 'rusdutl snapshot restore --skip-hash-check'"
         )
     known = {*members.removed(), *(each.id for each in members.all()), *(each.member.id for each in changes)}

@@ -229,32 +229,37 @@ def _in_order(arguments: Sequence[str]) -> list[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = _Parser(
         prog="rusdutl",
-        description="Work on the files of rusd and of etcd while no server uses them. "
-        "`wal dump` can also read the log of a server that runs.",
-        epilog="The exit status is 0, or 1 after any error, also for a wrong command line.",
+        description="Manage rusd's and etcd's files while no server is using them. `wal dump` can also read "
+        "a running server's log.",
+        epilog="The exit status is 0 on success, and 1 on any error, including an invalid command line.",
     )
     _add_common_flags(parser, timeout=10.0, write_out="simple")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    snapshot = commands.add_parser("snapshot", help="restore or examine a snapshot")
+    snapshot = commands.add_parser("snapshot", help="restore or inspect a snapshot")
     snapshots = snapshot.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    _add_restore(_command(snapshots, "restore", _restore, "create a data directory of rusd from a snapshot"))
-    status = _command(snapshots, "status", _status, "show hash, revision and size of a snapshot")
+    _add_restore(_command(snapshots, "restore", _restore, "create a rusd data directory from a snapshot"))
+    status = _command(snapshots, "status", _status, "show a snapshot's hash, revision and size")
     status.epilog = "It prints the hash, the revision, the number of keys, the size and the storage version."
     status.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv = _command(
-        commands, "hashkv", _hash_kv, "show the hash of the history, as 'etcdctl endpoint hashkv'"
+        commands, "hashkv", _hash_kv, "show the hash of the history, like 'etcdctl endpoint hashkv'"
     )
-    hash_kv.epilog = "It prints the hash, the last revision in it, and the revision of the last compaction."
+    hash_kv.epilog = (
+        "It prints the hash, the last revision that was hashed, and the revision of the last compaction."
+    )
     hash_kv.add_argument("filename", metavar="FILE", help=FILE_HELP)
     hash_kv.add_argument(
         "--rev", metavar="N", type=_integer, default=0, help="last revision to hash (default: the newest)"
     )
     migrate = _command(
-        commands, "migrate", _migrate, "turn the data directory of a stopped etcd into one of rusd, or back"
+        commands,
+        "migrate",
+        _migrate,
+        "convert a stopped server's data directory between etcd's format and rusd's",
     )
     migrate.epilog = (
-        "The old directory stays as it is. This works for a cluster of one member, and for a directory that "
-        "`etcdutl snapshot restore` has just made. Move a larger cluster with a snapshot."
+        "The old directory is not modified. This works for a single-member cluster, and for a directory "
+        "that `etcdutl snapshot restore` has just created. To migrate a larger cluster, use a snapshot."
     )
     migrate.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped server"
@@ -263,18 +268,18 @@ def _parser() -> argparse.ArgumentParser:
         "--output-dir",
         metavar="FOLDER",
         required=True,
-        help="new data directory for the other server, including its log; it must be empty or missing",
+        help="new data directory for the other server, including its log; it must be empty or not exist yet",
     )
     migrate.add_argument(
         "--wal-dir",
         metavar="FOLDER",
         default="",
-        help="directory of the log, if the server had a --wal-dir (default: in the data directory)",
+        help="write-ahead log directory, if the server had a --wal-dir (default: in the data directory)",
     )
-    defrag = _command(commands, "defrag", _defragment, "give back the disk space of compacted history")
+    defrag = _command(commands, "defrag", _defragment, "reclaim the disk space used by compacted history")
     defrag.epilog = (
-        "It changes a data directory of rusd in place. With a directory of etcd, it only warns, and the "
-        "exit status is 0."
+        "It modifies a rusd data directory in place. For an etcd data directory, it only prints a warning, "
+        "and exits with status 0."
     )
     defrag.add_argument(
         "--data-dir", metavar="FOLDER", required=True, help="data directory of the stopped member"
@@ -283,14 +288,14 @@ def _parser() -> argparse.ArgumentParser:
         "--wal-dir",
         metavar="FOLDER",
         default="",
-        help="directory of the log, if the server had a --wal-dir (default: in the data directory)",
+        help="write-ahead log directory, if the server had a --wal-dir (default: in the data directory)",
     )
-    wal = commands.add_parser("wal", help="look into the write-ahead log")
+    wal = commands.add_parser("wal", help="inspect the write-ahead log")
     logs = wal.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    dump = _command(logs, "dump", _dump_log, "print the log of rusd as readable lines")
-    dump.add_argument("directory", metavar="FOLDER", help="the --data-dir or the --wal-dir of a member")
+    dump = _command(logs, "dump", _dump_log, "print rusd's write-ahead log in readable form")
+    dump.add_argument("directory", metavar="FOLDER", help="a member's --data-dir or --wal-dir")
     _command(commands, "version", _version, "show the version")
-    completion = commands.add_parser("completion", help="print a script for completion in bash, zsh or fish")
+    completion = commands.add_parser("completion", help="print a completion script for bash, zsh or fish")
     completion.set_defaults(run=_completion)
     describe_completion(completion, "rusdutl")
     return parser
@@ -325,8 +330,8 @@ def _add_common_flags(parser: argparse.ArgumentParser, *, timeout: object, write
         type=seconds,
         metavar="TIME",
         default=timeout,
-        help="how long to wait while an etcd uses the file, or while a rusd uses the directory of "
-        "`defrag`, such as 30, 30s or 5m; 0 waits forever (default: 10s)",
+        help="how long to wait, such as 30, 30s or 5m, if etcd is using the file, or if rusd is using the "
+        "directory that `defrag` needs; 0 waits forever (default: 10s)",
     )
 
 
@@ -337,7 +342,7 @@ def _add_restore(parser: argparse.ArgumentParser) -> None:
         "--data-dir",
         metavar="FOLDER",
         default="",
-        help="new data directory; it must be empty or missing; NAME is the value of --name (default: "
+        help="new data directory; it must be empty or not exist yet; NAME is the value of --name (default: "
         "NAME.etcd)",
     )
     add(
@@ -357,33 +362,33 @@ def _add_restore(parser: argparse.ArgumentParser) -> None:
         "--initial-cluster-token",
         metavar="TEXT",
         default="etcd-cluster",
-        help="any text; it tells apart clusters that have the same URLs",
+        help="any string; it distinguishes clusters that have the same URLs",
     )
     add(
         "--initial-advertise-peer-urls",
         metavar="URLS",
         default="http://localhost:2380",
-        help="peer URLs of this member, with commas between them; --initial-cluster must have the same "
-        "for it (default: http://localhost:2380)",
+        help="comma-separated peer URLs of this member; they must match its URLs in --initial-cluster "
+        "(default: http://localhost:2380)",
     )
     add(
         "--skip-hash-check",
         action="store_true",
-        help="don't check the hash, and so accept a file that was copied from a data directory, but also "
-        "a damaged one",
+        help="don't check the hash; this accepts a file that was copied from a data directory, but also a "
+        "damaged file",
     )
     add(
         "--bump-revision",
         type=_integer,
         default=0,
         metavar="N",
-        help="add N to the revision, so that clients never see it go back; it needs --mark-compacted "
+        help="add N to the revision, so that clients never see it decrease; it requires --mark-compacted "
         "(default: 0)",
     )
     add(
         "--mark-compacted",
         action="store_true",
-        help="treat all earlier revisions as compacted, so that watchers read the data anew; it needs "
+        help="treat all earlier revisions as compacted, so that watchers reread the data; it requires "
         "--bump-revision",
     )
     add(

@@ -44,7 +44,7 @@ def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
             "or its copy if this data directory is a copy"
         )
     if conversion_mark(disk, logs):
-        raise CommandError(f"rusd was interrupted while it converted {path}; start rusd on it once more")
+        raise CommandError(f"rusd was interrupted while converting {path}; start rusd on it again")
     if os.path.isdir(logs) and is_own_log(disk, logs):
         with contextlib.closing(_lock(path, logs, timeout)) as directory:
             stored = directory.open_member()
@@ -52,9 +52,12 @@ def defragment(path: str, wal_directory: str = "", *, timeout: float) -> None:
                 _write_snapshot(directory, stored)
                 directory.prune(stored.wal, keep=1)
     elif os.path.exists(os.path.join(path, "member", "snap", "db")):
-        sys.stderr.write(f"Warning: {printable(path)} is etcd's, and stays as it is until rusd converts it\n")
+        sys.stderr.write(
+            f"Warning: {printable(path)} is an etcd data directory, and stays unchanged until rusd converts "
+            "it\n"
+        )
     else:
-        raise CommandError(f"Failed to defragment etcd data[{path}] ({logs} has no log of rusd)")
+        raise CommandError(f"Failed to defragment etcd data[{path}] ({logs} has no rusd log)")
 
 
 def _lock(path: str, logs: str, timeout: float) -> DataDir:

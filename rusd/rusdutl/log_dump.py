@@ -46,7 +46,7 @@ def dump(directory: str) -> Iterator[str]:
 
 def _dump(disk: HeldFiles, logs: str) -> Iterator[str]:
     if not is_own_log(disk, logs):
-        raise CommandError(f"{logs}: no log of rusd here; give the --data-dir or the --wal-dir of a member")
+        raise CommandError(f"{logs}: no rusd log found; pass a member's --data-dir or --wal-dir")
     log = scan(disk, logs, is_live=True)
     identity = rusd_pb2.Identity.FromString(log.identity)
     yield f"member {identity.member_id:x} of cluster {identity.cluster_id:x}"
@@ -123,7 +123,7 @@ def _describe_request(request: Message) -> str:
     try:
         return text_format.MessageToString(request, as_one_line=True, as_utf8=True)
     except RecursionError:
-        return f"nested too deep to be shown, {request.ByteSize()} bytes"
+        return f"nested too deeply to show, {request.ByteSize()} bytes"
 
 
 def _text(value: bytes) -> str:

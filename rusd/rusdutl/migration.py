@@ -43,7 +43,7 @@ def migrate(data_dir: str, output_dir: str, *, wal_dir: str = "", timeout: float
     if not os.path.isdir(logs):
         raise CommandError(f"{logs}: no such directory; use the --data-dir of a member that has run")
     if conversion_mark(ReadOnlyDisk(), logs):
-        raise CommandError(f"rusd was interrupted while it converted {data_dir}; start rusd on it once more")
+        raise CommandError(f"rusd was interrupted while converting {data_dir}; start rusd on it again")
     require_new(output_dir)
     if is_own_log(ReadOnlyDisk(), logs):
         _to_etcd(data_dir, wal_dir, output_dir)

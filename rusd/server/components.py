@@ -252,7 +252,9 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
     timed_machine = TimedMachine(machine, log, monotonic, limit=config.warning_apply_duration)
     formats = FormatAgreement(
         member.wal.format_version,
-        on_raised=lambda version: log.info("raised the format; older releases are refused", format=version),
+        on_raised=lambda version: log.info(
+            "raised the format version; older releases are refused", format=version
+        ),
     )
     applied_machine: Machine = timed_machine
     lanes = None

@@ -69,8 +69,8 @@ class Lifecycle:
         await nursery.start(self._replica.run, name="replica")
         await self._serve_peers(nursery)
         self._start_background_tasks(nursery)
-        nursery.start_soon(self._end_if_removed, name="end if removed")
-        nursery.start_soon(self._end_if_data_lost, name="end if the data is lost")
+        nursery.start_soon(self._end_if_removed, name="stop if removed")
+        nursery.start_soon(self._end_if_data_lost, name="stop if the data is lost")
         await self._replica.wait_for_leader()
         # This needs a leader.  Without one, a member does not know whether its newest entries are committed.
         if "InitialCorruptCheck" in self._config.enabled_features and not self._member.is_new:
@@ -135,7 +135,7 @@ class Lifecycle:
             listen_metrics_urls=[str(url) for url in config.listen_metrics_urls],
         )
         if len(self._replica.configuration.members) > 1:
-            nursery.start_soon(self._hurry_first_election, name="hurry the first election")
+            nursery.start_soon(self._hurry_first_election, name="speed up the first election")
 
     def _start_background_tasks(self, nursery: trio.Nursery) -> None:
         config, background = self._config, self._components.background

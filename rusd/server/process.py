@@ -62,8 +62,8 @@ MODULES_FOR_LATER = (
 """Modules that are imported by the first request that needs them, for example a snapshot."""
 
 ADVICE_TO_COMPILE = (
-    "This build is pure Python. In rusd's source, scripts/build makes it about twice as fast: "
-    "then run scripts/serve, or install the wheel in dist/."
+    "This build is pure Python. To make it about twice as fast, run scripts/build in rusd's source tree. "
+    "Then run scripts/serve, or install the wheel from dist/."
 )
 
 _SIGNAL_NAMES = {signal.SIGINT: "interrupt", signal.SIGTERM: "terminated"}
@@ -140,11 +140,9 @@ def run(
 def _log_complaints_of_python(log: Logger) -> None:
     """Log Python's warnings and unraisable exceptions, because printing them would break the JSON log."""
     warnings.showwarning = lambda message, category, filename, lineno, *_: log.warn(
-        "warning of Python", warning=f"{category.__name__}: {message}", place=f"{filename}:{lineno}"
+        "Python warning", warning=f"{category.__name__}: {message}", place=f"{filename}:{lineno}"
     )
-    sys.unraisablehook = lambda ignored: log.warn(
-        "Python has ignored an error", error=repr(ignored.exc_value)
-    )
+    sys.unraisablehook = lambda ignored: log.warn("Python ignored an error", error=repr(ignored.exc_value))
 
 
 async def _main(config: Config, environment: Environment, log: Logger) -> int:
@@ -152,9 +150,7 @@ async def _main(config: Config, environment: Environment, log: Logger) -> int:
     dump_stacks_at_signals(trio.lowlevel.current_task())
     with trio.open_signal_receiver(*_LEVEL_SIGNALS) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(
-                _change_log_level, signals, log, config.log_level, name="signals for the log level"
-            )
+            nursery.start_soon(_change_log_level, signals, log, config.log_level, name="log level signals")
             received = await _serve_until_signal(config, environment, log)
             nursery.cancel_scope.cancel()
     return received
@@ -186,17 +182,20 @@ async def _serve_until_signal(config: Config, environment: Environment, log: Log
             try:
                 await helpers.start(_serve_control, control, running, name="control API")
             except OSError as error:
-                raise StartError(f"cannot listen at --control {config.control}: {error}") from error
+                raise StartError(f"cannot listen on --control {config.control}: {error}") from error
         end_at(*_SIGNAL_NAMES, status=0)  # in case another signal arrives during shutdown
         with trio.open_signal_receiver(*_SIGNAL_NAMES) as signals:
             _announce(config, running.server, log, control)
             if sys.stderr.isatty():
                 _greet(running.server.client_urls, config, log)
             helpers.start_soon(
-                end_with_parent, config.ready_file, config.end_with_parent, name="end with the parent process"
+                end_with_parent,
+                config.ready_file,
+                config.end_with_parent,
+                name="exit with the parent process",
             )
             _release_memory_of_start()
-            helpers.start_soon(import_modules_for_later, name="import modules for later")
+            helpers.start_soon(import_modules_for_later, name="preload modules")
             helpers.start_soon(watch_descriptors, environment, log, name="count file descriptors")
             first = await anext(signals)
             log.info("received signal; shutting down", signal=_SIGNAL_NAMES[signal.Signals(first)])
@@ -357,7 +356,9 @@ def welcome(client_urls: Sequence[str], config: Config) -> str:
         if not is_generated and (config.client_cert_auth or config.trusted_ca_file):
             command += ["--cert=CLIENT.crt", "--key=CLIENT.key"]
     command += ["put", "greeting", "hello"]
-    return f"rusd listens on {', '.join(client_urls)}. Stop it with Ctrl-C, or try: {shlex.join(command)}"
+    return (
+        f"rusd is listening on {', '.join(client_urls)}. Stop it with Ctrl-C, or try: {shlex.join(command)}"
+    )
 
 
 def _describe(server: Server, control: ControlPort | None) -> dict[str, object]:

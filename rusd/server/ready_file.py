@@ -51,7 +51,7 @@ def write_ready_file(path: str, content: Mapping[str, object]) -> None:
         try:
             print(text, flush=True)  # noqa: T201 - a program reads it
         except OSError as error:
-            raise StartError(f"cannot write to the standard output: {error}") from error
+            raise StartError(f"cannot write to standard output: {error}") from error
         return
     mode = 0o600 if "control_token" in content else 0o666  # other users must not read the token
     temporary = f"{path}.{os.getpid()}.tmp"

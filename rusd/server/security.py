@@ -148,8 +148,8 @@ def _check_urls(config: Config, client_urls: Sequence[Url], clients: TlsSettings
     for url in config.listen_peer_urls:
         if url.is_tls and not peers.has_certificate:
             raise StartError(
-                f"cannot listen on TLS for {url.authority}: KeyFile and CertFile are not presented "
-                "(give --peer-cert-file and --peer-key-file, or --peer-auto-tls)"
+                f"cannot listen on TLS for {url.authority}: KeyFile and CertFile are not presented (set "
+                "--peer-cert-file and --peer-key-file, or --peer-auto-tls)"
             )
     for url in client_urls:
         if url.is_tls and not clients.has_certificate:
@@ -207,7 +207,9 @@ class _Maker:
                 not_after=f"{datetime.fromtimestamp(end, UTC):%Y-%m-%dT%H:%M:%SZ}",
             )
         if settings.client_cert_auth or settings.trusted_ca_file:
-            self._log.warn(f"a {endpoint} certificate was generated; certificates of others are not checked")
+            self._log.warn(
+                f"a {endpoint} certificate was generated; the other side's certificate is not checked"
+            )
         return TlsSettings(
             cert_file=cert_file,
             key_file=os.path.join(folder, KEY_FILE),
@@ -239,13 +241,14 @@ def _warn_of_unused_rules(config: Config, settings: TlsSettings, log: Logger, ki
     if settings.trusted_ca_file or settings.client_cert_auth:
         return
     prefix = "peer-" if kind == "peer" else ""
-    advice = f"give --{prefix}trusted-ca-file"
+    advice = f"set --{prefix}trusted-ca-file"
     if settings.self_signed:
-        advice += f", and --{prefix}cert-file and --{prefix}key-file in place of --{prefix}auto-tls"
+        advice += f", and --{prefix}cert-file and --{prefix}key-file instead of --{prefix}auto-tls"
     for flag in (f"{kind}-cert-allowed-hostname", f"{kind}-cert-allowed-cn", f"{kind}-crl-file"):
         if getattr(config, FLAGS[flag].attribute):
             log.warn(
-                f"--{flag} keeps no caller out, because no {kind} is asked for a certificate", advice=advice
+                f"--{flag} does not restrict access, because no {kind} is asked for a certificate",
+                advice=advice,
             )
 
 

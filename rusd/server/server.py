@@ -160,12 +160,12 @@ async def serve(
     """
     if not trio.lowlevel.in_trio_task():
         raise RuntimeError(
-            "rusd.serve() needs Trio: run your main function with trio.run(main).  A program on asyncio can "
-            "start rusd as a process of its own: python -m rusd"
+            "rusd.serve() needs Trio: run your main function with trio.run(main).  An asyncio program can "
+            "start rusd as a separate process: python -m rusd"
         )
     if config.control or config.frozen_time:
         flag = "--control" if config.control else "--frozen-time"
-        raise StartError(f"{flag} works only with the command rusd; in Python, use rusd.testing.Etcd")
+        raise StartError(f"{flag} works only with the rusd command; in Python, use rusd.testing.Etcd")
     try:
         config = validate(config, [])
     except UsageError as error:

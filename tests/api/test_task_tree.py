@@ -34,8 +34,6 @@ server
 │  └─ downgrade check
 ├─ compaction
 ├─ end calls without a leader
-├─ end if removed
-├─ end if the data is lost
 ├─ free large objects
 ├─ JSON gateway
 ├─ lease expiry
@@ -70,6 +68,8 @@ server
 │  ├─ raft
 │  ├─ raft ticks
 │  └─ snapshot transfers
+├─ stop if removed
+├─ stop if the data is lost
 ├─ watch progress
 ├─ watchers that are behind
 └─ write snapshots

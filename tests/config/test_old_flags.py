@@ -45,7 +45,7 @@ def test_an_old_setting_warns_and_has_the_effect_of_its_successor(name, value, p
 
 
 def test_the_warning_says_that_the_v2_api_is_absent(ask) -> None:
-    assert any("the v2 API is absent" in warning for warning in ask("--enable-v2").warnings)
+    assert any("rusd has no v2 API" in warning for warning in ask("--enable-v2").warnings)
 
 
 def test_the_old_defaults_of_discovery_are_accepted(ask) -> None:

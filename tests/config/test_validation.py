@@ -23,7 +23,9 @@ def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_na
     parsed = ask(f"--{old}={default}")
 
     assert parsed.config.explicit == {name}
-    assert f"--{old} is gone in etcd 3.7 and still works in rusd. Use '--{name}' instead." in parsed.warnings
+    assert (
+        f"--{old} was removed in etcd 3.7 but still works in rusd. Use '--{name}' instead." in parsed.warnings
+    )
     error = refuse(f"--{old}={default}", f"--{name}={default}")
     assert error.message == f"both --{old} and --{name} flags are set. Use only --{name}"
 
@@ -110,22 +112,24 @@ def test_an_experimental_flag_works_with_a_warning_but_not_beside_its_present_na
         ),
         (
             ["--log-outputs=systemd/journal"],
-            "--log-outputs=systemd/journal is not supported: use stderr, which systemd keeps as well",
+            "--log-outputs=systemd/journal is not supported: use stderr, which systemd also writes to its "
+            "journal",
         ),
         (["--corrupt-check-time=-1s"], "--corrupt-check-time must not be negative (set to -1s)"),
         (
             ["--initial-cluster=default=http://1.1.1.1:0,b=http://1.1.1.2:1"],
-            "port 0 in a peer URL works only in a cluster of one member, "
-            "because the others could not find it",
+            "port 0 in a peer URL works only in a single-member cluster, because other members could not "
+            "find the port",
         ),
         (
             ["--listen-peer-urls=http://127.0.0.1:0", "--initial-cluster-state=existing"],
-            "port 0 in a peer URL works only in a cluster of one member, "
-            "because the others could not find it",
+            "port 0 in a peer URL works only in a single-member cluster, because other members could not "
+            "find the port",
         ),
         (
             ["--data-dir=:memory:", "--initial-cluster=default=http://1.1.1.1:1,b=http://1.1.1.2:1"],
-            "--data-dir=:memory: works only in a cluster of one member, because the others rely on its data",
+            "--data-dir=:memory: works only in a single-member cluster, because other members would rely on "
+            "this member's data",
         ),
     ],
 )
@@ -332,7 +336,7 @@ TOKEN = ["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"]
         (TOKEN[:1], "both --discovery-token and --discovery-endpoints must be set"),
         (TOKEN[1:], "both --discovery-token and --discovery-endpoints must be set"),
         ([TOKEN[0], f"{TOKEN[1]},"], "--discovery-endpoints must not contain empty endpoints"),
-        ([*TOKEN, "--data-dir=:memory:"], "--data-dir=:memory: works only in a cluster of one member"),
+        ([*TOKEN, "--data-dir=:memory:"], "--data-dir=:memory: works only in a single-member cluster"),
         (["--discovery-srv=a.test", "--listen-peer-urls=http://127.0.0.1:0"], "port 0 in a peer URL"),
     ],
 )

@@ -235,7 +235,7 @@ def test_unknown_keys_are_warned_of(ask) -> None:
     [
         ("name: [1", "error converting YAML to JSON: yaml: "),
         ("name: a\ncors: *b", "found undefined alias 'b' in rusd.yml, line 2, column 7"),
-        ("- name", "must hold settings like `name: a`, not a list"),
+        ("- name", "must contain settings like `name: a`, not a list"),
         ("heartbeat-interval: abc", "heartbeat-interval in the configuration file must be a whole number"),
         ("heartbeat-interval: -1", "unexpected error setting up heartbeat-interval: parse error"),
         ("heartbeat-interval: true", "must be a whole number, not a boolean"),

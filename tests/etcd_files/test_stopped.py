@@ -63,7 +63,7 @@ def test_a_request_for_which_etcd_might_get_another_result_is_left_to_etcd(data:
 
 @pytest.mark.parametrize(
     ("data", "reason"),
-    [(number(LEASE_GRANT, 1), "field 8 is a number"), (b"\x25\0\0\0\0", "a field of an unknown type")],
+    [(number(LEASE_GRANT, 1), "field 8 is a number"), (b"\x25\0\0\0\0", "a field has an unknown type")],
     ids=["number-for-message", "fixed-width-field"],
 )
 def test_an_unreadable_entry_is_refused_with_the_reason(data: bytes, reason: str) -> None:

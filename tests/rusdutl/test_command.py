@@ -119,7 +119,7 @@ def test_a_file_in_use_is_refused(rusdutl: Rusdutl, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("content", "message"),
-    [(b"", "empty"), (b"hello", "not a snapshot"), (SAMPLE.read_bytes()[:9999], "cut")],
+    [(b"", "empty"), (b"hello", "not an etcd snapshot"), (SAMPLE.read_bytes()[:9999], "truncated")],
 )
 def test_other_files_are_refused(rusdutl: Rusdutl, tmp_path: Path, content: bytes, message: str) -> None:
     (tmp_path / "db").write_bytes(content)
@@ -287,7 +287,7 @@ def test_defrag_changes_nothing_but_a_member_of_rusd(rusdutl: Rusdutl, tmp_path:
     (tmp_path / "member" / "snap").mkdir(parents=True)
     (tmp_path / "member" / "snap" / "db").write_bytes(SAMPLE.read_bytes())
     assert main(["defrag", f"--data-dir={tmp_path}"]) == 0
-    assert "is etcd's" in capsys.readouterr().err
+    assert "is an etcd data directory" in capsys.readouterr().err
     assert [path.name for path in tmp_path.rglob("*")] == ["member", "snap", "db"]
 
 
@@ -308,7 +308,7 @@ async def test_the_log_is_shown_as_lines(rusdutl: Rusdutl, tmp_path: Path) -> No
     assert "put greeting = hello (lease abc)" in lines
     assert 'delete range key: "greeting"' in lines
     assert max(map(len, lines)) <= 210
-    assert "no log of rusd" in rusdutl.fails("wal", "dump", tmp_path)
+    assert "no rusd log" in rusdutl.fails("wal", "dump", tmp_path)
 
 
 async def test_the_dump_of_a_login_has_no_token(rusdutl: Rusdutl, tmp_path: Path) -> None:

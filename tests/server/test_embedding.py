@@ -206,7 +206,7 @@ async def test_a_start_waits_until_the_data_directory_is_unlocked_and_logs_it_af
                     await trio.testing.wait_all_tasks_blocked()
                     clock.advance(seconds)
                     await trio.testing.wait_all_tasks_blocked()
-                    assert len(sink.events("waiting for the lock of the data directory")) == lines
+                    assert len(sink.events("waiting for the data directory lock")) == lines
                 assert not served.is_set()
             clock.advance(1.0)
             await served.wait()

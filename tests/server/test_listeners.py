@@ -212,7 +212,7 @@ async def test_an_address_in_use_is_logged_with_its_flag(
     other = await (transport.listen_unix(url.host) if url.is_unix else transport.listen(url.host, url.port))
     errors = await errors_of_failed_start(environment, **{f"listen_{kind.replace('-', '_')}_urls": (url,)})
     other.close()
-    assert errors == [f"{place} is in use; end the program that has it, or change --listen-{kind}-urls"]
+    assert errors == [f"{place} is in use; stop the program that is using it, or change --listen-{kind}-urls"]
 
 
 async def test_a_port_that_is_given_twice_is_not_blamed_on_another_program(
@@ -220,7 +220,7 @@ async def test_a_port_that_is_given_twice_is_not_blamed_on_another_program(
 ) -> None:
     urls = parse_urls("http://127.0.0.1:9")
     errors = await errors_of_failed_start(environment, listen_client_urls=urls, listen_metrics_urls=urls)
-    assert errors == ["port 9 is in use by --listen-client-urls already; change --listen-metrics-urls"]
+    assert errors == ["port 9 is already in use by --listen-client-urls; change --listen-metrics-urls"]
 
 
 @pytest.mark.parametrize("reuse", [True, False])

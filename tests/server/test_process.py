@@ -103,5 +103,5 @@ def test_a_snapshot_and_the_json_gateway_need_no_module_that_an_upgrade_may_have
 def test_the_welcome_has_a_command_that_reaches_the_server(url, settings, flags) -> None:
     line = welcome([url], Config(**settings))
 
-    assert line.startswith(f"rusd listens on {url}.")
+    assert line.startswith(f"rusd is listening on {url}.")
     assert line.endswith(f"try: etcdctl {flags}put greeting hello")

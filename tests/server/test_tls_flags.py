@@ -96,7 +96,7 @@ async def warnings_of_start(**flags: Any) -> list[dict[str, Any]]:
         ({"client_cert_auth": True}, None),
         (
             {"trusted_ca_file": "server.crt", "auto_tls": True, "cert_file": "", "key_file": ""},
-            "in place of --{prefix}auto-tls",
+            "instead of --{prefix}auto-tls",
         ),
     ],
 )

@@ -59,7 +59,7 @@ class BrowserChecks:
             return HttpResponse(200, headers)
         if request.wants_websocket and not self._may_open_websocket(request):
             origin = _text(request.header(b"origin"))
-            self._log.warn("rejecting WebSocket of a page that is not in --cors", origin=origin)
+            self._log.warn("rejecting WebSocket from an origin that is not in --cors", origin=origin)
             return text_response(403, _UNKNOWN_ORIGIN.format(origin=json.dumps(origin, ensure_ascii=False)))
         response = await self._handler(request)
         if isinstance(response, WebSocketResponse):
@@ -115,7 +115,7 @@ The check protects servers without TLS from web pages that use DNS rebinding (CV
 """
 
 _UNKNOWN_ORIGIN = """
-Pages of {origin} can't open WebSockets here.
+Pages from {origin} can't open WebSockets here.
 
 To allow them, add this origin to --cors.
 """

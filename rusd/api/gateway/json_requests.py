@@ -49,7 +49,7 @@ class RequestReader:
         requests: list[bytes] = []
         if has_more_values(text, self._max_values):
             problem = f"the request has more than {self._max_values} JSON values"
-            advice = "send smaller ones, or raise --max-txn-ops"
+            advice = "send smaller requests, or raise --max-txn-ops"
             return requests, StatusError(Code.RESOURCE_EXHAUSTED, f"{problem}; {advice}")
         try:
             reader = JsonReader(text)

@@ -225,7 +225,7 @@ def _peer_urls(texts: Sequence[str]) -> list[str]:
     if not texts:
         raise errors.BAD_MEMBER_URLS()
     if len(texts) > MAX_PEER_URLS:
-        text = f"etcdserver: a member can have {MAX_PEER_URLS} peer URLs, and not {len(texts)}"
+        text = f"etcdserver: a member can have at most {MAX_PEER_URLS} peer URLs, got {len(texts)}"
         raise StatusError(Code.INVALID_ARGUMENT, text)
     try:
         return sorted(str(parse_url(text)) for text in texts)

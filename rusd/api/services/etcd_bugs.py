@@ -19,14 +19,16 @@ WARNING = "etcd 3.7.4 has a bug here that rusd does not have"
 class EtcdBug(Enum):
     """A known etcd bug.  The value describes what etcd would do."""
 
-    LOST_PLACE = "grant a lock or the leadership to a caller whose key was deleted while it waited"
+    LOST_PLACE = "grant a lock or leadership to a caller whose key was deleted while it waited"
     SHARED_KEY = "delete the key of a lock or a leader, which another call with the same lease may hold"
     """To keep the key, the second call writes it again."""
     LEFTOVER_KEY = "leave the key of a Lock or Campaign that has ended, so that it blocks other clients"
-    STALE_COMPARISON = "answer a transaction without operations from the member's own data, which can be old"
-    LOWERED_PERMISSION = "keep the former permission for this range beside the new one"
+    STALE_COMPARISON = (
+        "serve a transaction without operations from the member's local data, which can be stale"
+    )
+    LOWERED_PERMISSION = "keep the old permission for this range alongside the new one"
     """rusd revokes the range and grants it again, so the auth revision increases by two."""
-    FORMER_ADMIN = "let a client who is no administrator change the cluster through a member that lags"
+    FORMER_ADMIN = "let a client who is not an administrator change the cluster through a lagging member"
     PUT_AFTER_DELETE = "lose a key that a transaction deletes and puts again, if that revision is compacted"
     KEPT_AFTER_DELETE = "crash if a transaction deletes a key, and then keeps its value or lease"
     """rusd refuses the transaction if both operations are reached."""
@@ -35,10 +37,12 @@ class EtcdBug(Enum):
     every key that the revision changed after the first lost event.  The response's ``compact_revision`` is
     the next revision, which may not exist yet.
     """
-    CHANGING_HASH = "answer another hash than before the compaction, which can raise a false CORRUPT alarm"
-    FROZEN_HASH = "answer the hash of an empty store, because revision 0 was compacted"
+    CHANGING_HASH = (
+        "return a different hash than before the compaction, which can raise a false CORRUPT alarm"
+    )
+    FROZEN_HASH = "return the hash of an empty store, because revision 0 was compacted"
     FAILED_CANCEL = "report success, although the downgrade may not be cancelled"
-    KEYS_ONLY_LEASE = "answer 0 as the lease of each key in a range with keys_only"
+    KEYS_ONLY_LEASE = "return 0 as the lease of each key in a range with keys_only"
     SORTED_STREAM = "leave out some keys of a sorted RangeStream, and send others twice"
 
 

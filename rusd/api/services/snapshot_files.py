@@ -83,7 +83,7 @@ class SnapshotFiles:
                 deadline = clock.monotonic() + self._patience_seconds
                 await finish_by(clock, deadline, partial(self._take_place, held))
             except trio.TooSlowError:
-                text = f"etcdserver: {self._max_files} snapshots are being sent already; try again later"
+                text = f"etcdserver: {self._max_files} snapshots are already being sent; try again later"
                 raise StatusError(Code.RESOURCE_EXHAUSTED, text) from None
             await self._send_file(responses, check)
 
@@ -173,7 +173,7 @@ class SnapshotFiles:
             while not await finish_by(clock, clock.monotonic() + patience / 2, send_for_a_while):
                 pass
         except trio.TooSlowError:
-            raise StatusError(Code.UNAVAILABLE, "the client has stopped reading the snapshot") from None
+            raise StatusError(Code.UNAVAILABLE, "the client stopped reading the snapshot") from None
 
 
 class _Blobs:

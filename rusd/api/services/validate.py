@@ -100,7 +100,7 @@ def check_txn_steps(request: TxnRequest, max_ops: int, budget: TimeBudget) -> St
     if request.depth > MAX_DEPTH:
         if max_ops <= MAX_DEPTH:  # each level has an operation
             raise errors.TOO_MANY_OPS()
-        text = f"rusd: txn request is nested too deep, at most {MAX_DEPTH} levels are supported"
+        text = f"rusd: txn request is nested too deeply, at most {MAX_DEPTH} levels are supported"
         raise StatusError(Code.INVALID_ARGUMENT, text)
     has_open_delete = False
     for branch in (request.success, request.failure):

@@ -61,8 +61,8 @@ MAX_BYTES_WITHOUT_EVENTS: Final = 1024
 """A response longer than this is known to contain events without being decoded."""
 
 OVER_BUDGET: Final = (
-    "watchers take more memory than --max-watch-bytes allows, and this client has the most: "
-    "cancel the watches that are not needed, or raise the limit"
+    "watchers use more memory than --max-watch-bytes allows, and this client uses the most: cancel unneeded "
+    "watches, or raise the limit"
 )
 
 TICKED_AT_ONCE: Final = 250
@@ -246,7 +246,7 @@ class OpenStream:
             self._service.any_queued.set()
 
     def _evict(self) -> None:
-        self._log.warn("ended a watch stream that holds too much memory", remote=self._call.peer)
+        self._log.warn("closed a watch stream that was using too much memory", remote=self._call.peer)
         self._failure = StatusError(Code.RESOURCE_EXHAUSTED, OVER_BUDGET)
         self._reading.cancel()
 

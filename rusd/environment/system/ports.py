@@ -31,7 +31,7 @@ def reserve_port(host: str = "127.0.0.1") -> socket.socket:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-    raise OSError(errno.EADDRINUSE, f"no free port was found between {PORTS[0]} and {PORTS[1]}")
+    raise OSError(errno.EADDRINUSE, f"no free port found between {PORTS[0]} and {PORTS[1]}")
 
 
 def reserve_fixed_port(host: str, port: int, *, is_shared: bool = False) -> socket.socket:

@@ -132,7 +132,7 @@ def load(machine: StateMachine, backend: Backend, *, bump_revision: int = 0) -> 
     try:
         state_snapshot.load(machine, summary.SerializeToString(), chunks)
     except SnapshotFormatError as error:
-        raise DatabaseError(f"the data of this file contradict each other: {error}") from error
+        raise DatabaseError(f"the data in this file is inconsistent: {error}") from error
     if compact_revision:
         job = machine.store.compact(compact_revision)
         while not job.step():
@@ -164,10 +164,10 @@ def _record(key: bytes, value: bytes) -> Record:
 def _split_key(key: bytes) -> tuple[int, int, bool]:
     """Split a bucket key into its main revision, sub revision and tombstone flag."""
     if len(key) not in {_REVISION.size, _REVISION.size + 1} or key[_REVISION.size :] not in {b"", _TOMBSTONE}:
-        raise DatabaseError(f"{key!r} should be a revision; use another copy")
+        raise DatabaseError(f"{key!r} is not a valid revision; use another copy")
     main, _, sub = _REVISION.unpack_from(key)
     if main > _MAX_REVISION or sub > 0xFFFF_FFFF:
-        raise DatabaseError(f"there can't be a revision {main}.{sub}; use another copy")
+        raise DatabaseError(f"revision {main}.{sub} is out of range; use another copy")
     return main, sub, len(key) > _REVISION.size
 
 

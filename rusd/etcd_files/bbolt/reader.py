@@ -42,7 +42,7 @@ class Database:
         """The number of bytes in use in the file."""
         if self.size > len(data):
             raise DatabaseError(
-                f"the file is cut off: it should have {self.size} bytes, and has {len(data)}; copy it again"
+                f"the file is truncated: expected {self.size} bytes, found {len(data)}; copy it again"
             )
         self.buckets = self._read_buckets()
         """The buckets, keyed and sorted by name."""
@@ -51,7 +51,7 @@ class Database:
         found = (self._meta_at(offset) for offset in (0, *_PAGE_SIZES))
         valid = [meta for meta in found if meta is not None]
         if not valid:
-            raise DatabaseError("this is not a snapshot or a database of etcd, or its beginning is damaged")
+            raise DatabaseError("this is not an etcd snapshot or database, or its header is damaged")
         return max(valid, key=lambda meta: meta.transaction)
 
     def _meta_at(self, offset: int) -> Meta | None:
@@ -66,7 +66,7 @@ class Database:
         for flags, entries in self.leaves(self._meta.root):
             for name, value in entries:
                 if flags != BUCKET_FLAG or len(value) < BUCKET_HEADER.size:
-                    raise DatabaseError(f"{name!r} should be a bucket, and is not")
+                    raise DatabaseError(f"{name!r} should be a bucket, but is not")
                 root = BUCKET_HEADER.unpack_from(value)[0]
                 buckets[name] = Bucket(self, root, value[BUCKET_HEADER.size :])
         return buckets
@@ -87,7 +87,7 @@ class Database:
                 continue
             first_key, number = child
             if number in seen or len(path) > _MAX_LEVELS:
-                raise _damaged(number, "it is in the tree twice")
+                raise _damaged(number, "it appears twice in the tree")
             seen.add(number)
             kind, count, start, end = self._open_page(number)
             seen_bytes += end - start
@@ -122,11 +122,11 @@ class Database:
         offset = number * page_bytes
         own_number, kind, count, further_pages = PAGE_HEADER.unpack_from(self._data, offset)
         if own_number != number:
-            raise _damaged(number, f"it says that it is page {own_number}")
+            raise _damaged(number, f"it claims to be page {own_number}")
         if kind not in {BRANCH, LEAF}:
             raise _damaged(number, f"it should have keys, but is of kind {kind:#x}")
         if number + further_pages >= pages:
-            raise _damaged(number, "it runs on beyond the end of the file")
+            raise _damaged(number, "it extends past the end of the file")
         return kind, count, offset + PAGE_HEADER.size, offset + (1 + further_pages) * page_bytes
 
 
@@ -145,7 +145,7 @@ class Bucket:
             return
         for flags, entries in self._database.leaves(self._root):
             if flags:
-                raise DatabaseError(f"{entries[0][0]!r} is a bucket within a bucket, which etcd doesn't have")
+                raise DatabaseError(f"{entries[0][0]!r} is a nested bucket, which etcd never creates")
             yield entries
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
@@ -160,10 +160,10 @@ class Bucket:
     def _inline_entries(self) -> Entries:
         page = self._inline
         if len(page) < PAGE_HEADER.size:
-            raise DatabaseError("a small bucket is cut off")
+            raise DatabaseError("an inline bucket is truncated")
         _, kind, count, _ = PAGE_HEADER.unpack_from(page)
         if kind != LEAF:
-            raise DatabaseError(f"a small bucket should have keys, but is of kind {kind:#x}")
+            raise DatabaseError(f"an inline bucket should have keys, but is of kind {kind:#x}")
         return read_leaf(page, PAGE_HEADER.size, len(page), count, 0)[1]
 
 
@@ -172,7 +172,7 @@ def read_leaf(
 ) -> tuple[int, list[tuple[bytes, bytes]]]:
     """Return the flags and entries of page ``number``, whose body is between ``start`` and ``end``."""
     if start + count * ELEMENT_BYTES > end:
-        raise _damaged(number, f"there is no room for {count} entries in it")
+        raise _damaged(number, f"it is too small for {count} entries")
     numbers = Struct(f"<{4 * count}I").unpack_from(data, start)
     entries: Entries = []
     flags = numbers[0] if count else 0
@@ -186,7 +186,7 @@ def read_leaf(
         value_start = key_start + numbers[index + 2]
         value_end = value_start + numbers[index + 3]
         if value_end > end or numbers[index] != flags:
-            raise _damaged(number, "an entry is cut off")
+            raise _damaged(number, "an entry is truncated")
         key = data[key_start:value_start]
         if key <= last_key:
             raise _damaged(number, "its keys are out of order")
@@ -201,7 +201,7 @@ def _read_branch(
 ) -> list[tuple[bytes, int]]:
     """Return the first key and page number of each child of page ``number``."""
     if not count or start + count * ELEMENT_BYTES > end:
-        raise _damaged(number, f"it can't have {count} pages below it")
+        raise _damaged(number, f"it can't have {count} child pages")
     numbers = Struct("<" + "IIQ" * count).unpack_from(data, start)
     children: list[tuple[bytes, int]] = []
     key_end = start + count * ELEMENT_BYTES
@@ -212,7 +212,7 @@ def _read_branch(
             raise _damaged(number, "its keys overlap")
         key_end = key_start + key_length
         if key_end > end:
-            raise _damaged(number, "a key is cut off")
+            raise _damaged(number, "a key is truncated")
         children.append((data[key_start:key_end], child))
     return children
 

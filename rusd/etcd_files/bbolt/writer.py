@@ -61,7 +61,7 @@ class Writer:
     def begin_bucket(self, name: bytes) -> BucketWriter:
         """Start a bucket after ending the previous one.  Raises :class:`ValueError` if the name is taken."""
         if name in self._buckets:
-            raise ValueError(f"there is a bucket {name!r} already")
+            raise ValueError(f"bucket {name!r} already exists")
         self._buckets[name] = b""
         return BucketWriter(self, name)
 
@@ -158,7 +158,9 @@ class _Tree:
         start = 0  # the first entry on the unfinished page
         for position, (key, value) in enumerate(new):
             if key <= last_key:
-                raise ValueError(f"key {key!r} must come before {last_key!r}, and only once")
+                raise ValueError(
+                    f"keys must be unique and in ascending order, but {key!r} follows {last_key!r}"
+                )
             last_key = key
             entry_size = ELEMENT_BYTES + len(key) + len(value)
             if size + entry_size > room and size:

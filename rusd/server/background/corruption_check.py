@@ -196,7 +196,7 @@ class CorruptionChecker:
         for peer in peers:
             answer = peer.answer
             if answer is None or answer.compact_revision != own.compact_revision:
-                reason = "no response" if answer is None else "it was compacted from another revision"
+                reason = "no response" if answer is None else "it has a different compact revision"
                 self._log.warn("Skipped peer's hash", peer_id=f"{peer.member:x}", reason=reason)
                 continue
             compared += 1

@@ -86,7 +86,7 @@ class Conversion:
         If ``force_new_cluster`` is true, all other members are removed.  Raises
         :class:`~rusd.member.storage.StorageError` and :class:`OSError`.
         """
-        busy = "another process is running on it; stop that first"
+        busy = "another process is using it; stop that process first"
         try:
             kept = self._choose_kept()
             # Hold the locks throughout, because another rusd may be converting the same directory.
@@ -107,7 +107,7 @@ class Conversion:
         if self._keeps_log_apart:
             way_back.append(f"--wal-dir={kept.logs}")
         self._log.warn(
-            "converted the data directory of etcd",
+            "converted etcd's data directory",
             data_dir=self._path,
             etcd_files=kept.path,
             back_to_etcd_if_single=shlex.join(["rusdutl", "migrate", *self._own_flags(), "--output-dir=NEW"]),
@@ -121,18 +121,19 @@ class Conversion:
             self._undo(kept)
         if not disk.exists(f"{self._snapshots}/{_DATABASE}"):
             raise MissingLogError(
-                f"{self._logs}: the log of this member is missing; put it back, or give its --wal-dir"
+                f"{self._logs}: the log of this member is missing; put it back, or pass its directory as "
+                "--wal-dir"
             )
         if any(self._is_of_rusd(f"{self._logs}/{name}") for name in log_files(disk, self._logs)):
             raise RefusedError(
-                f"it has files of rusd, too; empty {self._snapshots} and {self._logs} before you copy "
+                f"it also contains rusd's files; empty {self._snapshots} and {self._logs} before you copy "
                 "etcd's files there"
             )
         with self._open_database() as database:
             member = read_member(
                 database, disk, self._logs, snapshots=self._snapshots, force_new_cluster=force_new_cluster
             )
-        self._log.info("converting the data directory of etcd", data_dir=self._path)
+        self._log.info("converting etcd's data directory", data_dir=self._path)
         if member.has_v2_keys:
             self._log.warn(V2_WARNING)
         try:
@@ -189,7 +190,7 @@ class Conversion:
         if _DATABASE in names:  # then all of etcd's files have moved, and these are rusd's
             if disk.exists(f"{self._snapshots}/{_DATABASE}") and log_files(disk, self._logs):
                 raise RefusedError(
-                    "other files of etcd were put there during a conversion; to use them, delete "
+                    "different etcd files were put there during a conversion; to use them, delete "
                     f"{self._logs}/{kept.mark}"
                 )
             for name in self._names(self._snapshots):

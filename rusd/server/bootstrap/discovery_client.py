@@ -79,7 +79,7 @@ class Session:
                     return
                 if answer.canceled:
                     raise UnavailableError(answer.cancel_reason)
-        raise UnavailableError("the discovery service has ended the watch")
+        raise UnavailableError("the discovery service closed the watch")
 
     async def _call(self, method: str, request: bytes) -> bytes:
         return await self._client.unary(f"/etcdserverpb.KV/{method}", request, self._metadata, self._timeout)
@@ -136,7 +136,7 @@ class DiscoveryClient:
         except StatusError as error:
             raise UnavailableError(f"{authority}: {error.message}") from None
         except DecodeError as error:
-            raise UnavailableError(f"{authority} is no etcd: {error}") from None
+            raise UnavailableError(f"{authority} is not an etcd server: {error}") from None
 
     async def _connect(self) -> tuple[Channel, str]:
         """Connect to the next reachable endpoint.  Like etcd's client, retry until the request timeout."""
@@ -191,7 +191,7 @@ def _address(endpoint: str, wants_tls: bool) -> PeerAddress:
     try:
         address = address_of(url)
     except PeerError:
-        advice = "write host:port, http://host:port or https://host:port"
+        advice = "use host:port, http://host:port or https://host:port"
         raise DiscoveryError(f'invalid endpoint "{endpoint}"', advice) from None
     return attrs.evolve(address, secure=True) if wants_tls and url.startswith("unix:") else address
 

@@ -61,8 +61,8 @@ async def discover(config: Config, environment: Environment, log: Logger) -> str
         raise _failure("\n".join(problems))
     if config.name not in members:
         raise _failure(
-            f'cannot find local etcd member "{config.name}" in SRV records; one record must have the scheme, '
-            "the address and the port of --initial-advertise-peer-urls"
+            f'cannot find local etcd member "{config.name}" in SRV records; one record must match the '
+            "scheme, address and port of --initial-advertise-peer-urls"
         )
     return format_initial_cluster(members)
 

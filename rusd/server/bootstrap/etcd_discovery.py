@@ -113,7 +113,7 @@ class _Registration:
 
     async def _size(self, session: Session) -> int:
         found = (await session.get(self._size_key)).kvs
-        advice = f"write the number of members with 'etcdctl put {self._size_key} 3'"
+        advice = f"set the number of members with 'etcdctl put {self._size_key} 3'"
         if not found:
             raise DiscoveryError("discovery: size key not found", advice)
         if not re.fullmatch(rb"\+?[0-9]{1,18}", found[0].value) or int(found[0].value) == 0:
@@ -142,7 +142,7 @@ class _Registration:
         if len(members) == size and self._own_key not in members:
             raise DiscoveryError(
                 "discovery: cluster is full",
-                "use a new token for a new cluster, or 'etcdctl member add' to make this one larger",
+                "use a new token for a new cluster, or 'etcdctl member add' to grow this one",
             )
         return list(members.values()), answer.header.revision
 

@@ -377,10 +377,10 @@ def _refuse_if_started(own: int, answers: Sequence[_Answer]) -> None:
 def lost_data(member: int) -> str:
     """Return the error message for a member that has run before but has lost its data."""
     return (
-        f"member {member:x} has already been bootstrapped, but its data are lost; to replace it, "
-        f"run 'etcdctl member remove {member:x}' and 'etcdctl member add', then start it with an empty data "
+        f"member {member:x} has already been bootstrapped, but its data is lost; to replace it, run "
+        f"'etcdctl member remove {member:x}' and 'etcdctl member add', then start it with an empty data "
         "directory and --initial-cluster-state=existing; 'member remove' needs a running majority, so if "
-        "that is lost for good, stop all members, start the one with the newest data once with "
+        "the majority is permanently lost, stop all members, start the one with the newest data once with "
         "--force-new-cluster, and add each of the others with an empty data directory"
     )
 

@@ -109,7 +109,7 @@ async def open_when_unlocked(
             waited = clock.monotonic() - start
             if waited >= LOCK_REPORT_SECONDS and not reported:
                 reported = True
-                log.warn("waiting for the lock of the data directory", error=error, took=f"{waited:.3f}s")
+                log.warn("waiting for the data directory lock", error=error, took=f"{waited:.3f}s")
         await rest(clock, LOCK_POLL_SECONDS)
 
 

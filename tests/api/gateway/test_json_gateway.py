@@ -24,7 +24,9 @@ from rusd.testing import ListSink, make_environment
 from tests.support.http import ask
 from tests.support.inprocess import running
 
-TOO_MANY = f"the request has more than {MAX_VALUES} JSON values; send smaller ones, or raise --max-txn-ops"
+TOO_MANY = (
+    f"the request has more than {MAX_VALUES} JSON values; send smaller requests, or raise --max-txn-ops"
+)
 
 
 @pytest.mark.parametrize(

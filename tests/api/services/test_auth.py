@@ -280,7 +280,7 @@ async def test_clients_without_a_login_can_not_have_endless_lists_parsed() -> No
     async with running(bcrypt_cost=4) as etcd:
         await enable(etcd)
         request = rpc_pb2.MemberAddRequest(peerURLs=["http://a:1"] * 101)
-        refused = ("INVALID_ARGUMENT", "etcdserver: a member can have 100 peer URLs, and not 101")
+        refused = ("INVALID_ARGUMENT", "etcdserver: a member can have at most 100 peer URLs, got 101")
         assert await etcd.refused("Cluster/MemberAdd", request) == refused
         del request.peerURLs[0]
         assert await etcd.refused("Cluster/MemberAdd", request) == NO_USER

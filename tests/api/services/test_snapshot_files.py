@@ -172,7 +172,7 @@ async def test_clients_that_do_not_read_can_not_fill_the_memory() -> None:
         await second.is_served.wait()
         assert "stopped reading" in first.error
         await etcd.pass_time(149.5)
-        assert "snapshots are being sent already" in third.error
+        assert "snapshots are already being sent" in third.error
         nursery.cancel_scope.cancel()
 
 

@@ -68,7 +68,7 @@ def test_a_large_value_takes_several_pages(write: Write) -> None:
 
 @pytest.mark.parametrize("bucket", [[(b"b", b""), (b"a", b"")], [(b"a", b""), (b"a", b"")], [(b"", b"")]])
 def test_keys_must_come_in_order(bucket: list[tuple[bytes, bytes]]) -> None:
-    with pytest.raises(ValueError, match="must come before"):
+    with pytest.raises(ValueError, match="must be unique and in ascending order"):
         Writer().begin_bucket(b"key").put(bucket)
 
 
@@ -89,30 +89,30 @@ def changed(content: bytes, offset: int, data: bytes) -> bytes:
 def test_the_second_meta_page_is_used_if_the_first_is_damaged(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
     assert read(changed(content, 40, b"x")) == read(content)
-    with pytest.raises(DatabaseError, match="not a snapshot"):
+    with pytest.raises(DatabaseError, match="not an etcd snapshot"):
         Database(changed(changed(content, 40, b"x"), PAGE + 40, b"x"))
 
 
 @pytest.mark.parametrize("content", [b"", b"hello", bytes(100_000)])
 def test_other_files_are_refused(content: bytes) -> None:
-    with pytest.raises(DatabaseError, match="not a snapshot"):
+    with pytest.raises(DatabaseError, match="not an etcd snapshot"):
         Database(content)
 
 
 def test_a_file_that_is_cut_off_is_refused(write: Write) -> None:
     content = write({b"key": numbered(100)}, PAGE)
-    with pytest.raises(DatabaseError, match="cut off"):
+    with pytest.raises(DatabaseError, match="truncated"):
         Database(content[:-1])
 
 
 @pytest.mark.parametrize(
     ("offset", "data", "problem"),
     [
-        (0, b"\x09", "says that it is page 9"),
+        (0, b"\x09", "claims to be page 9"),
         (8, b"\x10", "kind 0x10"),
-        (10, b"\xff\xff", "no room"),
-        (12, b"\xff\xff", "beyond the end"),
-        (20, b"\xff\xff\xff", "cut off"),
+        (10, b"\xff\xff", "too small"),
+        (12, b"\xff\xff", "past the end"),
+        (20, b"\xff\xff\xff", "truncated"),
         (16 + 16 + 4, b"\x00", "overlap"),
         (16 + 22 * 16 + 28, b"\x00", "out of order"),
     ],

@@ -59,7 +59,7 @@ async def test_a_stopped_etcd_is_continued_and_its_files_are_kept() -> None:
         assert (hashed.hash, hashed.compact_revision) == (HASH_KV, 3)
         assert len((await etcd.call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())).leases) == 1
         assert await etcd.put(b"k", b"later") == 6
-        (line,) = (line for line in etcd.sink.lines if "converted the data directory" in line)
+        (line,) = (line for line in etcd.sink.lines if "converted etcd's data directory" in line)
     assert shlex.join(["etcd", f"--data-dir={KEPT}"]) in line
     assert "rusdutl migrate --data-dir=/data" in line
     assert has_files(disk, KEPT, files_of("stopped"))
@@ -146,7 +146,7 @@ def test_restored_members_begin_with_the_same_log_and_members() -> None:
         ("killed-after-txn", "", "was killed"),
         ("two-members", "", "has 2 members"),
         ("last-of-three", "", "has 3 members.*--force-new-cluster"),
-        ("stopped", "snap/db", "not a snapshot or a database"),
+        ("stopped", "snap/db", "not an etcd snapshot or database"),
         ("stopped", ".wal", "is damaged"),
     ],
 )
@@ -171,7 +171,10 @@ def test_each_of_etcds_locks_is_respected_and_held(path: str) -> None:
             super().rename(source, target)
 
     disk = WatchedDisk(disk_with(files_of("stopped")))
-    with contextlib.closing(disk.lock(f"/data/{path}")), pytest.raises(FormatError, match="stop that first"):
+    with (
+        contextlib.closing(disk.lock(f"/data/{path}")),
+        pytest.raises(FormatError, match="stop that process first"),
+    ):
         start(disk)
     assert not any(disk.counts.values())
     start(disk)

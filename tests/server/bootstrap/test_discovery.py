@@ -341,7 +341,7 @@ async def test_a_member_too_many_is_refused_and_a_restart_needs_no_service(
             None,
             b"",
             {},
-            f"size key not found); write the number of members with 'etcdctl put {SIZE.decode()} 3'",
+            f"size key not found); set the number of members with 'etcdctl put {SIZE.decode()} 3'",
         ),
         (b"0", b"", {}, "size key is bad"),
         (b"three", b"", {}, "size key is bad"),
