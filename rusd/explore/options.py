@@ -87,7 +87,7 @@ class Options:
         if type(self.port) is not int or not 0 <= self.port < 1 << 16:
             raise ValueError(f"port must be a number from 1 to 65535, not {self.port!r}")
         if not isinstance(self.prefix, str | bytes):
-            raise ValueError(f"prefix must be text or bytes, not {self.prefix!r}")  # noqa: TRY004
+            raise ValueError(f"prefix must be str or bytes, not {self.prefix!r}")  # noqa: TRY004
 
 
 def choose_faults(names: str | Iterable[str] | None) -> tuple[str, ...]:
@@ -97,7 +97,7 @@ def choose_faults(names: str | Iterable[str] | None) -> tuple[str, ...]:
     for name in chosen:
         if name not in KINDS and name not in groups:
             raise ValueError(
-                f"there is no fault {name!r}; choose from {', '.join(KINDS)}, or say none, default or all"
+                f"there is no fault {name!r}; choose from {', '.join(KINDS)}, or use none, default or all"
                 + did_you_mean(name, [*KINDS, *groups])
             )
     wanted = {each for name in chosen for each in groups.get(name, (name,))}

@@ -178,7 +178,7 @@ class World:
             run.faults += [fault] if fault else []
             steps.append(Step(move, fault, frozenset(), frozenset([EVERYTHING]), moves))
         faults = run.earlier + run.faults
-        trace = [*(Line("a", "put k", fault=FORMS[each].name) for each in faults), Line("a", "ends")]
+        trace = [*(Line("a", "put k", fault=FORMS[each].name) for each in faults), Line("a", "exits")]
         usual = reference(services=self._services, seconds=mode.observes)
         outcome = Outcome(
             self._options,

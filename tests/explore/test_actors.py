@@ -170,7 +170,7 @@ def test_a_token_replays_a_finding_and_passes_after_the_repair():
     again = finding_of(counter(retrying_increment), replay=finding.replay)
     assert (again.lines, again.run) == (finding.lines, 0)
     assert str(run_test(counter(increment), replay=finding.replay)) == "1 run with the replayed schedule"
-    with pytest.raises(ExploreError, match=r"does not fit.* a\.txn\.3d2\.1 \(txn of a\).* A fix"):
+    with pytest.raises(ExploreError, match=r"does not match.* a\.txn\.3d2\.1 \(txn by a\).* A fix"):
         run_test(lambda etcd: etcd.explore(write), replay=finding.replay)
 
 

@@ -148,7 +148,7 @@ def test_a_lease_that_runs_out_is_named_and_a_late_renewal_warns(renews):
     play.add(Incident, "a", "", "", play.change("a", "me", is_deletion=True, lease=7), [7])
     if renews:
         play.renew("a", 7, ttl=0)
-    assert "lets the lease of me run out" in str(steady_states_of(play.history)["a"])
+    assert "lets the lease on me expire" in str(steady_states_of(play.history)["a"])
     assert len(list(late_renewals(play.history))) == renews
 
 

@@ -75,8 +75,8 @@ def handshake(address):
 @pytest.mark.parametrize(
     ("tls", "connect", "message"),
     [
-        (False, handshake, "a speaks TLS.* --tls"),
-        (True, handshake, "a fails in the TLS handshake .* ETCDCTL_CACERT"),
+        (False, handshake, "a uses TLS.* --tls"),
+        (True, handshake, "a fails the TLS handshake .* ETCDCTL_CACERT"),
         (True, lambda address: get(address, "k"), "a connects without TLS"),
     ],
 )

@@ -44,7 +44,7 @@ def test_junit_has_the_same_tests_whatever_is_found(tmp_path):
     names = list(verdicts(path))
     write_junit(path, explore(counting(blind_increment)))
     assert (list(verdicts(path)), verdicts(path)["no fault"]) == (names, "failure")
-    write_junit(path, Result(), "no actor has made a call", FAULTS)
+    write_junit(path, Result(), "no actor made a call", FAULTS)
     assert verdicts(path) == dict.fromkeys(names, "skipped") | {"the search": "error"}
 
 

@@ -101,8 +101,8 @@ def test_a_command_that_fails_an_assertion_after_a_fault_is_a_finding(place):
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--actor", "true"], "no actor has made a call"),
-        (["--actor", "etcdctl put k 1", "--actor", "./missing"], "b has failed: exit status 127"),
+        (["--actor", "true"], "no actor made a call"),
+        (["--actor", "etcdctl put k 1", "--actor", "./missing"], "b failed: exit status 127"),
         (
             ["--actor", "true", "--setup", "echo broken; false"],
             "setup  | broken\nNothing could be explored: --setup",
@@ -127,7 +127,7 @@ def test_status_2_means_that_nothing_was_explored(place, arguments, message):
         (["--port", "2379", "--jobs", "2"], "--port needs --jobs 1"),
         (["--replay", "?"], "not a replay token"),
         (["--report", "/no/folder/page.html"], "--report must name a file"),
-        (["--etcd-binary", "/no/etcd"], "--etcd-binary must be a program"),
+        (["--etcd-binary", "/no/etcd"], "--etcd-binary must be an executable program"),
     ],
 )
 def test_wrong_flags_are_refused(arguments, message, capsys):
@@ -289,4 +289,4 @@ def test_all_commands_get_the_certificates(place):
 def test_the_output_of_a_service_that_cannot_start_comes_first_and_once(place):
     done = explore(place, "--service", "echo no config; exit 3", "--patience=1")
     assert (done.returncode, done.stderr.count("no config")) == (2, 1)
-    assert done.stderr.startswith("a  | no config\na has ended with exit status 3 before its first call")
+    assert done.stderr.startswith("a  | no config\na exited with exit status 3 before its first call")

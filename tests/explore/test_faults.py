@@ -77,7 +77,7 @@ def test_late_finds_a_write_that_overtakes_the_next_one():
 
     finding = finding_of(test)
     assert finding.faults == ["late"]
-    assert finding.hints == ["this write had failed for a, and replaces a later one"]
+    assert finding.hints == ["a was told that this write failed, but it overwrites a later one"]
 
 
 @pytest.mark.parametrize("fault", ["applied", "late"])
@@ -124,7 +124,7 @@ def test_expire_finds_a_lock_without_fencing():
     finding = finding_of(test(is_fenced=False))
     assert finding.faults == ["expire"]
     assert "which deletes lock/L1" in str(finding)
-    assert finding.hints[0].startswith("a writes after its lease has ended")
+    assert finding.hints[0].startswith("a writes after its lease has expired")
     assert passes(test(is_fenced=True))
 
 
@@ -159,9 +159,7 @@ def test_an_order_puts_a_change_between_a_read_and_a_watch():
 
     finding = finding_of(waiting_for_ready(wait, []))
     assert (finding.kind, finding.headline) == ("hang", "a waits forever")
-    assert finding.hints == [
-        "a misses the put of ready at revision 2, between what it has read and this watch"
-    ]
+    assert finding.hints == ["a misses the put of ready at revision 2, between its read and this watch"]
 
 
 def test_break_watch_finds_a_watch_that_begins_anew():

@@ -168,7 +168,7 @@ def test_a_replay_waits_for_that_call_as_long_as_any_search_can(token):
 
 def test_a_replay_in_which_that_call_never_comes_has_no_verdict():
     token = "a.put.75d.1=late,a.put.75d.1.late=after:a.put.75d.2"
-    with pytest.raises(ExploreError, match=r"does not fit.* waits for a\.put\.75d\.2 "):
+    with pytest.raises(ExploreError, match=r"does not match.* waits for a\.put\.75d\.2 "):
         result_of(lambda address: put(address, "k", 1), replay=token)
 
 

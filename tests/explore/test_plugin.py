@@ -69,7 +69,7 @@ def test_a_test_is_repeated_with_fresh_fixtures_and_its_finding_replays(project)
     assert "3 failed, 3 passed" in run.output, run.output
     assert "test_it.py::test_good: all 3 schedules with up to 1 fault or change of order" in run.output
     assert "test_it.py::test_async: all 4 schedules" in run.output
-    assert "use the fixture etcd, and not etcd_session" in run.output
+    assert "use the etcd fixture instead of etcd_session" in run.output
     assert "an increment is lost (run 3 of the search; no fault)" in run.output
     assert "None != b'1' (run 3 of the search; 1 fault)" in run.output
     assert "etcd timeline" not in run.output and "entries are hidden" not in run.output

@@ -98,7 +98,7 @@ def test_waiting_for_a_peer_fails_only_if_it_has_left_an_obstacle(wanted, tempor
 @pytest.mark.parametrize(
     ("awaited", "headline"),
     [
-        (["lock"], "a waits forever for a change of its own key lock, and b has given up"),
+        (["lock"], "a waits forever for a change to its own key lock, and b has given up"),
         (["lock", "result"], "a waits forever for b, which has given up"),
     ],
 )
@@ -325,7 +325,7 @@ def test_two_services_must_not_keep_doing_the_work_of_the_leader(writers, change
             play.put(name, "work")
     suspected = failures(two_leaders(play.history, steady_states, play.now))
     found = [each.headline for each in suspected if not each.is_warning]
-    assert found == ["a and b keep writing work alternately, which only the leader writes"] * fails
+    assert found == ["a and b keep taking turns writing work, which only the leader should write"] * fails
 
 
 def leader_without_lease(ttl=10, renews=True):
@@ -442,7 +442,7 @@ def gap(**watch):
 
 def test_a_change_between_a_read_and_a_watch_is_missed_until_the_key_is_read_again():
     play = gap()
-    assert unseen(play) == ["never learns of a change of jobs/x between its read and its watch"]
+    assert unseen(play) == ["never learns of a change to jobs/x between its read and its watch"]
     play.watch("a", "jobs/*")
     assert unseen(play)
     play.get("a", "jobs/x")

@@ -290,7 +290,7 @@ def test_a_finding_is_tried_first_and_is_forgotten_after_the_repair(tmp_path, mo
         with pytest.raises(Finding) as caught:
             run_test(counter(retrying_increment))
         origins.append(caught.value.origin)
-    assert origins == ["run 4 of the search; 1 fault", "remembered from the last time; 1 fault"]
+    assert origins == ["run 4 of the search; 1 fault", "remembered from the last search; 1 fault"]
     assert run_test(counter(retrying_increment, faults=[], depth=1)).complete
     assert os.listdir(".rusd-explore") == [".gitignore"]
 
@@ -328,14 +328,14 @@ def test_no_descriptor_thread_or_child_is_left():
     ("actors", "options", "error", "message"),
     [
         ([], {}, ValueError, "1 to 26 actors"),
-        ([[write, write]], {}, TypeError, "an actor is a function"),
+        ([[write, write]], {}, TypeError, "an actor must be a function"),
         ([write], {"services": write}, TypeError, "must be a list"),
         ([write], {"faults": ["lots"]}, ValueError, "choose from lost, applied"),
         ([write], {"runs": 0}, ValueError, "at least 1"),
         ([write], {"depth": 1.5}, ValueError, "whole number"),
         ([write], {"patience": 0}, ValueError, "above 0"),
         ([write], {"async_library": "curio"}, ValueError, "asyncio"),
-        ([lambda address: None], {}, ExploreError, "no actor has made a call"),
+        ([lambda address: None], {}, ExploreError, "no actor made a call"),
         ([lambda: None], {}, ExploreError, "takes 0 positional arguments"),
         ([write], {"prefix": "x"}, ExploreError, "with the prefix 'x'"),
         ([write, ["/no/such/program"]], {}, ExploreError, "No such file"),
@@ -347,7 +347,7 @@ def test_wrong_use_is_explained(actors, options, error, message):
 
 
 def test_a_test_explores_exactly_once():
-    with pytest.raises(ExploreError, match="has not called"):
+    with pytest.raises(ExploreError, match="did not call"):
         explore(lambda etcd: None)
     with pytest.raises(ExploreError, match="only once"):
         explore(lambda etcd: [etcd.explore(write), etcd.explore(write)])

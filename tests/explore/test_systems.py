@@ -54,7 +54,9 @@ def pause(address):
 )
 def test_without_proc_a_long_sleep_is_no_hang(actor, processes, told):
     assert explore(actor, processes=processes, patience=0.4).runs == 1
-    assert [text.partition(",")[0] for text in told] == ["Left out"] * isinstance(actor, str)
+    assert [text.partition(",")[0] for text in told] == [
+        "This system has no schedstat in /proc"
+    ] * isinstance(actor, str)
 
 
 @pytest.mark.full

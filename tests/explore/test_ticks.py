@@ -359,7 +359,7 @@ def test_a_service_that_has_fetched_the_version_has_connected():
         with connection.getresponse() as response:
             raise OSError(response.read())
 
-    with pytest.raises(ExploreError, match=r"a has connected but made no call(?s:.*)The address works"):
+    with pytest.raises(ExploreError, match=r"a connected but made no call(?s:.*)The address works"):
         result_of(services=[serve])
 
 
@@ -378,7 +378,7 @@ def test_a_search_in_overtime_says_what_it_confirms_and_for_how_long(monkeypatch
     progress.estimate(first, 300, 180)
     world.sleep(170)
     progress.confirming("no-recovery: a never watches k again", 50)
-    assert "time is up" not in stream.getvalue()
+    assert "time is up" not in stream.getvalue().lower()
     world.sleep(20)
     progress.show("waiting")
     assert stream.getvalue().endswith("\n  no-recovery: a never watches k again (about 30 s)\n")

@@ -61,7 +61,7 @@ def test_the_table_says_how_each_fault_went_and_the_token_repeats_a_finding():
     result = result_of(services=[service], faults=faults)
     assert re.sub(r"[\d.]+ s\b", "X s", describe_result(result)).splitlines()[:6] == [
         "a watches k.",
-        "That is from X s without faults. A longer run was not tested.",
+        "This is based on X s without faults. A longer run was not tested.",
         "",
         "  ✓ a call times out (lost)          injected at 1 point, recovers within X s, is restarted",
         "  - its lease expires (expire)       not tried, because it has no lease",
@@ -95,7 +95,7 @@ def test_the_time_also_holds_for_a_finding_that_is_remembered(tmp_path):
 
     memory = Memory(tmp_path, "")
     memory.keep(plan := Plan.from_token("a.idle.1=break-watch"))
-    with pytest.raises(ExploreError, match="the time was up while the last finding was tried again"):
+    with pytest.raises(ExploreError, match="time ran out while retrying the last finding"):
         explore(test, memory=memory, seconds=3)
     assert memory.recall() == plan
 
@@ -399,7 +399,7 @@ def test_a_service_that_dies_at_its_start_shows_its_error_when_the_time_is_up():
         print("no such module")
         raise OSError
 
-    with pytest.raises(ExploreError, match=r"before the first call of the service a(?s:.*)no such module"):
+    with pytest.raises(ExploreError, match=r"before the service a made its first call(?s:.*)no such module"):
         explore(test, seconds=1)
 
 
@@ -483,5 +483,5 @@ def test_a_schedule_whose_call_an_earlier_fault_has_taken_away_gets_a_run_of_its
 def test_runs_that_went_another_way_are_summed_up_without_tokens():
     keys = ("x" + "/x" * number for number in itertools.count())
     text = describe_result(result_of(lambda address: put(address, next(keys), 1), faults="lost"))
-    assert 'In 3 runs, the calls did not come as planned. For example, a did not reach "put x".' in text
+    assert 'In 3 runs, the calls did not arrive as planned. For example, a did not reach "put x".' in text
     assert "--replay" not in text

@@ -53,7 +53,7 @@ def _unrepeatable_create(
     """
     if (key := _key_created_in_vain(steps)) and not _key_created_in_vain(usual):
         for write in (each for each in history.writes() if each.key == key):
-            text = f"each reconcile fails to create {write.name}, which exists"
+            text = f"each reconcile fails to create {write.name}, which already exists"
             return Cause(frozenset({("create", write.resource)}), text, Advice.CREATE_AGAIN)
     return None
 
@@ -100,13 +100,13 @@ def _failed_write(harm: Difference, history: KubeHistory, steps: Sequence[KubeSt
     same_harm = "failed write", harm.place
     given_up = _never_repeated(steps)
     for write in (each for each in given_up if each.fault):
-        text = f'the controller never repeats its failed "{write.signature.verb} {write.name}"'
+        text = f'the controller never retries its failed "{write.signature.verb} {write.name}"'
         return Cause(frozenset({same_harm, ("given up", write.signature)}), text)
     if history.has_failed_write:
         return Cause(frozenset({same_harm}))
     harmed = {each.key: each.name for each in history.writes() if each.kind == harm.kind}
     for refusal in (each for each in given_up if each.key in harmed and _explains(each, harm)):
-        text = f"the controller gives up its write of {harmed[refusal.key]} after a conflict"
+        text = f"the controller abandons its write to {harmed[refusal.key]} after a conflict"
         return Cause(frozenset({same_harm}), text)
     return None
 

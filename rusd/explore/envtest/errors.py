@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from rusd.explore.options import ProgramError, output_lines
 
 GET_API_SERVER = (
-    "envtest needs kube-apiserver in the folder $KUBEBUILDER_ASSETS. To get it, run "
+    "envtest needs kube-apiserver in the $KUBEBUILDER_ASSETS folder. To get it, run "
     "`export KUBEBUILDER_ASSETS=$(setup-envtest use -p path)`, or install kubernetes-server from conda-forge."
 )
 OF_API_SERVER = re.compile(r'(?:"command failed" err="|^Error: )(.*?)"?$', re.MULTILINE)

@@ -108,7 +108,7 @@ class KubeHistory:
     @classmethod
     def not_run(cls, name: str) -> KubeHistory:
         """Return a placeholder history for a test that should have run but did not."""
-        return cls(name, Report(has_failed=True, message=["It has not run."]), ())
+        return cls(name, Report(has_failed=True, message=["It did not run."]), ())
 
     @property
     def has_failed_write(self) -> bool:

@@ -48,7 +48,7 @@ class KubeFault(enum.StrEnum):
     RELIST = "relist", "a watch must list again", "list", ""
     LOST = "timeout.lost", "a write times out", "write", "times out, and is not applied"
     APPLIED = "timeout.applied", "a write times out", "write", "times out, but is applied"
-    CONFLICT = "conflict", "an update has a conflict", "update", "a bystander has written the object first"
+    CONFLICT = "conflict", "an update has a conflict", "update", "another client wrote the object first"
     # Holds a controller's update until the test updates the same object.  This finds flaky tests.
     RACE = "conflict.test", "an update has a conflict", "update", "is slow, and lands only now", True
 
@@ -157,7 +157,7 @@ class Replay:
                 KubeFault(fault.removesuffix("+") or "?"), resource, package, test, fault.endswith("+")
             )
         except ValueError:
-            raise ValueError(f"--replay needs the token of a finding of --envtest, not {token!r}") from None
+            raise ValueError(f"--replay needs a token from an --envtest finding, not {token!r}") from None
 
     def __str__(self) -> str:
         return f"{self.fault}{'+' if self.needs_others else ''}:{self.resource}:{self.package}:{self.test}"

@@ -316,7 +316,7 @@ def _describe_unknown_writes(state: RowState) -> str:
     noun = FLAGS[state.flag].hits
     passed = f"{count(state.hits, noun)} passed; " if state.hits else ""
     untried = count(len(state.unknown_writes), noun)
-    return f"{passed}{untried} not tried, because the author may be the test or a controller that polls"
+    return f"{passed}{untried} not tried, because the author may be the test or a polling controller"
 
 
 def quoted(test: str) -> str:

@@ -29,7 +29,7 @@ _MAX_CONFIRMATIONS = 3  # per kind of failure in one run
 _ATTEMPTS = 2
 _DUMP_SECONDS = 3.0  # a worker that is still reconciling after this time counts as blocked
 _SCOPE_OF_FINDING = (
-    "This is about the controllers that the tests start. If another one would prevent it, start that too."
+    "This covers only the controllers that the tests start. If another would prevent it, start that one too."
 )
 
 
@@ -107,7 +107,7 @@ class RunReviewer:
         if control.history.report.has_failed:
             if any(pause):  # the pause may just have exceeded the test's deadline
                 self._doubt(
-                    experiment, test, f"also fails without a fault if it is held for {pause[1]:.0f} s"
+                    experiment, test, f"also fails without a fault if it is blocked for {pause[1]:.0f} s"
                 )
             else:
                 self._result.set_aside(subject.key_of(name), control.history.report)
@@ -151,7 +151,7 @@ class RunReviewer:
         for _ in range(_ATTEMPTS):
             for test in (await self._runner.play(subject, plan, focus)).values():
                 if plan.pauses_before_next_write(test.name) and test.report.is_controller_writing:
-                    return "can't be held after a write of a controller that polls"
+                    return "can't be blocked after a write by a polling controller"
                 if (line := test.report.blocked_at) is not None:
                     return line and f"may block the controller itself, whose worker waits at {line}"
         return "may block the controller itself, and no goroutine dump was available"
@@ -206,7 +206,9 @@ class RunReviewer:
             return
         phase, _ = test.moment(test.report.failed_at)
         reason = awaited(test, experiment.subject.tests[test.name], phase)
-        self._doubt(experiment, test, f"fails while {reason}" if reason else "fails, but no rule sees a bug")
+        self._doubt(
+            experiment, test, f"fails while {reason}" if reason else "fails, but no rule detects a bug"
+        )
 
     # -- reports
 

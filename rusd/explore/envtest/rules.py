@@ -78,9 +78,9 @@ def endless_writes(history: KubeHistory) -> Iterator[KubeFailure]:
             if len(echoes) >= _ECHOES:
                 last = echoes[-1]
                 field = min((path for step in echoes[1:] for path in step.fields), default="")
-                what = f"causes a write of {field}" if field else "makes the controller delete or create it"
+                what = f"causes a write to {field}" if field else "makes the controller delete or create it"
                 place = f"{last.kind} {field.partition('[')[0]}"
-                failure = Failure("endless-writes", f"each event of {last.name} {what}", place=place)
+                failure = Failure("endless-writes", f"each event for {last.name} {what}", place=place)
                 yield KubeFailure(failure, number, last)
 
 
@@ -100,7 +100,7 @@ def random_orders(history: KubeHistory) -> Iterator[KubeFailure]:
             if field and seen[step.key, field] == _REORDERINGS:
                 failure = Failure(
                     "endless-writes",
-                    f"reconciles keep changing the order of {field} of {step.name}",
+                    f"reconciles keep changing the order of {field} in {step.name}",
                     place=f"{step.kind} {field.partition('[')[0]}",
                     is_warning=is_status,
                     advice=Advice.SORT,
@@ -188,7 +188,8 @@ def wrong_deletes(history: KubeHistory, plain: Sequence[KubeHistory]) -> Iterato
             made, deleted = _count(so_far, Verb.CREATE, step), _count(so_far, Verb.DELETE, step)
             counts = [(_count(run, Verb.CREATE, step), _count(run, Verb.DELETE, step)) for run in usual]
             if all(deleted > gone and made - deleted < created - gone for created, gone in counts):
-                text = f"the controller deletes {step.name}, but fewer {plural(step.kind)} without a fault"
+                kinds = plural(step.kind)
+                text = f"the controller deletes {step.name}, but deletes fewer {kinds} without a fault"
                 yield KubeFailure(Failure("wrong-delete", text, place=step.kind), number, step)
 
 
@@ -376,7 +377,7 @@ def _surplus_failure(creation: KubeStep, size: int, most: int) -> Failure:
     owner = owner_of(creation.content)
     metadata = creation.content["metadata"] | {"name": owner.get("name")}
     who = f"{name_of({'kind': owner['kind'], 'metadata': metadata})} owns" if owner else "there are"
-    text = f"{who} {size} {plural(creation.kind)}, and never more than {most} without a fault"
+    text = f"{who} {size} {plural(creation.kind)}, but never more than {most} without a fault"
     return Failure("surplus", text, place=" ".join(_family(creation)[:2]).strip())
 
 

@@ -123,7 +123,7 @@ class SuiteSearch:
         took = "" if replay else f", and take {sum(each.plain.seconds for each in subjects):.0f} s"
         lines = {"Your tests": f"write {kinds} of object{took}"}
         if status := self._suite.status:
-            lines["The command"] = f"ends with status {status}, so it may not have reached each package"
+            lines["The command"] = f"exited with status {status}, so it may not have reached every package"
         for each in subjects:
             lines |= _limits_of(each, f" in {each.package.name}" if subjects[1:] else "")
         slowed = [each.package for each in subjects if each.cached and each.plain.serves_metrics]
@@ -145,7 +145,9 @@ class SuiteSearch:
                         title = f"the cache of {plural(subject.kinds[resource])} lags"
                         result.row_states[resource] = RowState(flag, title, resource)
         if replay and not result.row_states:
-            raise ExploreError(f"--replay names {replay.resource}, but {quoted(replay.test)} writes none now")
+            raise ExploreError(
+                f"--replay names {replay.resource}, but {quoted(replay.test)} no longer writes any"
+            )
         result.coverage.rows = len(result.row_states)
         result.coverage.tests = sum(len(each.tests) for each in subjects)
 
@@ -336,7 +338,7 @@ class SuiteSearch:
                 again[name] = 0
             elif test is None:
                 for row_state in result.row_states_of(experiment.plan):
-                    row_state.doubts[subject.key_of(name)] = Doubt(f"{quoted(name)} has not run")
+                    row_state.doubts[subject.key_of(name)] = Doubt(f"{quoted(name)} did not run")
             elif not test.report.has_failed or fault.upsets_tests:
                 pass
             elif waits_from:
@@ -399,7 +401,7 @@ def _limits_of(subject: SuiteUnderTest, where: str) -> dict[str, str]:
         lines[f"{count(len(subject.unreadable), 'test')}{where}"] = _set_aside_unread(subject)
     if plain.skipped:
         lines[f"{count(plain.skipped, 'spec')}{where}"] = (
-            "can't be judged, because an earlier one of the Ordered container fails"
+            "can't be judged, because an earlier spec in the Ordered container fails"
         )
     if plain.is_cut_short:
         lines[f"The last tests{where}"] = "can't be judged, because several earlier ones crash the program"
@@ -411,13 +413,13 @@ def _limits_of(subject: SuiteUnderTest, where: str) -> dict[str, str]:
     elif plain.fixed_ports:
         ports = " and ".join(map(str, sorted(plain.fixed_ports)))
         noun = "ports" if len(plain.fixed_ports) > 1 else "port"
-        lines[they] = f"use the fixed {noun} {ports}, so only one run is made at a time"
+        lines[they] = f"use the fixed {noun} {ports}, so runs can't overlap"
     return lines
 
 
 def _set_aside_unread(subject: SuiteUnderTest) -> str:
     resources = ", ".join(sorted({resource for test in subject.unreadable for resource in test.unreadable}))
-    return f"can't be judged, because the API server stores {resources} in an unknown form, such as CBOR"
+    return f"can't be judged, because the API server stores {resources} in an unknown format, such as CBOR"
 
 
 def _why_no_test(subjects: Sequence[SuiteUnderTest], replay: Replay | None) -> ExploreError:
@@ -426,7 +428,9 @@ def _why_no_test(subjects: Sequence[SuiteUnderTest], replay: Replay | None) -> E
     if any(each.tests for each in subjects):
         return ExploreError(f"no controller watches the objects that the tests write. {START_A_MANAGER}")
     for subject in (each for each in subjects if each.unreadable):
-        return ExploreError(f"the tests {_set_aside_unread(subject)}. Let it store JSON, without encryption.")
+        return ExploreError(
+            f"the tests {_set_aside_unread(subject)}. Make it store JSON, without encryption."
+        )
     if failing:
         shown = failing[:_SHOWN_FAILURES]
         lines = [line for test in shown for line in (quoted(test.name), *message_lines(test.report))]
@@ -434,7 +438,7 @@ def _why_no_test(subjects: Sequence[SuiteUnderTest], replay: Replay | None) -> E
         error = known_error(shown[0].report.message) or shown[0].report.text
         return ProgramError(quoting(headline, error, quoted(shown[0].name)), lines)
     if not plain.tests:
-        return failure("no test has begun", plain.last_lines, plain.api_server_log)
+        return failure("no test started", plain.last_lines, plain.api_server_log)
     if replay and replay.test not in plain.tests:
         close = "".join(
             f"; did you mean {quoted(name)}?"

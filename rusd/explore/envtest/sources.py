@@ -15,7 +15,7 @@ from rusd.base.printable import printable
 
 START_A_MANAGER = (
     "Tests that call Reconcile themselves, as in kubebuilder's scaffold, have no cache and can't be judged. "
-    "A few lines start a manager: see docs/kubernetes.md#start-a-manager."
+    "It takes a few lines to start a manager: see docs/kubernetes.md#start-a-manager."
 )
 USE_OUR_ETCD = 'DownloadBinaryAssets: os.Getenv("TEST_ASSET_ETCD") == ""'
 METRICS_PORT = 8080
@@ -40,13 +40,13 @@ def obstacles(root: Path) -> Iterator[str]:
     """Yield a message, including the fix, for each likely problem with the tests under ``root``."""
     suites = [files for files in _packages(root) if any(_STARTS_ENVTEST in text for text in files.values())]
     if suites and not any(_starts_controller("\n".join(files.values())) for files in suites):
-        yield f"Your tests seem to start no controller. {START_A_MANAGER}"
+        yield f"Your tests don't seem to start a controller. {START_A_MANAGER}"
     for path, text in (each for files in suites for each in files.items()):
         for number, line in enumerate(text.splitlines(), 1):
             if _DOWNLOADS.match(line):
                 yield (
                     f"{printable(str(path.relative_to(root)))}:{number}: With DownloadBinaryAssets, envtest "
-                    f"starts its own etcd in place of rusd. Change the option to {USE_OUR_ETCD}, and set "
+                    f"starts its own etcd instead of rusd. Change the option to {USE_OUR_ETCD}, and set "
                     "KUBEBUILDER_ASSETS."
                 )
 

@@ -164,5 +164,5 @@ def _describe(extra: State, missing: State, objects: Sequence[Object]) -> tuple[
         if field.startswith("metadata.deletion"):
             return kind, kind, f"{name} is left over"
         field = re.sub(r"(\[\w+\]).*", r"\1", field)  # a whole condition
-        return kind, f"{kind} {field}", f"{name} lacks {field}"
+        return kind, f"{kind} {field}", f"{name} is missing {field}"
     return kind, f"{kind} {field}", f"{field} of {name} differs from a run without a fault"

@@ -45,7 +45,7 @@ from rusd.testing.commands import ProcessTree
 _USE_ROOT = "rusd needs tests that are not skipped, and an API server without --etcd-prefix."
 _LET_US_IN = (
     "The tests must use envtest, and must not set TEST_ASSET_ETCD or the path of etcd. "
-    f"If they let envtest download its programs, write {USE_OUR_ETCD}."
+    f"If they let envtest download its binaries, set {USE_OUR_ETCD}."
 )
 _AUDIT_POLICY = """\
 apiVersion: audit.k8s.io/v1
@@ -134,20 +134,20 @@ class Suite:
         if only in notes:
             return [_package(only, notes[only])]
         if has_etcd and not notes and not status:
-            headline = f"the command passes, but no API server has written to {ROOT}"
+            headline = f"the command succeeded, but no API server wrote to {ROOT}"
             raise ProgramError(headline, output, _USE_ROOT + _advice_on_assets(variables))
         if has_etcd and not notes:
             log = await self._api_server_log(variables) if any(_NOT_READY in line for line in lines) else ()
-            raise failure(f"the command ends with status {status}, before an API server is up", lines, log)
+            raise failure(f"the command exited with status {status} before an API server was up", lines, log)
         if status and not notes:
             raise failure(
-                f"the command ends with status {status}, before any test has started rusd's etcd", lines
+                f"the command exited with status {status} before any test started rusd's etcd", lines
             )
         if _CACHED.search((folder / "output").read_bytes()):
-            raise ExploreError("Go used its cached test results; give go test the flag -count=1")
+            raise ExploreError("Go used its cached test results; pass -count=1 to go test")
         if not notes:
             advice = _LET_US_IN + _advice_on_assets(variables)
-            raise ProgramError("the command has not started rusd's etcd", output, advice)
+            raise ProgramError("the command did not start rusd's etcd", output, advice)
         if only is not None:
             raise ExploreError(f"--replay names the package {only}, but the command runs {', '.join(notes)}")
         self.status = 0 if _has(folder, "command.stopped") else status or 0
@@ -199,7 +199,7 @@ class Suite:
             if _has(folder, "*.up") and not _has(folder, "*.audit"):
                 raise ExploreError(
                     f"the tests in {package.name} set the path of kube-apiserver themselves, so its flags "
-                    "can't be changed. Let envtest find it by KUBEBUILDER_ASSETS or BinaryAssetsDirectory."
+                    "can't be changed. Let envtest find it via KUBEBUILDER_ASSETS or BinaryAssetsDirectory."
                 )
             return attrs.evolve(
                 read_run(folder),
@@ -217,7 +217,7 @@ def _advice_on_assets(variables: Mapping[str, str]) -> str:
     """Return advice if kube-apiserver is missing, because many suites then skip their tests."""
     usual = os.path.join(variables.get("KUBEBUILDER_ASSETS", "/usr/local/kubebuilder/bin"), "kube-apiserver")
     path = variables.get("TEST_ASSET_KUBE_APISERVER", usual)
-    return "" if shutil.which(path) else f" There is no program {path}. {GET_API_SERVER}"
+    return "" if shutil.which(path) else f" There is no executable at {path}. {GET_API_SERVER}"
 
 
 async def _execute(
@@ -258,7 +258,7 @@ async def _execute(
             with trio.move_on_after(_LOOK_SECONDS):
                 await process.wait()
         if any("Traceback" in line for line in _last_lines(folder, "errors")):
-            raise ProgramError("rusd's etcd has failed", output_lines("etcd", _last_lines(folder, "errors")))
+            raise ProgramError("rusd's etcd failed", output_lines("etcd", _last_lines(folder, "errors")))
         return process.returncode
     finally:
         family.kill()
@@ -323,7 +323,7 @@ def _notes(folder: Path) -> dict[str, dict[str, Any]]:
 def _package(name: str, note: Mapping[str, Any]) -> Package:
     code = Path(note["copy"]).read_bytes()
     if b"testing.(*M).Run" not in code:
-        raise ExploreError(f"{note['cmdline'][0]} has started etcd, but --envtest needs tests in Go")
+        raise ExploreError(f"{note['cmdline'][0]} started etcd, but --envtest needs Go tests")
     flags = ["-test.v"]
     if re.search(rb"onsi/ginkgo(/v2)?\.RunSpecs", code):
         flags += ["-ginkgo.v", "-ginkgo.seed=1"]

@@ -57,12 +57,12 @@ def tell(
                 found.failure.headline if found and step is blamed else "",
             )
         elif step.verb is Verb.TOUCH:
-            yield Line("", "another client writes the controller's objects again, unchanged, to trigger it")
+            yield Line("", "another client rewrites the controller's objects unchanged, to trigger it")
         if step is blamed:
             return
     if found and is_standstill:
         seconds = history.calm_seconds(found.phase)
-        yield Line("controller", f"makes no progress in {seconds:.0f} s, with caches that are up to date")
+        yield Line("controller", f"makes no progress in {seconds:.0f} s, with up-to-date caches")
     if history.report.has_failed:
         yield Line("test", "fails")
 

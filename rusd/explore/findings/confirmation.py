@@ -115,7 +115,7 @@ class Confirmation:
         seconds, text = wait + outcome.seconds, f"a rerun in which it gets {wait:.0f} s to recover"
         if failure.claims and (left := control.seconds_left):
             seconds = max(seconds, left) if control.is_long_under_way else seconds + left
-            text += f", and for a run of {control.long_seconds:.0f} s without faults"
+            text += f", and for a {control.long_seconds:.0f} s run without faults"
         return seconds, text
 
     def _announce(self, case: Case, suspected: Failure) -> None:
@@ -295,7 +295,7 @@ class Confirmation:
             except (rusd.StartError, ExploreError, ValueError) as error:
                 return None, f"It could not be replayed on a real etcd: {error}"
             if not outcome.on_etcd:
-                return None, "It was not replayed on a real etcd, because the test makes its own server."
+                return None, "It was not replayed on a real etcd, because the test starts its own server."
             if _repeats(outcome, case.outcome, failure):
                 return True, f"The same happens on a real etcd, {setting}."
         advice = "If the program does not depend on timing, report this."

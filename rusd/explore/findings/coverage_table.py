@@ -67,4 +67,4 @@ def _reasons(variant: str, states: Collection[Cell]) -> Iterator[str]:
     if Cell.NO_EFFECT in states:
         yield f"It had no effect, because {row.no_effect}."
     if Cell.UNREACHABLE in states:
-        yield "Some calls come only after another fault, which is not combined with this one."
+        yield "Some calls occur only after another fault, which is not combined with this one."

@@ -166,7 +166,7 @@ class Driver:
             request = self._advance(work, None)
         except StopIteration as end:
             return cast("T", end.value)
-        raise AssertionError(f"only work that was started can pause, as for {request}")
+        raise AssertionError(f"only work passed to start() may pause, but this work yielded {request}")
 
     def start(self, work: Work[None], case: Case | None = None, ended: Running | None = None) -> None:
         """Advance ``work`` until it finishes or pauses.  ``ended`` is the run it was waiting for, if any."""

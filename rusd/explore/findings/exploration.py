@@ -40,7 +40,7 @@ from rusd.explore.waits import SURVEY_SECONDS
 
 __tracebackhide__ = True  # pytest shows the line in the test instead
 
-_OTHER_ORDER = "the calls came in a different order than in the trace"
+_OTHER_ORDER = "the calls arrived in a different order than in the trace"
 
 
 @attrs.define
@@ -182,9 +182,9 @@ class Exploration:
             if self.result.failures:
                 self.result.coverage.stopped_by = Stop.TIME
                 return
-            raise ExploreError("the time was up during the first run; give the search more time")
+            raise ExploreError("time ran out during the first run; give the search more time")
         if first.overrun:
-            raise ExploreError(f"{first.overrun}. An actor must end; a program that doesn't is a service")
+            raise ExploreError(f"{first.overrun}. An actor must exit; otherwise, run it as a service")
         if is_survey:
             self._listener.estimate(first, first.options.runs, budget)
             self._survey(first, checker)
@@ -194,7 +194,7 @@ class Exploration:
         if coverage.inconclusive == coverage.runs and not self.result.failures:
             raise ExploreError(
                 f"none of {count(coverage.runs, 'run')} gave a verdict, because clients timed out while they "
-                "were held back, or failures did not repeat. Give the clients longer timeouts"
+                "were held back, or failures did not recur. Give the clients longer timeouts"
                 + (coverage.doubt and f". The first failure was: {coverage.doubt}")
             )
 
@@ -292,7 +292,7 @@ class Exploration:
                 yield from checker.report_known(case, Origin.MEMORY, repeats)
         if case.outcome.is_out_of_time and not self.result.failures:
             raise ExploreError(
-                "the time was up while the last finding was tried again; give the search more time, "
+                "time ran out while retrying the last finding; give the search more time, "
                 "or use --no-remember"
             )
         self._memory.forget()

@@ -75,7 +75,7 @@ def _why_unjudged(kind: str, rows: Sequence[Row], result: Result) -> str:
             return row.text
     # A known bug is confirmed with each kind of fault only for services.
     if rows and result.failures and not result.steady_states and (failed := result.failed_runs(kind)):
-        return f"{count(failed, 'run')} failed with the bug of another test"
+        return f"{count(failed, 'run')} failed because of a bug that another test case reports"
     return ""
 
 

@@ -12,14 +12,14 @@ from rusd.explore.schedules.schedule import Deviation, Plan
 def describe_misfit(plan: Plan, execution: Execution, misplaced: Deviation | None = None) -> str:
     """Return the error message for a run that did not follow ``plan``.  It names the first missing call."""
     came = {move.name for move in execution.moves}
-    reason = "they came in a different order, or its faults don't apply to them"
+    reason = "they arrived in a different order, or its faults don't apply to them"
     if missing := next((name for name in _named_moves(plan) if name not in came), None):
-        reason = f"it waits for {missing} ({missing.label.method} of {missing.actor}), which never came"
+        reason = f"it waits for {missing} ({missing.label.method} by {missing.actor}), which never arrived"
     elif misplaced is not None and (place := dict(plan.places).get(misplaced.at)):
-        reason = f"{place} did not come right before {misplaced.at}; for a long pause, raise --patience"
+        reason = f"{place} did not arrive right before {misplaced.at}; for a long pause, raise --patience"
     return (
-        f"the schedule to replay does not fit the calls of the program: {reason}. A fix that removes or "
-        "changes a call can be the reason. To check the fix, explore the program again without the token"
+        f"the replayed schedule does not match the program's calls: {reason}. A fix that removes or "
+        "changes a call can cause this. To check the fix, explore the program again without the token"
     )
 
 

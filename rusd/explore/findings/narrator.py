@@ -81,7 +81,7 @@ def _lines(record: Record, history: History) -> Iterator[Line]:
             yield from (Line(name, text[:_OUTPUT_CHARACTERS], is_output=True) for text in record.lines)
         case Wait():
             keys = ", ".join(dict.fromkeys(map(str, record.awaited)))
-            what = "polls" if record.is_polling else f"waits for a change of {keys}" if keys else "waits"
+            what = "polls" if record.is_polling else f"waits for a change to {keys}" if keys else "waits"
             yield Line(name, f"{what}, and nothing happens", source=record.source)
         case End():
             is_after_fault = any(fault.at <= record.at for fault in history.faults)
@@ -99,7 +99,7 @@ def _outcome(record: Call) -> str:
     if record.is_late:
         outcome = f"arrives only now: {outcome.partition(', but told')[0]}"
     elif traits_of(record.fault).answer is Answer.LATE:
-        outcome += ", but the request is still on its way"
+        outcome += ", but the request is still in flight"
     elif record.call in QUEUEING and not entry.is_done:
         outcome = "waits for its turn"
     return outcome.replace("but told", f"but {record.actor} was told")
@@ -113,12 +113,12 @@ def _deletions(incident: Incident) -> str:
 
 def _ending(end: End, is_after_fault: bool) -> str:
     texts = {
-        "returned": "ends",
+        "returned": "exits",
         "killed": "",
         "asserted": "fails an assertion",
         "failed": f"gives up: {end.summary}" if is_after_fault else "fails",
     }
-    text = f"dies: {end.bug}" if end.how == "failed" and end.bug and is_after_fault else texts[end.how]
+    text = f"crashes: {end.bug}" if end.how == "failed" and end.bug and is_after_fault else texts[end.how]
     return ", and ".join(filter(None, (text, "is restarted" if end.is_restarted else "")))
 
 

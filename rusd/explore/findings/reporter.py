@@ -31,7 +31,7 @@ class Origin(Enum):
     SEARCH = "run {} of the search"
     CONTROL_RUN = "the control run"
     REPLAY = "replayed"
-    MEMORY = "remembered from the last time"
+    MEMORY = "remembered from the last search"
 
 
 class StopSearchError(Exception):
@@ -150,7 +150,7 @@ class Reporter:
     def _make_finding(self, case: Case, failure: Failure, origin: Origin, repeats: int) -> Work[Finding]:
         notes, on_etcd, outcome = [], None, case.outcome
         if repeats < REPEATS:
-            notes.append("It does not fail each time with this schedule, so something else matters too.")
+            notes.append("It does not fail every time with this schedule, so something else matters too.")
         if self._has_etcd and self._is_bug(failure) and origin is not Origin.CONTROL_RUN:
             on_etcd, note = yield from self._confirmation.try_on_etcd(case, failure)
             notes.append(note)

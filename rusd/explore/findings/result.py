@@ -422,7 +422,7 @@ class Result:
         left, coverage = {each.call for each in targets}, self.coverage
         call = targets[0].call
         example = f'"{self.targets.calls[call]}"' + (
-            f" of {call.actor}" if len(self.steady_states) > 1 else ""
+            f" by {call.actor}" if len(self.steady_states) > 1 else ""
         )
         faults = ",".join(kinds)
         if coverage.stopped_by == Stop.TIME:
@@ -433,7 +433,7 @@ class Result:
         elif coverage.full_depth < coverage.depth:
             advice = "more --runs"
         else:
-            advice = f"a new search with --faults {faults}, as these runs had no verdict"
+            advice = f"a new search with --faults {faults}, because these runs had no verdict"
         return printable(f"{count(len(left), 'kind')} of call left, such as {example}; that needs {advice}")
 
     def _why_untried(self, kinds: Sequence[str]) -> str:
@@ -473,7 +473,7 @@ def _condition(execution: Execution) -> str:
     """Describe the faults after the first one, as a condition such as "if put k fails"."""
     later = [(FORMS[step.fault], step.move.text) for step in execution.steps if step.fault][1:]
     conditions = [f"if {call} fails" if kind.times_out else f"if {kind.title}" for kind, call in later]
-    return f"{' and '.join(conditions)} then, " if conditions else ""
+    return f"{' and '.join(conditions)} afterwards, " if conditions else ""
 
 
 def _kinds(plan: Plan) -> list[str]:

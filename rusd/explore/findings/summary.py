@@ -41,7 +41,7 @@ def unconfirmed_blocks(result: Result) -> Iterator[str]:
 
 def steady_state_lines(result: Result) -> list[str]:
     """Return a sentence about each service's steady state."""
-    observed = f"That is from {result.observed:.0f} s without faults. A longer run was not tested."
+    observed = f"This is based on {result.observed:.0f} s without faults. A longer run was not tested."
     return [
         *(printable(f"{name} {steady_state}.") for name, steady_state in result.steady_states.items()),
         *(
@@ -95,8 +95,8 @@ def undecided_lines(coverage: Coverage) -> Iterator[str]:
         yield from (f"  --replay {token}" for token in each)
     if any(isinstance(run, Unrepeated) for run in coverage.undecided):
         example = f" For example, {coverage.deviation}." if coverage.deviation else ""
-        yield f"In {count(coverage.unrepeated, 'run')}, the calls did not come as planned.{example}"
-        yield "Timers or chance usually cause that. These runs have no verdict, and can't be replayed."
+        yield f"In {count(coverage.unrepeated, 'run')}, the calls did not arrive as planned.{example}"
+        yield "Timers or randomness usually cause this. These runs have no verdict, and can't be replayed."
 
 
 def score(result: Result) -> str:

@@ -30,7 +30,7 @@ _EARLY_SHARE = 2 / 3
 activities.
 """
 
-ONE_AT_A_TIME = "The program failed while another copy was running, so the search makes one run at a time."
+ONE_AT_A_TIME = "The program failed while another copy was running, so the search does one run at a time."
 
 
 class _Key(NamedTuple):

@@ -117,7 +117,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
         self.origin = f"{origin}; {count(len(self.faults), 'fault') if self.faults else 'no fault'}"
         if failure.check and failure.is_warning:
             check = f"--check {shlex.quote(failure.check)}"
-            notes = (*notes, f"Only a check can tell whether that does harm. Begin with:  {check}")
+            notes = (*notes, f"Only a check can tell whether this does harm. Start with:  {check}")
         self.notes = tuple(map(printable, notes))
         self.on_etcd = on_etcd
         """Whether the program also fails on a real etcd, or None if this wasn't or couldn't be checked.  Pass
@@ -163,7 +163,7 @@ class Finding(AssertionError):  # noqa: N818 - it is what the search is for
             yield f"  {self.headline.replace(' ', '  ', 1)}"
         yield from (f"  {detail}" for detail in self.details)
         if folded := len(self.lines) - len(shown):
-            yield f"  ({count(folded, 'line')} of output folded; the verbose option shows all)"
+            yield f"  ({count(folded, 'line')} of output folded; the verbose option shows everything)"
         yield from self.notes
         yield self.advice
         yield f"Repeat it:  {self.command}"
@@ -228,7 +228,7 @@ def shortened(lines: Sequence[Line], *, verbose: bool = False) -> list[Line]:
     trace: list[Line] = []
     for is_shown, group in itertools.groupby(range(len(kept)), shown.__contains__):
         block = [kept[index] for index in group]
-        trace += block if is_shown or len(block) < 3 else [Line("", f"… {len(block)} lines are left out")]
+        trace += block if is_shown or len(block) < 3 else [Line("", f"… {len(block)} lines omitted")]
     return trace
 
 

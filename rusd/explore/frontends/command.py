@@ -59,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
     if status == 2 and not problem:
         problem = "no run with a fault gave a verdict"
         if result.coverage.stopped_by == Stop.TIME:
-            problem += " before the time was up; give the search a longer --duration"
+            problem += " before time ran out; give the search a longer --duration"
         sys.stderr.write(f"There is no verdict: {problem}.\n")
     try:
         if is_shown:
@@ -85,7 +85,7 @@ def _run_search(search: Callable[[], None], result: Result, progress: Progress) 
         result.coverage.stopped_by = Stop.ERROR
         traceback.print_exc()
         sys.stderr.write("There is no verdict, because the explorer itself failed. Please report this.\n")
-        return 2, "the explorer has failed"
+        return 2, "the explorer failed"
     except KeyboardInterrupt as interruption:
         result.coverage.stopped_by = Stop.INTERRUPTION
         if not result.coverage.runs and not result.findings:
@@ -181,7 +181,7 @@ def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:
         setup = CommandActor("--setup", flags.setup or "", variables, keeps_children=True)
         if flags.setup and (lines := _run(setup, etcd, stack, seconds)):
             *printed, status = lines
-            reason = describe_rejection(etcd.log, "") or f"has failed with {status}"
+            reason = describe_rejection(etcd.log, "") or f"failed with {status}"
             raise ProgramError(f"--setup {reason}", output_lines("setup", printed))
         trial.surroundings = Surroundings(setup.has_daemons, progress.explain)
         run = etcd.explore(
@@ -206,7 +206,7 @@ def _test(flags: argparse.Namespace, progress: Progress, etcd: Any) -> None:
         check = partial(CommandActor, "--check", flags.check, variables, keeps_children=True)
         if flags.check and (lines := trial.settle(lambda: _run(check(), etcd, stack, seconds))):
             *printed, status = lines
-            headline = _headline(printed) or f"The check has failed with {status}"
+            headline = _headline(printed) or f"The check has failed with {status}"  # frozen text
             details = [f"check  | {line}" for line in printed if len(printed) > 1]
             raise AssertionError("\n".join([headline, *details]))
 
@@ -221,7 +221,7 @@ def _run(actor: CommandActor, etcd: Any, stack: contextlib.ExitStack, seconds: f
     actor.start(etcd)
     ending = actor.wait(seconds)
     if ending is None:
-        raise ExploreError(f"{flag} has not ended after {seconds:g} s; --patience gives it more time")
+        raise ExploreError(f"{flag} did not exit within {seconds:g} s; raise --patience to give it more time")
     lines = [line for line in actor.output.text.splitlines() if line.strip()][-_SHOWN_LINES:]
     if not ending.has_started:
         raise ProgramError(f"{flag} could not be started: {ending.summary}", output_lines(flag[2:], lines))

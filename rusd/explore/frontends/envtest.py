@@ -78,6 +78,6 @@ async def _supervise(search: SuiteSearch, result: SuiteResult, progress: Progres
             nursery.start_soon(finish)
             while True:
                 left = count(sum(bool(state.open_plans) for state in result.row_states.values()), "fault")
-                progress.show(f"{left} to go" if result.row_states else "the tests run without a fault")
+                progress.show(f"{left} to go" if result.row_states else "running the tests without faults")
                 with trio.move_on_after(1):
                     raise KeyboardInterrupt(await anext(signals))

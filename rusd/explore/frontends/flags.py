@@ -39,12 +39,12 @@ Commands run through sh -c, with these variables:
   ETCDCTL_CACERT     with --tls: the certificate to trust; ETCDCTL_CERT and ETCDCTL_KEY are the client's
   RUSD_ACTOR         the program's name: a, b, and so on, starting with the actors
   RUSD_GAVE_UP       for the check: the actors that were crashed or failed after a fault, separated by spaces
-  RUSD_RUN_DIR       a new folder for the files of this run; it is removed after the run
-The command of --envtest gets none of these. It finds its etcd through TEST_ASSET_ETCD.
+  RUSD_RUN_DIR       a new folder for this run's files; it is removed after the run
+The --envtest command gets none of these. It finds its etcd through TEST_ASSET_ETCD.
 
-The exit status is 0 without a bug, and 1 with one. Warnings don't count, nor do bugs that the baseline \
-accepts. It is 2 if the whole search has no verdict, as when a program can't start, or if the result can't \
-be written."""
+The exit status is 0 if no bug was found, and 1 if one was. Warnings don't count, nor do bugs that the \
+baseline accepts. The status is 2 if the whole search has no verdict, for example because a program can't \
+start, or if the result can't be written."""
 
 _ON_REQUEST = [name for name in KINDS if name not in FAULTS]
 _WITHOUT_CHECK = [name for name, row in KINDS.items() if row.by_default is When.WITHOUT_CHECK]
@@ -81,7 +81,7 @@ def _complete_for_envtest(flags: argparse.Namespace, parser: Parser) -> None:
 
 def _complete_for_programs(flags: argparse.Namespace) -> None:
     if not flags.actor and not flags.service:
-        raise ValueError("give at least one --actor or --service, or --envtest")
+        raise ValueError("pass at least one --actor or --service, or --envtest")
     Cast(flags.actor, flags.service)
     flags.faults = choose_faults(flags.faults or (FAULTS if flags.check else (*FAULTS, *_WITHOUT_CHECK)))
     flags.replay = None if flags.replay is None else Plan.from_token(flags.replay)
@@ -121,16 +121,16 @@ def _jobs(text: str | None, *, has_port: bool) -> int | None:
     if not text.isdecimal() or int(text) < 1:
         raise ValueError(f"--jobs must be a number of at least 1, or auto, not {text}")
     if has_port and int(text) != 1:
-        raise ValueError("--port needs --jobs 1, because only one run at a time can have the port")
+        raise ValueError("--port needs --jobs 1, because only one run at a time can use the port")
     return int(text)
 
 
 def _check_etcd_binary(flags: argparse.Namespace) -> None:
     if not shutil.which(flags.etcd_binary):
-        raise ValueError(f"--etcd-binary must be a program, and {flags.etcd_binary} is not one")
+        raise ValueError(f"--etcd-binary must be an executable program, not {flags.etcd_binary}")
     if flags.tls:
         raise ValueError(
-            "--etcd-binary can't be used with --tls, because the proxy in front of etcd has no TLS"
+            "--etcd-binary can't be used with --tls, because the proxy in front of etcd doesn't support TLS"
         )
 
 
@@ -142,14 +142,14 @@ def _check_writable(flag: str, path: str) -> None:
 
 def _baseline(path: str | None, written: str | None) -> Baseline | None:
     if written is not None and path not in (None, written):
-        raise ValueError("--write-baseline adds to the file that it names, so leave out --baseline")
+        raise ValueError("--write-baseline adds to the file that it names, so omit --baseline")
     if (path := written or path) is None:
         return None
     try:
         is_new = written is not None and not os.path.exists(path)
         return attrs.evolve(Baseline(path) if is_new else read_baseline(path), accepts_all=bool(written))
     except OSError as error:
-        advice = f"; --write-baseline {path} makes it" * isinstance(error, FileNotFoundError)
+        advice = f"; --write-baseline {path} creates it" * isinstance(error, FileNotFoundError)
         raise ValueError(f"the baseline {path} can't be read ({error.strerror}){advice}") from None
 
 
@@ -168,19 +168,19 @@ def make_parser() -> Parser:
         action="append",
         default=[],
         help="a program that keeps running, such as a server or a loop that sends requests to it; "
-        "it is restarted if a fault ends it; can be repeated",
+        "it is restarted if it exits after a fault; can be repeated",
     )
     add(
         "--actor",
         metavar="COMMAND",
         action="append",
         default=[],
-        help="a program that does its work and then ends, or a test suite; can be repeated",
+        help="a program that does its work and then exits, or a test suite; can be repeated",
     )
     add(
         "--envtest",
         metavar="COMMAND",
-        help="in place of services and actors: the tests of a Kubernetes operator, which use envtest; it "
+        help="instead of services and actors: the tests of a Kubernetes operator, which use envtest; it "
         "can't be used with the other flags for programs and their connections, nor with --runs, "
         "--depth, --prefix, --patience, --no-skip or --etcd-binary",
     )
@@ -199,7 +199,7 @@ def make_parser() -> Parser:
         type=int,
         default=0,
         help="serve etcd on this port for the first service, or for the first actor if there is no "
-        "service; only one run at a time can have it (default: a free port)",
+        "service; only one run at a time can use it (default: a free port)",
     )
     add(
         "--endpoints",
@@ -220,8 +220,8 @@ def make_parser() -> Parser:
         dest="time",
         metavar="TIME",
         type=seconds,
-        help="try new faults for this long, such as 30, 30s or 5m; if a possible bug is still being "
-        "checked then, that can take about 2 min more; with --envtest, the first run of the tests "
+        help="try new faults for this long, such as 30, 30s or 5m; confirming a suspected bug "
+        "can take about 2 min longer; with --envtest, the first run of the tests "
         "doesn't count (default: 3m for services without a --check and without actors that call "
         "etcd, otherwise no limit)",
     )
@@ -239,7 +239,7 @@ def make_parser() -> Parser:
         metavar="N",
         type=int,
         default=RUNS,
-        help="try at most N combinations of faults and orders; the runs that confirm and shorten a "
+        help="try at most N combinations of faults and call orders; the runs that confirm and shrink a "
         "finding are not counted (default: %(default)s)",
     )
     add(
@@ -253,9 +253,9 @@ def make_parser() -> Parser:
     add(
         "--jobs",
         metavar="N",
-        help="make N runs in parallel; write `--jobs auto` to let the explorer add runs while the programs "
+        help="do N runs in parallel; use `--jobs auto` to let the explorer add runs while the programs "
         "mostly sleep; without this flag, it runs up to 6 at a time for services that have no "
-        "--check, have no port and write no file, and up to 12 with --envtest (default: usually 1)",
+        "--check, use no port and write no files, and up to 12 with --envtest (default: usually 1)",
     )
     add(
         "--prefix",
@@ -274,7 +274,7 @@ def make_parser() -> Parser:
     add(
         "--no-skip",
         action="store_true",
-        help="also try orders that only swap calls which don't affect each other",
+        help="also try orderings that only swap calls that don't affect each other",
     )
 
     about = f"The rules are: {', '.join(RULES)}. docs/explore/rules.md says which of them only warn."
@@ -329,13 +329,13 @@ def make_parser() -> Parser:
     add(
         "--etcd-binary",
         metavar="PATH",
-        help="repeat each bug on this etcd program, and say whether it happens there too; the search and "
+        help="replay each bug on this etcd binary, and say whether it happens there too; the search and "
         "the exit status don't change; it can't be used with --tls",
     )
     add(
         "--no-remember",
         action="store_true",
-        help=f"don't read or write the folder {FOLDER}; by default, a search without --envtest saves its "
+        help=f"don't read or write the {FOLDER} folder; by default, a search without --envtest saves its "
         "first bug there, and the next search of the same programs tries it first",
     )
     return parser

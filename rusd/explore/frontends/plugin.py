@@ -27,7 +27,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--etcd-replay",
         metavar="TOKEN",
-        help="let etcd.explore repeat one run; the token is in the last line of a finding",
+        help="make etcd.explore repeat one run; the token is in the last line of a finding",
     )
     group.addoption(
         "--etcd-report",

@@ -104,9 +104,9 @@ class Progress:
         self._promised_end = max(self._confirming.values(), default=now + self._recovery_seconds)
         more = duration(self._promised_end - now)
         if not self._confirming:
-            self._say(f"The time is up. Finishing the last runs can take about {more} more.")
+            self._say(f"Time is up. Finishing the last runs can take about {more} more.")
             return
-        self._say(f"The time is up. Confirming these failures can take about {more} more; {_CTRL_C}:")
+        self._say(f"Time is up. Confirming these failures can take about {more} more; {_CTRL_C}:")
         for title, end in self._confirming.items():
             self._say(f"  {title} (about {duration(end - now)})")
 
@@ -123,7 +123,7 @@ class Progress:
             more = self._recovery_seconds + OBSERVATION * options.patience * first.has_services
             text += (
                 f" The search tries faults for {duration(budget)} (--duration). If it suspects a bug by "
-                f"then, checking that can take about {duration(more)} more."
+                f"then, confirming the bug can take about {duration(more)} more."
             )
         else:
             text += f" The search will take about {duration(seconds)}, for up to {runs} runs."

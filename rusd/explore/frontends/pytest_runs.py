@@ -108,7 +108,7 @@ class PytestRuns:
 
     def _outcome(self) -> Outcome:
         if self.trial.outcome is None:
-            raise ExploreError("the test has called etcd.explore in one run, but not in another")
+            raise ExploreError("the test called etcd.explore in one run, but not in another")
         return self.trial.outcome
 
     def _renew_fixtures(self) -> None:
@@ -149,4 +149,4 @@ class PytestRuns:
             write_report(path, result)
         except OSError as error:
             return f"\nThe report could not be written: {error}"
-        return f"\nThe report is {path}"
+        return f"\nThe report is in {path}"

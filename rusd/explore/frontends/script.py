@@ -116,7 +116,7 @@ def player(
         finally:
             trial.join()
         if trial.outcome is None:
-            raise ExploreError("the test has not called etcd.explore")
+            raise ExploreError("the test did not call etcd.explore")
         # The children's CPU times omit a service that was killed together with its shell.
         children = max(sum(os.times()[2:4]) - children_before, trial.outcome.cpu_seconds)
         seconds, cpu_seconds = host.monotonic() - began, time.process_time() - own_before + children

@@ -42,12 +42,12 @@ _NOT_FOUND = (126, 127)
 _LAST_LINES = 6
 
 _INEXACT = (
-    "Left out, because this system has no schedstat in /proc: seeing that a command sleeps, "
-    "unless it runs the program sleep. A longer pause than the patience counts as a hang."
+    "This system has no schedstat in /proc, so the explorer can't see that a command is sleeping "
+    "unless it runs the sleep program. Any other pause longer than the patience counts as a hang."
 )
 _FORK_CRASH = (
-    "macOS has ended the child process, which may be no bug: it forbids many of its libraries after a fork. "
-    "Run the actor as a command, or without processes=True"
+    "macOS terminated the child process. This may not be a bug, because many macOS libraries can't be used "
+    "after a fork. Run the actor as a command, or without processes=True"
 )
 
 _forking = threading.Lock()
@@ -274,7 +274,7 @@ class _ProcessActor(Actor):
         lines = self.output.last_lines()
         error = subprocess.CalledProcessError(status, command, self.output.text)
         if tests := failed_tests(lines):
-            summary = f"the test {tests[0].name} has failed"
+            summary = f"the test {tests[0].name} has failed"  # frozen text
             return Ending(error=error, summary=summary, last_lines=tests[0].output, failed_tests=tests)
         assertion = next(filter(_ASSERTION.search, reversed(lines)), "").strip()
         how = f"exit status {status}" if status > 0 else f"signal {-status}"

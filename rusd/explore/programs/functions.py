@@ -82,7 +82,7 @@ class Ending:
             first = frames[-1].line or ""
         places = [f"{_short(frame.filename)}:{frame.lineno}: {frame.line}" for frame in frames[-3:]]
         place = " ".join([type(leaf).__name__, *places[-1:]])
-        summary = first or "an assertion failed"
+        summary = first or "an assertion failed"  # frozen text
         bug = summary if isinstance(leaf, PROGRAMMING_ERRORS) else ""
         return cls(None, error, _is_assertion(leaf), summary, (*rest[:20], *places), place, bug=bug)
 

@@ -59,7 +59,7 @@ def judge_end(history: History, end: End) -> Failure | None:
         if end.is_restarted:  # a service that has not connected yet
             return None
         headline = f"{name} fails without any fault: {end.summary}"
-        entry = f"{name} fails without any fault: {end.summary}"  # used in baselines, so never reword it
+        entry = f"{name} fails without any fault: {end.summary}"  # frozen text
         return Failure("error", headline, end.details, end.place, name, end.summary, baseline_text=entry)
     if end.tests or _only_sends_requests(history, name):  # it got etcd's error indirectly
         return None
@@ -69,7 +69,7 @@ def judge_end(history: History, end: End) -> Failure | None:
         headline = f"{name} fails although the fault only hit another actor: {what}"
         return Failure("bad-error-path", headline, end.details, place, name, what, is_warning=True)
     if end.bug:
-        headline = f"{name} dies of a programming error after a fault: {what}"
+        headline = f"{name} crashes with a programming error after a fault: {what}"
         return Failure("bad-error-path", headline, end.details, place, name, what)
     return None
 

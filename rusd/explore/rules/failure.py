@@ -102,45 +102,45 @@ class Rule:
 # fmt: off
 RULES = {row.name: row for row in (
     Rule("check", Evidence.CHECK, has_own_words=True,
-         advice="The data must pass your check after any order of the calls and any fault."),
+         advice="The data must pass your check for any ordering of the calls, and after any fault."),
     Rule("assertion", Evidence.HISTORY, has_own_words=True,
-         advice="An assertion in an actor has failed."),
+         advice="An assertion in an actor failed."),
     Rule("error", Evidence.HISTORY, has_own_words=True,
          advice="An actor must not fail without a fault."),
     Rule("hang", Evidence.HANG, has_own_words=True,
-         advice="An actor must not wait for something that never comes."),
+         advice="An actor must not wait for something that will never happen."),
     Rule("waits-for-peer", Evidence.HANG, needs_plain_run=True,
-         advice="Wait with a timeout, or let the peer keep a key with a lease that shows it is alive."),
+         advice="Wait with a timeout, or have the peer hold a leased key to show that it is alive."),
     Rule("bad-error-path", Evidence.HISTORY, is_per_actor=True,
-         advice="Fix the code that handles this error, and keep the token as a test of it."),
+         advice="Fix the code that handles this error, and keep the replay token as a regression test."),
     Rule("endless-retry", Evidence.RETRIES,
          advice="After this error, start over: read the keys again, grant a new lease, or log in again."),
     Rule("no-recovery", Evidence.STEADY_STATE, lets_check_run=True,
-         advice="After an error, set the watch, the lease or the work up again, or exit and be restarted."),
+         advice="After an error, restart the watch, the lease or the work, or exit and be restarted."),
     Rule("busy-loop", Evidence.RETRIES, lets_check_run=True,
          advice="Reopen whatever ended, such as a watch, and pause before each retry."),
     Rule("missed-events", Evidence.GAP, lets_check_run=True,
          advice="Start the watch at the revision of the last read or event plus one."),
     Rule("two-leaders", Evidence.LONG_WAIT, excuses_steady_states=True,
-         advice="Lead only while no older candidate is left, and stop the work when the lease has ended."),
+         advice="Lead only while no older candidate is left, and stop working when the lease expires."),
     Rule("applied-twice", Evidence.USUAL_DATA,
-         advice="A write that has timed out may have been applied, so check before repeating it."),
+         advice="A write that timed out may have been applied, so check before repeating it."),
     Rule("lost-update", Evidence.SERIAL_DATA,
-         advice="Write in a transaction that compares the mod revision which was read."),
+         advice="Write in a transaction that compares the mod revision that you read."),
     Rule("done-twice", Evidence.HISTORY,
-         advice="Take a job in a transaction that compares its key, and do it only if that has succeeded."),
+         advice="Claim a job in a transaction that compares its key, and do it only if that succeeds."),
     Rule("unfenced-write", Evidence.HISTORY,
-         advice="Write in a transaction that compares the key which the lease holds."),
+         advice="Write in a transaction that compares the key that is attached to the lease."),
     Rule("no-backoff", Evidence.HISTORY,
-         advice="Sleep between the attempts, and longer after each failure."),
+         advice="Sleep between attempts, and sleep longer after each failure."),
     Rule("no-timeout", Evidence.SILENCE,
-         advice="Give each call a timeout, and try again after it."),
+         advice="Give each call a timeout, and retry when it expires."),
     Rule("events-twice", Evidence.HISTORY, needs_earlier_faults=True,
          advice="Resume the watch at the revision of the last event plus one."),
     Rule("leak", Evidence.HISTORY, needs_earlier_faults=True, shows_in_control_run=True,
          advice="Cancel the old watch, or stop renewing the old lease, before setting up a new one."),
     Rule("late-renewal", Evidence.HISTORY, shows_in_control_run=True,
-         advice="Renew a lease after a third of its TTL, and independently of other work."),
+         advice="Renew a lease after a third of its TTL, independently of other work."),
     Rule("endless-writes", Evidence.ECHOES,
          advice="Write only what has changed: keep timestamps, sort lists, give each field one owner."),
     Rule("surplus", Evidence.HISTORY,
@@ -150,9 +150,9 @@ RULES = {row.name: row for row in (
     Rule("stale-write", Evidence.HISTORY,
          advice="Send the resourceVersion with a patch that replaces a whole list or text."),
     Rule("unfinished", Evidence.STANDSTILL,
-         advice="Derive all work from the current objects in every reconcile, and return each error."),
+         advice="Derive all work from the current objects in each reconcile, and return every error."),
     Rule("flaky", Evidence.HISTORY,
-         advice="Let the test wait for the result in a loop, such as Gomega's Eventually."),
+         advice="Make the test wait for the result in a loop, such as Gomega's Eventually."),
 )}
 """All rules, by name."""
 # fmt: on
@@ -165,27 +165,27 @@ class Advice(StrEnum):
     """Specific fixes for rules whose failures can have several causes."""
 
     COMPACTED = "After a compaction, read the keys again, and continue from the revision of that read."
-    RESTORED = "When the revision of etcd goes back, read the keys again, and watch from there."
+    RESTORED = "When etcd's revision goes backwards, read the keys again, and watch from there."
     PAGES = "Make all reads at the revision of the first one, and watch from that revision plus one."
-    MEMBER = "After an error, switch to another member, even if the status of this one looks healthy."
+    MEMBER = "After an error, switch to another member, even if this one reports that it is healthy."
     LOGIN = "When the login has expired, log in again, and use the new token for streams too."
     LEASE = "When the lease is gone, grant a new one, and write its keys again."
     RENEWALS = "Keep renewing after an error. If the lease is gone, grant a new one and write its keys again."
     FAILED_LOGIN = "When a login fails, log in again until that succeeds, or exit and be restarted."
     LATE_WRITE = (
-        "A put that has timed out may still arrive, so keep its lease, or retry only once that is revoked."
+        "A put that timed out may still arrive, so keep its lease, or revoke the lease before you retry."
     )
-    OWN_KEY = "Watch your own key or read it now and then, and write it again when it is gone."
+    OWN_KEY = "Watch your own key or read it periodically, and write it again when it is gone."
     WATCH = "When a watch ends or can't be opened, read the keys and watch again, or exit and be restarted."
     WORK = "Keep the periodic work going after an error, or exit and be restarted."
     RETRY = "Retry the call until it succeeds, or exit and be restarted."
-    REGISTER = "Repeat the grant and the write until both have succeeded, or exit and be restarted."
-    RESTART = "At the start, expect the keys that an earlier process has left behind."
+    REGISTER = "Retry the grant and the write until both succeed, or exit and be restarted."
+    RESTART = "At startup, expect to find keys that an earlier process left behind."
     SORT = "Sort a list that comes from a map, because Go ranges over a map in a random order."
     STALE_READ = (
-        "Ask mgr.GetAPIReader() before a step that is made only once, and watch each kind that is read."
+        "Ask mgr.GetAPIReader() before a step that happens only once, and watch every kind that you read."
     )
-    FINALIZER_LAST = "Remove the finalizer last, and only if each step of the clean-up has succeeded."
+    FINALIZER_LAST = "Remove the finalizer last, and only if every clean-up step succeeded."
     CREATE_AGAIN = "A retry finds existing children, so use CreateOrUpdate or ignore AlreadyExists."
     ORDER_ONCE = "Ask mgr.GetAPIReader() before provisioning a resource, or name it after the object's UID."
     READ_DIRECTLY = "Give the test a client from client.New, which has no cache, or read inside Eventually."

@@ -25,11 +25,11 @@ def judge_hang(history: History, patience: float, temporary: Collection[bytes] =
     obstacles = dict.fromkeys(_left_behind(history, peers, temporary))
     nothing = f"Nothing happened for {patience:g} s, the limit set by the patience option."
     if peers and not obstacles:
-        gave_up = "have given up" if peers[1:] else "has given up"
+        gave_up = "have given up" if peers[1:] else "has given up"  # frozen text
         awaited = f"{names(peers)}, which {gave_up}"
         entry = f"{frozen} for {names(peers)}, which {gave_up}"
         if (key := _own_key(history, waits[0])) is not None and not waits[1:]:
-            awaited = f"a change of its own key {show(key)}, and {names(peers)} {gave_up}"
+            awaited = f"a change to its own key {show(key)}, and {names(peers)} {gave_up}"
             entry = f"{frozen} for a change of its own key {show(key)}, and {names(peers)} {gave_up}"
         headline, actor = f"{who} forever for {awaited}", waits[0].actor
         return Failure(
@@ -63,7 +63,7 @@ def _left_behind(history: History, peers: Collection[str], temporary: Collection
         for key in wait.found:
             is_in_the_way = pattern(key) in temporary or any(keys.contains(key) for keys in wait.wanted)
             if is_in_the_way and writers.get(key) in peers:
-                yield f"{writers[key]} has left {show(key)} behind."
+                yield f"{writers[key]} left {show(key)} behind."
 
 
 def names(actors: Iterable[str]) -> str:

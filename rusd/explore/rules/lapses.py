@@ -22,6 +22,6 @@ def late_renewals(history: History) -> Iterator[Failure]:
         renewed_at = {call.call.request.ID: call.at for call in calls if call.call == RENEWAL}
         if lost := [change for at, change in lapses_of(own) if renewed_at.get(change.lease, at) > at]:
             keys = listed(KeyRange(each.key) for each in lost)
-            brief = f"renews the lease of {keys} only after it has run out"
+            brief = f"renews the lease on {keys} only after it has expired"
             detail = f"The lease lasts {ttls_of(calls)[lost[0].lease]} s."
             yield Failure.of("late-renewal", name, brief, detail, is_warning=True)

@@ -69,7 +69,7 @@ def _goes_on(turns: Sequence[Call], now: float) -> bool:
 
 def _failure(key: bytes, turns: Sequence[Call], steady_states: Mapping[str, SteadyState]) -> Failure:
     name, writers = without_ids(show(key)), names({call.actor for call in turns})
-    brief = f"{writers} keep writing {name} alternately, which only the leader writes"
+    brief = f"{writers} keep taking turns writing {name}, which only the leader should write"
     detail = f"The writer changed {len(turns) - 1} times in {turns[-1].at - turns[0].at:.1f} s."
     is_warning, claims = not _is_queue(steady_states, key), (Claim("lead", KeyRange(key)),)
     return Failure("two-leaders", brief, (detail,), name, turns[-1].actor, brief, is_warning, claims)

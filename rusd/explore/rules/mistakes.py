@@ -27,8 +27,8 @@ from rusd.explore.schedules.keys import pattern, without_ids
 _MAX_AHEAD = 100
 
 _UNPROVEN = {
-    "unfenced-write": "writes {} after its lease has ended",
-    "events-twice": "gets an event of {} twice",
+    "unfenced-write": "writes {} after its lease has expired",
+    "events-twice": "receives an event for {} twice",
 }
 
 
@@ -73,7 +73,7 @@ def missed_events(
     for mistake in mistakes:
         if mistake.unseen:
             name, key = mistake.actor, without_ids(show(mistake.unseen[0].key))
-            brief = f"never learns of a change of {key} between its read and its watch"
+            brief = f"never learns of a change to {key} between its read and its watch"
             place, keys = f"{name} {mistake.place}", KeyRange(mistake.unseen[0].key)
             failure = Failure.of(mistake.rule, name, brief, place=place, advice=mistake.advice)
             if name not in steady_states:
@@ -275,7 +275,7 @@ class MistakeReader:
         more = f" and {len(gap.changes) - 1} more" if gap.changes[1:] else ""
         text = (
             f"{name} misses the {verb} of {show(first.key)} at revision {first.revision}{more}, "
-            "between what it has read and this watch"
+            "between its read and this watch"
         )
         is_over = gap.incarnation.has_given_up or gap.incarnation is not self._actors[name]
         unseen = tuple(
@@ -353,12 +353,12 @@ class MistakeReader:
             self._mistakes.append(Mistake(rule, name, text, keys, index, record.at, **more))
 
         if _is_unfenced(record, incarnation):
-            note("unfenced-write", f"{name} writes after its lease has ended")
+            note("unfenced-write", f"{name} writes after its lease has expired")
         target = frozenset(map(pattern, keys))
         last = incarnation.writes.get(target)
         incarnation.writes[target] = _Write(record, index)
         if last is not None and _overtakes(record, last, incarnation):
-            note("late-write", f"this write had failed for {name}, and replaces a later one")
+            note("late-write", f"{name} was told that this write failed, but it overwrites a later one")
         elif last is not None and self._is_retry_of_applied(last.record, record, incarnation):
             is_idempotent = _have_same_keys(last.record, record) and _values(last.record) == _values(record)
             note("applied-twice", f"{name} repeats a write that was applied", is_idempotent=is_idempotent)

@@ -94,7 +94,7 @@ def jobs_done_twice(
         for one, other in (*product(winner.after, loser.after), *early):
             if name_of("write", KeyRange(one.key)) not in usual and _is_same_work(loser.key, one, other):
                 job, result = without_ids(show(loser.key)), without_ids(show(other.key))
-                brief = f"takes {job} and writes {result}, although {winner.actor} has taken it too"
+                brief = f"takes {job} and writes {result}, although {winner.actor} took it too"
                 place = show(name_of("write", KeyRange(loser.key))[1])
                 check = _check_of_work(loser.key, one.key, other.key)
                 race = Failure.of("done-twice", loser.actor, brief, place=place, is_warning=True, check=check)

@@ -124,7 +124,7 @@ class SteadyState:
         return moves if self.event_pause is None else moves | {EVENT_LABEL: self.event_pause}
 
     def __str__(self) -> str:
-        lapses = f". It lets the lease of {listed(self.lapsed)} run out while it keeps running"
+        lapses = f". It lets the lease on {listed(self.lapsed)} expire while it keeps running"
         return self._describe_activities() + (lapses if self.lapsed else "")
 
     def _describe_activities(self) -> str:

@@ -36,7 +36,7 @@ _RUNNERS = {
     "pytest --tb=no": _Runner(r"(?:FAILED|ERROR) \S+?\.py::(\S+)", r""),
     "unittest": _Runner(r"(?:FAIL|ERROR): (\w+) \(", r"={70}|Ran \d+ test", r"Ran \d+ tests? in "),
     "cargo test": _Runner(r"---- (\S+) stdout ----", r"failures:"),
-    "TAP, as of bats and node": _Runner(
+    "TAP, as printed by bats and node": _Runner(
         r"\s*not ok \d+ (?:- )?(.+)", r"\s*(ok \d|1\.\.\d|\.\.\.$|# Subtest)"
     ),
     "node --test": _Runner(r"\s*✖ (.+) \([\d.]+ms\)", r"\s*[✔▶ℹ] |test at "),  # noqa: RUF001
@@ -87,4 +87,4 @@ def _shortened(lines: Sequence[str]) -> tuple[str, ...]:
     half = _SHOWN_LINES // 2
     if len(lines) <= _SHOWN_LINES + 1:
         return tuple(lines)
-    return (*lines[:half], f"… {len(lines) - 2 * half} lines are left out", *lines[-half:])
+    return (*lines[:half], f"… {len(lines) - 2 * half} lines omitted", *lines[-half:])

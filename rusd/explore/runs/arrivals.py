@@ -25,7 +25,7 @@ _ADDRESS = (
     "Each program must connect to its own address: a function gets it as its argument, and a command in "
     "ETCDCTL_ENDPOINTS and RUSD_ENDPOINT. For an address that is fixed in a file, see --port."
 )
-_NO_CALL = "The address works, but the explorer needs calls for keys, leases, locks or elections."
+_NO_CALL = "The address works, but the explorer needs calls that use keys, leases, locks or elections."
 _MAX_FALSE_STARTS = 5
 """How many times a service can fail to start before it is considered broken.  systemd has the same limit."""
 _NAPS = 3
@@ -82,7 +82,7 @@ class Arrivals:
         self._false_starts[name] += ending.error is not None
         is_new = name not in self._timings.callers and name not in self._timings.senders
         if is_restarted and is_new and self._false_starts[name] == 1:
-            text = f"{name} has ended with {_how(ending)} before its first call, and is restarted"
+            text = f"{name} exited with {_how(ending)} before its first call, and will be restarted"
             self._surroundings.on_false_start(ProgramError(text, _output(client)))
 
     def is_sender(self, client: Client) -> bool:
@@ -119,11 +119,11 @@ class Arrivals:
 
     def describe_wait(self, client: Client) -> str:
         """Return a progress message saying that the run is waiting for a service's first call."""
-        text = f"waiting for the first call of {client.name}"
+        text = f"waiting for {client.name} to make its first call"
         if client.name not in self._last_ends:
             return text
         ending, _ = self._last_ends[client.name]
-        return ": ".join([f"{text}, which has ended with {_how(ending)}", *ending.last_lines[-1:]])
+        return ": ".join([f"{text}; it exited with {_how(ending)}", *ending.last_lines[-1:]])
 
     def find_rejected(self) -> Client | None:
         """Return a program that can't connect because its TLS settings don't match the server's, or None."""
@@ -135,19 +135,19 @@ class Arrivals:
         failed = list(self._failed_without_call())
         for client, ending in failed:
             if not ending.has_started:
-                raise ProgramError(f"{client.name} has failed: {ending.summary}", _output(client))
+                raise ProgramError(f"{client.name} failed: {ending.summary}", _output(client))
         if unconnected is not None:
             raise self._explain(unconnected, f"the service {describe_absence(unconnected)}")
         if any(client.usage.has_called for client in self._clients):
             return
         # An actor may have failed before the others had time to make a call.
         if failed and has_failed:
-            whose = "; ".join(f"{client.name} has failed: {ending.summary}" for client, ending in failed)
+            whose = "; ".join(f"{client.name} failed: {ending.summary}" for client, ending in failed)
             output = [line for client, _ in failed for line in _output(client)]
-            raise ProgramError(f"no actor has made a call, and {whose}", output)
+            raise ProgramError(f"no actor made a call, and {whose}", output)
         keys = f" for a key with the prefix {prefix!r}" if prefix else ""
         have_connected = all(client.has_opened_connection for client in self._clients)
-        raise ExploreError(f"no actor has made a call{keys}. {_NO_CALL if have_connected else _ADDRESS}")
+        raise ExploreError(f"no actor made a call{keys}. {_NO_CALL if have_connected else _ADDRESS}")
 
     def _failed_without_call(self) -> Iterator[tuple[Client, Ending]]:
         for client in self._clients:
@@ -161,7 +161,7 @@ class Arrivals:
         for client in self._clients:
             is_missing = client.is_service and not (client.has_connected or self.is_sender(client))
             if is_missing and client.actor.output.text:
-                text = f"the time was up before the first call of the service {client.name}"
+                text = f"time ran out before the service {client.name} made its first call"
                 raise self._explain(client, text)
 
     def _explain(self, client: Client, text: str) -> ProgramError:
@@ -174,7 +174,7 @@ class Arrivals:
         if ending is None:
             return ProgramError(text, output, hint)
         starts = self._false_starts[client.name]
-        text += f", and has ended {f'{starts} times ' if starts > 1 else ''}with {_how(ending)}"
+        text += f", and exited {f'{starts} times ' if starts > 1 else ''}with {_how(ending)}"
         if ending.error is None:
             return ProgramError(text, output, hint)
         advice = "If it only needs more time, raise --patience." if starts > 1 else ""
@@ -237,7 +237,7 @@ class Arrivals:
 def describe_absence(client: Client) -> str:
     """Return a message describing a program that never made a call."""
     if client.has_opened_connection:
-        return f"{client.name} has connected but made no call to the v3 API"
+        return f"{client.name} connected but made no call to the v3 API"
     return f"{client.name} has never connected"
 
 
@@ -248,11 +248,11 @@ def describe_rejection(log: str, client: str) -> str:
         if fields.get("remote-addr", "").rpartition("@")[0].partition("#")[0] != client:
             continue
         if fields.get("protocol") == "tls":
-            return "speaks TLS, which the server does only with --tls (in Python: tls=True)"
+            return "uses TLS, but the server supports that only with --tls (in Python: tls=True)"
         if "does not look like a TLS handshake" in (error := fields.get("error", "")):
-            return "connects without TLS. Give it the https:// address, or leave out --tls"
+            return "connects without TLS. Give it the https:// address, or omit --tls"
         if error.startswith(("tls:", "remote error: tls:")):
-            return f"fails in the TLS handshake ({error}). It must trust the certificate in ETCDCTL_CACERT"
+            return f"fails the TLS handshake ({error}). It must trust the certificate in ETCDCTL_CACERT"
     return ""
 
 

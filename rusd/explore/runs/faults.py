@@ -424,7 +424,7 @@ class SilentOutage(ConnectionOutage):
     """etcd stops responding for a while, but its connections stay open."""
 
     kind = outages.SILENT
-    what = "stops answering"
+    what = "stops responding"
     share_of_patience = SILENCE
 
     def _seconds_when_idle(self, seconds: float, script: Script) -> float:
@@ -449,7 +449,7 @@ class LongOutage(Outage):
 
     async def _go_down(self, step: CurrentStep, steps: Steps) -> None:
         await super()._go_down(step, steps)
-        await steps.end_leases(step, steps.leases(step.client), "its leases expire meanwhile")
+        await steps.end_leases(step, steps.leases(step.client), "its leases expire in the meantime")
 
 
 class BreakRenewals(Fault):
@@ -589,7 +589,7 @@ class Restore(Fault):
     async def _restore(self, steps: Steps) -> int:
         """Restore the backup from the start of the run, and return the server's new revision."""
         if steps.backup is None:
-            raise ExploreError("the fault restore can't be injected into a real etcd")
+            raise ExploreError("the restore fault can't be injected into a real etcd")
         await steps.server.control.restore_backup(steps.backup)
         steps.ledger.rewind(await steps.server.find_backend())
         await steps.ledger.write_unrelated(())
@@ -690,7 +690,7 @@ async def _rewrite(step: CurrentStep, steps: Steps, watched: Collection[KeyRange
     if found:
         key = min(found, key=lambda key: (key in own, found[key].revision))
         changes = await steps.ledger.rewrite(key, found[key])
-        text = f"another client writes {show(key)} again, with the same value"
+        text = f"another client rewrites {show(key)} with the same value"
         steps.tell(step, text, changes, is_outside=True)
     step.label = ""
 

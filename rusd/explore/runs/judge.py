@@ -356,7 +356,7 @@ class Judge:
         history = self._history
         began = history.records[0].at
         last = history.faults[-1].at if history.faults else began
-        wait = f"The explorer waited for {now - last:.0f} s; --patience lengthens that wait."
+        wait = f"The explorer waited {now - last:.0f} s; --patience lengthens that wait."
         return attrs.evolve(failure, details=(*failure.details, wait), age=now - began)
 
     def _note_all(self, failures: Iterable[Failure]) -> None:

@@ -29,7 +29,7 @@ from rusd.explore.waits import (
 )
 from rusd.explore.waits import OBSERVATION as OBSERVATION  # noqa: PLC0414 - its earlier path
 
-TIME_IS_UP = "the time was up"
+TIME_IS_UP = "time ran out"
 
 
 class Cutoff(Enum):

@@ -294,9 +294,9 @@ class RunLoop:
             case State.STUCK:
                 return await self._unblock([self._clients[actor.name] for actor in facts.actors], moves)
             case State.TOO_LONG:
-                self.seen.overrun = f"{who} did not end within {limits.steps} calls"
+                self.seen.overrun = f"{who} did not exit within {limits.steps} calls"
             case State.STALLED:
-                self.seen.overrun = f"{who} neither ended nor made progress for {limits.without_progress:g} s"
+                self.seen.overrun = f"{who} did not exit or make progress for {limits.without_progress:g} s"
         return _END
 
     def _moves_while_excused(self, facts: Facts) -> Moves | None:

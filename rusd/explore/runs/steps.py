@@ -108,9 +108,9 @@ class Steps:
             client.events.deliver(1)
         elif step.move.kind is Kind.LEASES_END:
             leases, client.incarnation.orphans = client.incarnation.orphans, []
-            text = "waits until leases that are not renewed"  # they hold a key that blocks this actor
+            text = "waits until the unrenewed leases"  # they hold a key that blocks this actor
             if client.incarnation.gave_up or not client.incarnation.is_live:
-                text = "the leases that it has left behind"
+                text = "the leases that it left behind"
             await self.end_leases(step, leases, f"{text} expire")
 
     def take_call(self, step: CurrentStep) -> Offer:

@@ -114,8 +114,8 @@ class Cast:
         for program in programs:
             if not _is_command(program) and not callable(program):
                 raise TypeError(
-                    "an actor is a function that takes an address, or a command as text or as a list of "
-                    f"arguments, not {program!r}"
+                    "an actor must be a function that takes an address, or a command as a string or a list "
+                    f"of arguments, not {program!r}"
                 )
         if self.async_library not in (None, *ASYNC_LIBRARIES):
             raise ValueError(f'async_library must be "asyncio" or "trio", not {self.async_library!r}')
@@ -256,12 +256,12 @@ class Trial:
 
     def _take_context(self, context: ServerContext) -> None:
         if self.context is not None:
-            raise ExploreError("a test can call etcd.explore only once; make a second test for the other one")
+            raise ExploreError("a test can call etcd.explore only once; move the second call to its own test")
         self.context = context
         use_masks(self._mode.masks)
         self._threads = set(threading.enumerate())
         if self._earlier is not None and self._earlier.loop is context.loop:
-            raise ExploreError("each run needs a new server: use the fixture etcd, and not etcd_session")
+            raise ExploreError("each run needs a new server: use the etcd fixture instead of etcd_session")
         self._earlier = None
         if self._needs_rusd and context.freeze is None:
             self.was_refused = True
@@ -310,7 +310,9 @@ class Trial:
         run_loop = RunLoop(steps, judge, script, arrivals, self._host)
         with scope, trio.CancelScope() as budget:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_end_in_time, budget, mode, judge, self._host, name="end the run in time")
+                nursery.start_soon(
+                    _end_in_time, budget, mode, judge, self._host, name="cancel the run at its deadline"
+                )
                 if not mode.leases_by_clock:
                     _stop_lease_clock(context, steps.ledger, nursery)
                 await run_loop.run()
@@ -460,7 +462,7 @@ async def _end_in_time(budget: trio.CancelScope, mode: Mode, judge: Judge, host:
 def _stop_lease_clock(context: ServerContext, ledger: Ledger, nursery: trio.Nursery) -> None:
     """Prevent the server from expiring leases, because :mod:`.leases` tracks their time instead."""
     if context.freeze is None:
-        nursery.start_soon(_keep_alive, ledger, name="renew the leases of the actors")
+        nursery.start_soon(_keep_alive, ledger, name="renew the actors' leases")
     else:
         context.freeze()
 

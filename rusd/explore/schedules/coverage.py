@@ -133,8 +133,8 @@ class Coverage:
             (self.inconclusive, f"{count(self.inconclusive, 'run')} gave no verdict{doubt}"),
             (self.failed_tests, f"{count(len(self.failed_tests), 'test')} failed after a fault"),
             (self.untested, f"not tested: {', '.join(self.untested)}"),
-            (self.sleepers, f"some orders are missing, because the others continued while {names} slept"),
-            (self.silent, f"{' and '.join(self.silent)} made no call by default"),
+            (self.sleepers, f"some orderings were missed, because the others continued while {names} slept"),
+            (self.silent, f"{' and '.join(self.silent)} made no call in the default schedule"),
             (self.unrepeated, f"{cause}in {count(self.unrepeated, 'run')} the program did not repeat itself"),
         )
         return [phrase for applies, phrase in phrases if applies]

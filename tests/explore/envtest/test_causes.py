@@ -71,10 +71,10 @@ async def search_blind_creation(**settings):
 async def test_a_create_that_cannot_be_repeated_is_named_with_the_child_that_is_missing(autojump_clock):
     [finding] = (await search_blind_creation()).failures
     assert finding.headline.startswith(
-        "each reconcile fails to create Secret shop, which exists, so one Pod is missing"
+        "each reconcile fails to create Secret shop, which already exists, so one Pod is missing"
     )
     assert Advice.CREATE_AGAIN in finding.advice
-    assert "This is about the controllers that the tests start." in str(finding)
+    assert "This covers only the controllers that the tests start." in str(finding)
 
 
 async def test_a_finalizer_that_goes_before_the_clean_up_is_named(autojump_clock):

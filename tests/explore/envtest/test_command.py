@@ -29,7 +29,7 @@ def explore(command, folder, *flags):
     [
         (["--service", "x"], "--service can't be used with --envtest"),
         (["--faults", "lags"], "choose from lag, relist, timeout, conflict"),
-        (["--replay", "a.1=lost"], "needs the token of a finding of --envtest"),
+        (["--replay", "a.1=lost"], "needs a token from an --envtest finding"),
     ],
 )
 def test_flags_for_other_programs_are_refused(flags, words, capsys):
@@ -42,9 +42,9 @@ def test_flags_for_other_programs_are_refused(flags, words, capsys):
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        ("exit 3", "ends with status 3, before any test has started rusd's etcd"),
-        ("true", "If they let envtest download its programs, write DownloadBinaryAssets"),
-        ("echo 'ok  example.com/app (cached)'", "give go test the flag -count=1"),
+        ("exit 3", "exited with status 3 before any test started rusd's etcd"),
+        ("true", "If they let envtest download its binaries, set DownloadBinaryAssets"),
+        ("echo 'ok  example.com/app (cached)'", "pass -count=1 to go test"),
     ],
 )
 def test_it_says_why_it_can_judge_nothing(command, words, tmp_path):
@@ -79,7 +79,7 @@ subprocess.run([sys.executable, "api_server.py", f"--etcd-servers={url}", sys.ar
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("prefix", "words"),
-    [("registry", "has started etcd, but --envtest needs tests in Go"), ("other", "--etcd-prefix")],
+    [("registry", "started etcd, but --envtest needs Go tests"), ("other", "--etcd-prefix")],
 )
 def test_an_api_server_that_writes_no_lease_is_not_said_to_have_failed(prefix, words, tmp_path):
     (tmp_path / "api_server.py").write_text(API_SERVER)

@@ -31,8 +31,8 @@ make: *** [Makefile:9: test] Error 1"""
     ids=["log", "panic", "Gomega", "Ginkgo", "old Gomega", "testify"],
 )
 def test_the_real_error_is_quoted_without_advice(output: str) -> None:
-    error = failure("no test has begun", (output % NO_CRDS + SUMMARY).splitlines())
-    assert (error.headline, error.advice) == (f'no test has begun. The output says: "{NO_CRDS}"', "")
+    error = failure("no test started", (output % NO_CRDS + SUMMARY).splitlines())
+    assert (error.headline, error.advice) == (f'no test started. The output says: "{NO_CRDS}"', "")
 
 
 def test_the_compilers_first_error_is_quoted() -> None:

@@ -126,7 +126,7 @@ async def test_a_kind_that_cannot_be_decoded_gets_no_tick(capsys, autojump_clock
     result = await search(ready, {"TestCbor": stores_cbor, "TestApp": creates}, faults=["lag"])
     assert "1 test can't be judged, because the API server stores pods in" in capsys.readouterr().out
     assert [row.title for row in result.rows()] == ["the cache of Apps lags"]
-    with pytest.raises(ExploreError, match="stores apps in an unknown form, such as CBOR"):
+    with pytest.raises(ExploreError, match="stores apps in an unknown format, such as CBOR"):
         await search(ready, {"TestCbor": lambda cluster: cluster.put(APP, b"\xd9\xd9\xf7\xa0")})
 
 

@@ -28,9 +28,9 @@ def verdict(run):
 @pytest.mark.parametrize(
     ("run", "rule", "words"),
     [
-        ("timestamp/lag.echo", "endless-writes", "a write of status.conditions[0].lastTransitionTime"),
-        ("fight/lag.echo", "endless-writes", "a write of metadata.annotations.backup"),
-        ("surplus/lag", "surplus", "Pods, and never more than"),
+        ("timestamp/lag.echo", "endless-writes", "a write to status.conditions[0].lastTransitionTime"),
+        ("fight/lag.echo", "endless-writes", "a write to metadata.annotations.backup"),
+        ("surplus/lag", "surplus", "Pods, but never more than"),
         ("orphan/lag", "wrong-delete", "deletes Secret"),
         ("half-done/timeout.lost", "unfinished", "annotations.checksum of Deployment"),
     ],

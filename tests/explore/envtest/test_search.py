@@ -173,10 +173,12 @@ async def test_a_failure_that_no_rule_explains_is_a_question(capsys, autojump_cl
         assert (await cluster.get(APP))["revision"] == 3, "a write too many"
 
     result = await search(ready, {"TestCount": counts_revisions}, faults=["conflict"])
-    assert "? an update has a conflict   TestCount fails, but no rule sees a bug" in capsys.readouterr().out
+    assert (
+        "? an update has a conflict   TestCount fails, but no rule detects a bug" in capsys.readouterr().out
+    )
     assert result.has_judged_no_fault
     [trace] = map(str, result.failed_tests)
-    assert "a bystander has written the object first  [conflict]" in trace
+    assert "another client wrote the object first  [conflict]" in trace
     assert trace.endswith("test  | a write too many\nRepeat it:  conflict::.:TestCount")
 
 

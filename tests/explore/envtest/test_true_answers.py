@@ -157,7 +157,7 @@ async def test_a_list_in_the_order_of_a_map_is_a_loop_even_if_it_mostly_repeats(
             await cluster.update(POD, pod, env=env, restarts=pod.get("restarts", 0) + 1)
 
     result = await search(fills, {"TestEnv": creates}, faults=["lag"])
-    expected = [] if is_sorted else ["reconciles keep changing the order of env of Pod shop"]
+    expected = [] if is_sorted else ["reconciles keep changing the order of env in Pod shop"]
     assert [each.headline for each in result.failures] == expected
 
 

@@ -89,7 +89,9 @@ def _never_written_again(service: RecoveryState, lost: Sequence[Activity]) -> Co
     what, may_expire = listed(each.keys for each in lost), lost[0].may_expire
     can_know_at = _can_know_at(service, lost)
     if can_know_at is None:
-        reason = f"{service.name} would miss {what} only at its next renewal; give it a shorter lease"
+        reason = (
+            f"{service.name} would notice losing {what} only at its next renewal; give it a shorter lease"
+        )
         return Unprovable(service.over_at, reason)
     brief = f"never writes {what} again" + (", and never renews its lease" if may_expire else "")
     is_warning = may_expire or _is_standby(service, lost)

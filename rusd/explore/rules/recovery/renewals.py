@@ -127,7 +127,7 @@ def _wait_for_renewal(service: RecoveryState, lease: int) -> Concern | None:
     ttl, last_fault = service.ttls[lease], service.faults[-1].kind
     hits_renewal = last_fault.leases is Leases.UNRENEWED
     if is_long_lease(ttl):
-        reason = f"the lease of {service.name} lives for {ttl} s; give it a shorter one"
+        reason = f"{service.name}'s lease lasts {ttl} s; give it a shorter one"
         return Unprovable(service.over_at, reason) if hits_renewal else None
     was_renewed = any(lease == call.call.request.ID for call in service.renewals)
     will_be_renewed = service.steady_state.renews and ttl in service.renewal_periods
