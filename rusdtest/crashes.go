@@ -81,7 +81,7 @@ func (etcd *Etcd) WaitForCrash(options ...Option) (point string) {
 		option(given)
 	}
 	if len(given) > 1 {
-		etcd.t.Fatal("rusdtest: the only option of WaitForCrash is Timeout")
+		etcd.t.Fatal("rusdtest: the only option that WaitForCrash takes is Timeout")
 	}
 	planned := etcd.crashPoint.Load()
 	if planned == nil {
@@ -99,7 +99,7 @@ func (etcd *Etcd) WaitForCrash(options ...Option) (point string) {
 func (etcd *Etcd) onlyMember() int {
 	etcd.t.Helper()
 	if etcd.member == severalMembers {
-		etcd.t.Fatal("rusdtest: a crash point needs one member: use the Cluster of StartCluster or ConnectCluster")
+		etcd.t.Fatal("rusdtest: a crash point applies to one member: use the Cluster returned by StartCluster or ConnectCluster")
 	}
 	return etcd.member
 }

@@ -57,7 +57,7 @@ func ForEnvtest() (*Envtest, error) {
 func (shared *Envtest) Use(t testing.TB) *Etcd {
 	t.Helper()
 	if !shared.inUse.TryLock() {
-		t.Fatal("rusdtest: another test uses this envtest: call Use once in a test, and don't call t.Parallel")
+		t.Fatal("rusdtest: another test uses this envtest: call Use once per test, and don't call t.Parallel")
 	}
 	t.Cleanup(shared.inUse.Unlock)
 	etcd := connect(t, readReadyFile(t, shared.readyFile()))

@@ -94,7 +94,7 @@ func (etcd *Etcd) copyFor(t testing.TB, cluster *Cluster) *Etcd {
 func (etcd *Etcd) address(urls []string, env map[string]string) Address {
 	etcd.t.Helper()
 	address, err := newAddress(urls, env)
-	etcd.check("the address of the server", err)
+	etcd.check("server address", err)
 	return address
 }
 
@@ -161,15 +161,15 @@ func (files Credentials) loadTLS() (*tls.Config, error) {
 	}
 	certificate, err := tls.LoadX509KeyPair(files.CertFile, files.KeyFile)
 	if err != nil {
-		return nil, fmt.Errorf("the client's certificate: %w", err)
+		return nil, fmt.Errorf("loading the client certificate: %w", err)
 	}
 	authority, err := os.ReadFile(files.CAFile)
 	if err != nil {
-		return nil, fmt.Errorf("the authority's certificate: %w", err)
+		return nil, fmt.Errorf("reading the CA certificate: %w", err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(authority) {
-		return nil, fmt.Errorf("%s has no certificate", files.CAFile)
+		return nil, fmt.Errorf("%s contains no certificate", files.CAFile)
 	}
 	return &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{certificate}}, nil
 }

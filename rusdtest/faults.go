@@ -79,7 +79,7 @@ func (hold *Hold) WaitForCall(options ...Option) Call {
 	var call *Call
 	hold.etcd.command("wait", &call, arguments{"hold": hold.id}, options...)
 	if call == nil {
-		hold.etcd.t.Fatal("rusdtest: this hold has events, and no calls: use Wait instead of WaitForCall")
+		hold.etcd.t.Fatal("rusdtest: this hold is for events, not calls: use Wait instead of WaitForCall")
 	}
 	return *call
 }

@@ -54,7 +54,7 @@ func (etcd *Etcd) logHints() {
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		etcd.t.Logf("rusdtest: hint: %s If you mean it, call IgnoreHint(%q).", hints[name], name)
+		etcd.t.Logf("rusdtest: hint: %s If this is intended, call IgnoreHint(%q).", hints[name], name)
 	}
 }
 

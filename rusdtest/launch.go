@@ -87,7 +87,7 @@ func (launched *Server) use(t testing.TB) *Cluster {
 		t.Fatal("rusdtest: Use was called after Close")
 	}
 	if launched.endUse != nil {
-		t.Fatalf("rusdtest: %s already uses this server. Call Use once in a test, and For(t) in its subtests. "+
+		t.Fatalf("rusdtest: %s is already using this server. Call Use once per test, and For(t) in its subtests. "+
 			"Parallel tests need their own servers from Start.", launched.user)
 	}
 	etcd := connect(t, launched.running.file)

@@ -29,7 +29,7 @@ func TestALaunchedServerServesOneTestAtATime(t *testing.T) {
 		put(server.URL, "k", "stays")
 		etcd.Fail("write", "no leader", rusdtest.Always())
 		wantText(t, put(server.URL, "k", "lost"), "no leader")
-		wantText(t, outputOf(t, func(t testing.TB) { server.Use(t) }), "/first already uses this server")
+		wantText(t, outputOf(t, func(t testing.TB) { server.Use(t) }), "/first is already using this server")
 	})
 	t.Run("second", func(t *testing.T) {
 		etcd := server.Use(t)
@@ -54,7 +54,7 @@ func TestCloseReportsOnTheCurrentTest(t *testing.T) {
 		cluster.Use(t).Members[2].Fail("KV/Put", "no leader")
 	})
 	wantText(t, output, "3 members, TLS true")
-	want(t, strings.Count(output, "no call came"), 1)
+	want(t, strings.Count(output, "no matching call arrived"), 1)
 }
 
 // likeGinkgo is a test whose Errorf doesn't return.
@@ -65,7 +65,7 @@ func (t likeGinkgo) Errorf(format string, a ...any) { t.Fatalf(format, a...) }
 func TestAnUnmetFaultEndsWithItsTestAlthoughErrorfDoesNotReturn(t *testing.T) {
 	server, _ := rusdtest.Launch()
 	defer server.Close()
-	wantText(t, outputOf(t, func(t testing.TB) { server.Use(likeGinkgo{t}).Fail("write", "no leader") }), "timeline of etcd")
+	wantText(t, outputOf(t, func(t testing.TB) { server.Use(likeGinkgo{t}).Fail("write", "no leader") }), "etcd timeline")
 	wantText(t, put(server.URL, "k", "v"), "header")
 }
 

@@ -27,8 +27,8 @@ var pool struct {
 
 var (
 	errNotOnDemand = errors.New("rusd does not start servers on demand")
-	errWrongFlag   = errors.New("it has refused a flag")
-	errEnded       = errors.New("rusd has ended during the test")
+	errWrongFlag   = errors.New("it rejected a flag")
+	errEnded       = errors.New("rusd has ended during the test") // the tests of released packages search for this
 )
 
 // A server is a running server or cluster. Its owner must call [server.stop].
@@ -141,7 +141,7 @@ func withLog(err error, log string) error {
 	if log == "" {
 		return err
 	}
-	return fmt.Errorf("%w\nlog of rusd:\n%s", err, shortened(log, maxLines))
+	return fmt.Errorf("%w\nrusd log:\n%s", err, shortened(log, maxLines))
 }
 
 // A reservation is the right to start one server in a process. Its owner must call [release].

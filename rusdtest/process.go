@@ -96,7 +96,7 @@ func (rusd *process) waitUntilReady() error {
 			if rusd.command.Wait(); rusd.command.ProcessState.ExitCode() == 2 {
 				err = errWrongFlag
 			}
-			rusd.fileError = fmt.Errorf("%s did not get ready (%w)", rusd.command, err)
+			rusd.fileError = fmt.Errorf("%s did not become ready (%w)", rusd.command, err)
 		}
 	})
 	return rusd.fileError

@@ -31,7 +31,7 @@ func findRusd() (string, error) {
 	}
 	program, err := exec.LookPath(name)
 	if err != nil {
-		return "", fmt.Errorf("put the program rusd on the path, or name it in RUSD_BIN: %w", err)
+		return "", fmt.Errorf("put rusd on PATH, or name it in RUSD_BIN: %w", err)
 	}
 	return filepath.Abs(program)
 }
@@ -50,7 +50,7 @@ func install() (string, error) {
 		err = unpack(folder)
 	}
 	if err != nil {
-		return "", fmt.Errorf("cannot unpack the installer of rusd: %w", err)
+		return "", fmt.Errorf("cannot unpack the rusd installer: %w", err)
 	}
 	var program, problem strings.Builder
 	script := exec.Command("/bin/sh", filepath.Join(folder, installer), "--install")
@@ -62,7 +62,7 @@ func install() (string, error) {
 		err = script.Start()
 	}
 	if err != nil {
-		return "", fmt.Errorf("cannot run the installer of rusd: %w", err)
+		return "", fmt.Errorf("cannot run the rusd installer: %w", err)
 	}
 	for lines := bufio.NewScanner(messages); lines.Scan(); {
 		if strings.HasPrefix(lines.Text(), "Installing rusd") {
@@ -72,7 +72,7 @@ func install() (string, error) {
 		}
 	}
 	if err := script.Wait(); err != nil {
-		return "", fmt.Errorf("the installer of rusd has failed (%w):%s", err, &problem)
+		return "", fmt.Errorf("the rusd installer failed (%w):%s", err, &problem)
 	}
 	return strings.TrimSuffix(program.String(), "\n"), nil
 }

@@ -29,7 +29,7 @@ func (etcd *Etcd) report() {
 	if len(unmet) > 0 || hasFailed(t) {
 		text, err := etcd.shortTimeline(etcd.budget.share() * 3 / 4)
 		etcd.check("timeline", err)
-		t.Logf("timeline of etcd:\n%s", text)
+		t.Logf("etcd timeline:\n%s", text)
 	}
 	if len(unmet) > 0 { // last, because Ginkgo's Errorf doesn't return
 		t.Errorf("rusdtest: %s", strings.Join(unmet, "\nrusdtest: "))
@@ -73,7 +73,7 @@ func (etcd *Etcd) reportBeforeTimeout() (cancel func()) {
 	timer := time.AfterFunc(left-min(timeForTimeline, left/3), func() {
 		// This is short, because the test may still fail and log its timeline again.
 		if text, err := etcd.shortTimeline(etcd.budget.share() / 5); err == nil {
-			fmt.Fprintf(os.Stderr, "rusdtest: %s is still running shortly before -timeout. timeline of etcd:\n%s\n", name, text)
+			fmt.Fprintf(os.Stderr, "rusdtest: %s is still running shortly before -timeout; etcd timeline:\n%s\n", name, text)
 		}
 	})
 	return func() { timer.Stop() }
@@ -95,7 +95,7 @@ func shortened(text string, limit int) string {
 	if omitted <= 0 {
 		return strings.Join(lines, "\n")
 	}
-	return fmt.Sprintf("(%d earlier lines are left out; %s)\n%s", omitted, save(text), strings.Join(lines[omitted:], "\n"))
+	return fmt.Sprintf("(%d earlier lines omitted; %s)\n%s", omitted, save(text), strings.Join(lines[omitted:], "\n"))
 }
 
 // save writes a text to a file that outlives the test, and returns a phrase with its path.
@@ -108,7 +108,7 @@ func save(text string) string {
 	if err != nil {
 		return fmt.Sprint("they could not be saved: ", err)
 	}
-	return "more lines are in " + file.Name()
+	return "the full text is in " + file.Name()
 }
 
 // A budget divides [maxLines] among the servers of one test.

@@ -65,7 +65,7 @@ func TestABusyTestPrintsTheEndAndSavesTheRest(t *testing.T) {
 		t.Fatal("too many lines: ", lines)
 	}
 	wantText(t, output, "key-599-of-many")
-	saved, _ := os.ReadFile(regexp.MustCompile(`more lines are in (.*)\)`).FindStringSubmatch(output)[1])
+	saved, _ := os.ReadFile(regexp.MustCompile(`the full text is in (.*)\)`).FindStringSubmatch(output)[1])
 	wantText(t, string(saved), "key-0-of-many")
 }
 

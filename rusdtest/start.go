@@ -67,7 +67,7 @@ func StartCluster(t testing.TB, size int, flags ...string) *Cluster {
 		log, err := running.stop()
 		hasEnded := errors.Is(err, errEnded)
 		if log != "" && (hasEnded || hasFailed(t)) {
-			t.Logf("log of rusd:\n%s", shortened(log, lines.share()/4))
+			t.Logf("rusd log:\n%s", shortened(log, lines.share()/4))
 		}
 		if hasEnded {
 			t.Errorf("rusdtest: %v", err)
@@ -112,7 +112,7 @@ func readReadyFile(t testing.TB, readyFile string) (file ready) {
 		t.Fatalf("rusdtest: cannot read the ready file: %v. Has the server started, and is it rusd?", err)
 	}
 	if file.ControlURL == "" {
-		t.Fatalf("rusdtest: the server of %s has no control API: start it with --control=127.0.0.1:0", readyFile)
+		t.Fatalf("rusdtest: the server that wrote %s has no control API: start it with --control=127.0.0.1:0", readyFile)
 	}
 	return file
 }

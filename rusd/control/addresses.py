@@ -106,8 +106,8 @@ class Addresses:
         ports = self._ports(name)
         if port not in (0, ports[0]) or endpoints not in (1, len(ports)):
             raise ValueError(
-                f"the client {name!r} keeps its address, {','.join(self.urls(name))}; for another port or "
-                "number of endpoints, use another name"
+                f"client {name!r} already has the address {','.join(self.urls(name))}; use a new name to get "
+                "a different port or number of endpoints"
             )
         return self.urls(name)[0]
 
@@ -171,7 +171,9 @@ class Addresses:
 
     async def _reserve(self, name: str, ip: str, port: int, endpoints: int) -> None:
         if len(self._reserved) >= self._most:
-            raise ValueError(f"a server has at most {self._most} named addresses; use a name again")
+            raise ValueError(
+                f"a server supports at most {self._most} named addresses; reuse an existing name"
+            )
         reserved = self._reserved[name] = []
         try:
             reserved.append(reserve_fixed_port(ip, port) if port else reserve_port(ip))
@@ -181,7 +183,7 @@ class Addresses:
             self.close(name)
             if port and error.errno == errno.EADDRINUSE:
                 raise ValueError(
-                    f"the port {port} is in use; end the program that has it, or choose another port"
+                    f"port {port} is in use; stop the program that is using it, or choose another port"
                 ) from error
             raise ValueError(f"cannot open an address for {name!r}: {error}") from error
 
@@ -250,7 +252,7 @@ class AddressBook:
         """Give a client its addresses as :meth:`Addresses.open` does, and return all their URLs."""
         if (port and len(self._servers) > 1) or (endpoints != 1 and len(self._everywhere) > 1):
             raise ValueError(
-                "port and endpoints are for a single server; a cluster gives a free port at each member"
+                "port and endpoints work only on a single server; a cluster picks a free port on each member"
             )
         # A member that is still being added gets its address in extend().
         servers = [addresses for addresses in self._servers if addresses.has_started] or self._servers
@@ -297,9 +299,10 @@ class AddressBook:
 def _check(name: object, port: object, endpoints: object) -> None:
     if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or not name.isprintable():
         raise ValueError(
-            f'a client\'s name is text like "worker", of 1 to {LONGEST_NAME} characters: {name!r}'
+            f"a client name must be a string of 1 to {LONGEST_NAME} printable characters, "
+            f'such as "worker", not {name!r}'
         )
-    if checked_count("port", port, least=0, advice=" (0 is any free one)") > _HIGHEST_PORT:
-        raise ValueError(f"port must be at most {_HIGHEST_PORT}: {port}")
+    if checked_count("port", port, least=0, advice=" (0 picks a free port)") > _HIGHEST_PORT:
+        raise ValueError(f"port must be at most {_HIGHEST_PORT}, not {port}")
     if checked_count("endpoints", endpoints, least=1) > MAX_ENDPOINTS:
-        raise ValueError(f"endpoints must be at most {MAX_ENDPOINTS}: {endpoints}")
+        raise ValueError(f"endpoints must be at most {MAX_ENDPOINTS}, not {endpoints}")

@@ -128,7 +128,7 @@ class ControlApi:
         if not isinstance(control, Routes | CommandRoutes):
             control = Routes(control.faults, control.data, commands_of(control))
         self._routes = control
-        self._guard = Guard(token, hosts, "that of --control-token or the log")
+        self._guard = Guard(token, hosts, "the value of --control-token, or is printed in the log")
 
     async def __call__(self, request: HttpRequest) -> HttpResponse:
         """Check that a request is authorized, and route it."""

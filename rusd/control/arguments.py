@@ -25,9 +25,9 @@ def encoded(name: str, text: object) -> bytes:
 def checked_count(name: str, count: object, *, least: int, advice: str = "") -> int:
     """Return ``count`` if it is an integer >= ``least``, and raise :class:`ValueError` otherwise."""
     if not isinstance(count, int) or isinstance(count, bool):
-        raise WrongTypeError(f"{name} must be an integer{advice}: {count!r}")
+        raise WrongTypeError(f"{name} must be an integer{advice}, not {count!r}")
     if count < least:
-        raise ValueError(f"{name} must be at least {least}{advice}: {count}")
+        raise ValueError(f"{name} must be at least {least}{advice}, not {count}")
     return count
 
 
@@ -36,7 +36,7 @@ def check_seconds(name: str, seconds: object, *, may_be_endless: bool = False) -
     if not isinstance(seconds, int | float) or isinstance(seconds, bool):
         raise WrongTypeError(f"{name} must be a number of seconds, like 1.5, not {seconds!r}")
     if not 0 <= seconds <= sys.float_info.max and not (may_be_endless and seconds == math.inf):
-        raise ValueError(f"{name} must be a finite number of seconds, and must not be negative: {seconds}")
+        raise ValueError(f"{name} must be a finite number of seconds, 0 or more, not {seconds}")
 
 
 def check_flag(name: str, flag: object) -> None:
@@ -47,4 +47,4 @@ def check_flag(name: str, flag: object) -> None:
 
 def check_revision(revision: object) -> None:
     """Raise :class:`ValueError` unless ``revision`` is a non-negative integer."""
-    checked_count("revision", revision, least=0, advice=" (0 is the current one)")
+    checked_count("revision", revision, least=0, advice=" (0 means the current revision)")

@@ -54,10 +54,10 @@ async def wait_for_call(
     check_wait(timeout, count)
     arrivals = _Arrivals(log, selection, timeline.test_began)
     if not await timeline.wait_until(lambda: arrivals.reach(count), timeout):
-        came = f"only {len(arrivals.counted)} of {count} calls" if arrivals.counted else "no call"
-        unfinished = "; a watch was asked for, but not created" if arrivals.without_watch else ""
+        arrived = f"only {len(arrivals.counted)} of {count} calls" if arrivals.counted else "no call"
+        unfinished = " (a watch was requested, but not created)" if arrivals.without_watch else ""
         raise TimeoutError(
-            f"{came} of {selection} came within {timeout:g} s{unfinished}{meanwhile(timeline)}"
+            f"{arrived} matched {selection} within {timeout:g} s{unfinished}{meanwhile(timeline)}"
         )
     # The test will check the calls' effects next, so wait for them to complete.
     calls = {id(call) for call in arrivals.counted[:count]}

@@ -54,4 +54,4 @@ class LeaseClock:
 
 def check_step(seconds: float) -> None:
     """Raise :class:`ValueError` unless a clock can be advanced by ``seconds``."""
-    check_seconds("time only moves forwards: the step", seconds)
+    check_seconds("the time to advance", seconds)

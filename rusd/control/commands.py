@@ -17,24 +17,24 @@ _METHOD = Argument(
     'The calls to select: "read", "write", a gRPC method such as "KV/Put", or a pattern such as "Lease/*".',
 )
 _ANY_METHOD = evolve(_METHOD, default="*", is_leading=True)
-_ERROR = Argument("error", Kind.TEXT, 'The text of one of etcd\'s errors, such as "request timed out".')
+_ERROR = Argument("error", Kind.TEXT, 'An etcd error message, such as "request timed out".')
 _STREAM_ERROR = evolve(_ERROR, default="no leader", is_leading=True)
 _TIMES = Argument(
-    "times", Kind.INTEGER, "How many times this happens. null means always.", 1, allows_null=True
+    "times", Kind.INTEGER, "How many times to inject the fault. null means always.", 1, allows_null=True
 )
 _KEY = Argument("key", Kind.BYTES, "Select only this key.", None)
 _PREFIX = Argument("prefix", Kind.BYTES, "Select only keys with this prefix.", None)
-_CLIENT = Argument("client", Kind.CLIENT, "Select only the client with this name from `address_for`.", None)
+_CLIENT = Argument("client", Kind.CLIENT, "Select only this client, as named in `address_for`.", None)
 _SKIP = Argument("skip", Kind.INTEGER, "Let this many selected calls pass first.", 0)
-_COUNT = Argument("count", Kind.INTEGER, "How many to wait for.", 1)
+_COUNT = Argument("count", Kind.INTEGER, "How many calls or events to wait for.", 1)
 _TIMEOUT = Argument("timeout", Kind.SECONDS, "The maximum time to wait.", WAIT_SECONDS)
 _HOLD = Argument("hold", Kind.HOLD, "The result of `hold`, `hold_events` or `lag_events`.")
 _LEASE = Argument("lease", Kind.LEASE_ID, "Select only the lease with this id.", None)
-_EXCLUDE = Argument("exclude", Kind.PREFIXES, "Leave keys with these prefixes alone, and their leases.", None)
+_EXCLUDE = Argument("exclude", Kind.PREFIXES, "Skip keys with these prefixes, and their leases.", None)
 _PRESET = Argument(
     "preset", Kind.TEXT, '"kubernetes" excludes the keys that a running API server needs.', None
 )
-_MEMBER = Argument("member", Kind.INTEGER, "The number of the member, from 0.", aliases=("index",))
+_MEMBER = Argument("member", Kind.INTEGER, "The member's number, starting at 0.", aliases=("index",))
 _POINT = Argument("point", Kind.TEXT, 'The name of a crash point, such as "walBeforeSync".')
 _PASSES = evolve(_SKIP, about="Let the member pass the point this many times first.")
 _SLEEP = Argument("seconds", Kind.SECONDS, "How long the member is paused.")
@@ -57,7 +57,7 @@ _CALLS = (
     ),
     Command(
         "delay",
-        "Make the selected calls wait before the server applies them.",
+        "Delay the selected calls before the server applies them.",
         [
             _METHOD,
             Argument("seconds", Kind.SECONDS, "How long each call waits."),
@@ -88,7 +88,7 @@ _CALLS = (
     ),
     Command(
         "release",
-        "End a hold, and wait until the server has applied its calls. A second release does nothing.",
+        "End a hold, and wait until the server has applied the held calls. A second release does nothing.",
         [_HOLD, _TIMEOUT],
         by="handles",
     ),
@@ -96,8 +96,8 @@ _CALLS = (
         "address_for",
         "Return an address for one client. Faults can then select that client by its name.",
         [
-            Argument("name", Kind.TEXT, "The name of the client.", aliases=("client",)),
-            Argument("port", Kind.INTEGER, "A fixed port, for a single server. 0 chooses a free one.", 0),
+            Argument("name", Kind.TEXT, "The client's name.", aliases=("client",)),
+            Argument("port", Kind.INTEGER, "A fixed port, for a single server. 0 picks a free port.", 0),
             Argument("endpoints", Kind.INTEGER, "How many ports a single server gives the client.", 1),
         ],
         Kind.ADDRESS,
@@ -105,7 +105,7 @@ _CALLS = (
     ),
     Command(
         "wait_for_call",
-        "Wait until clients have made selected calls, and return the last one. Past calls count too.",
+        "Wait until clients have made the selected calls, and return the last one. Past calls count too.",
         [_ANY_METHOD, _COUNT, _TIMEOUT, *_CALL_FILTERS],
         Kind.CALL,
         by="faults",
@@ -145,7 +145,8 @@ _STREAMS = (
     ),
     Command(
         "break_renewals",
-        "End the streams that renew leases, and return their number. The leases stay until they expire.",
+        "End the lease keep-alive streams, and return how many there were. The leases stay until they "
+        "expire.",
         [_STREAM_ERROR, _CLIENT],
         Kind.INTEGER,
         by="faults",
@@ -160,9 +161,9 @@ _SERVER = (
             Argument(
                 "kind",
                 Kind.TEXT,
-                '"refused" closes and refuses connections. "down" kills the server, and starts it again at '
-                'the end. "no leader" fails all calls with that error. "cut off" acts like a member that '
-                'is partitioned. "silent" keeps connections open, but never responds.',
+                '"refused" closes and refuses connections. "down" kills the server, and restarts it when the '
+                'outage ends. "no leader" fails all calls with that error. "cut off" acts like a partitioned '
+                'member. "silent" keeps connections open, but never responds.',
                 "refused",
                 is_leading=True,
             ),
@@ -217,18 +218,18 @@ _SERVER = (
     ),
     Command(
         "restart",
-        "Kill the server, and start it again with its data and its ports.",
+        "Kill the server, and restart it with the same data and ports.",
         targets=Target.SERVER | Target.MEMBER,
     ),
     Command(
         "stale_reads",
-        "Respond to repeated reads with earlier responses, until `clear_faults`.",
+        "Replay earlier responses to repeated reads, until `clear_faults`.",
         [
             Argument(
                 "share", Kind.NUMBER, "The fraction of reads to affect, from 0 to 1.", 1.0, is_leading=True
             ),
             Argument(
-                "serializable", Kind.BOOLEAN, "Affect serializable reads instead of ordinary ones.", False
+                "serializable", Kind.BOOLEAN, "Affect serializable reads instead of linearizable ones.", False
             ),
         ],
         targets=Target.PROXY,
@@ -238,11 +239,11 @@ _SERVER = (
 _DATA = (
     Command(
         "put",
-        "Write a key, and return the revision. No fault affects this, and it needs no login.",
+        "Write a key, and return the revision. This bypasses faults and authentication.",
         [
             Argument("key", Kind.BYTES, "The key."),
             Argument("value", Kind.BYTES, "The value."),
-            Argument("lease", Kind.LEASE_ID, "The lease of the key. 0 means none.", 0),
+            Argument("lease", Kind.LEASE_ID, "The lease to attach the key to. 0 means none.", 0),
         ],
         Kind.REVISION,
         by="data",
@@ -267,7 +268,7 @@ _DATA = (
     Command("leases", "Return the selected leases.", [_LEASE, *_KEY_FILTERS], Kind.LEASES, by="data"),
     Command(
         "expire_leases",
-        "Expire the selected leases, as if their renewals were lost, and return their number.",
+        "Expire the selected leases, as if their renewals were lost, and return how many there were.",
         [
             _LEASE,
             *_KEY_FILTERS,
@@ -287,7 +288,7 @@ _DATA = (
     ),
     Command(
         "restore",
-        "Reset the keys and leases to a checkpoint, and return how many had changed. Watchers see this.",
+        "Reset the keys and leases to a checkpoint, and return how many had changed. Watchers see the reset.",
         [
             Argument("checkpoint", Kind.CHECKPOINT, "The result of `checkpoint`."),
             _EXCLUDE,
@@ -305,7 +306,7 @@ _DATA = (
 _HINTS = (
     Command(
         "take_hints",
-        "Return the hints about faults that may have tested nothing, by name, and clear them.",
+        "Return the hints about faults that may have tested nothing, keyed by name, and clear them.",
         result=Kind.TEXTS,
         by="faults.hints.take",
     ),
@@ -332,26 +333,32 @@ _MEMBERS = (
     Command("kill", "Stop a member abruptly, like kill -9. It keeps its data and its port.", [_MEMBER]),
     Command(
         "restart",
-        "Start a member again, killing it first if it is running. Without `member`, restart all members.",
+        "Restart a member, killing it first if it is running. Without `member`, restart all members.",
         [
             evolve(_MEMBER, default=None, is_leading=True),
             Argument("wiped", Kind.BOOLEAN, "Start the member with an empty disk.", False),
         ],
     ),
     Command("pause", "Pause a member until `resume`, as SIGSTOP does.", [_MEMBER]),
-    Command("resume", "Let a paused member continue.", [_MEMBER]),
+    Command("resume", "Resume a paused member.", [_MEMBER]),
     Command(
         "cut",
         "Cut links between members until `heal`. Clients still reach all members.",
         [
             evolve(_MEMBER, aliases=("index", "one")),
-            Argument("other", Kind.INTEGER, "The other end. By default, all others.", None, is_leading=True),
+            Argument(
+                "other",
+                Kind.INTEGER,
+                "The member at the other end. By default, all other members.",
+                None,
+                is_leading=True,
+            ),
         ],
     ),
     Command("heal", "Restore all links."),
     Command(
         "add_member",
-        "Add a member, and return its number when it serves clients.",
+        "Add a member, and return its number once it is serving clients.",
         result=Kind.INTEGER,
         changes_members=True,
     ),
@@ -389,7 +396,7 @@ _CRASH_POINTS = (
     ),
     Command(
         "crash_at",
-        "End the server's process when it reaches a point in its code.",
+        "Make the server process exit when it reaches a point in its code.",
         [_POINT, _PASSES],
         targets=Target.SERVER,
     ),
@@ -401,7 +408,7 @@ _CRASH_POINTS = (
     ),
     Command(
         "crash_points",
-        "Return the description of each crash point, by its name.",
+        "Return the description of each crash point, keyed by name.",
         result=Kind.TEXTS,
         targets=Target.SERVER | Target.CLUSTER,
     ),

@@ -32,51 +32,51 @@ POINTS: Mapping[str, str] = {
     "raftBeforeAdvance": "before Raft learns that the batch is durable",
     "raftBeforeLeaderSend": "before the leader sends messages",
     "raftAfterLeaderSend": "after the leader has sent messages",
-    "raftBeforeFollowerSend": "before another member sends messages",
-    "raftAfterFollowerSend": "after another member has sent messages",
-    "raftDropHeartbeat": "when messages of another member arrive; with return, they are lost",
+    "raftBeforeFollowerSend": "before a non-leader sends messages",
+    "raftAfterFollowerSend": "after a non-leader has sent messages",
+    "raftDropHeartbeat": "when messages arrive from another member; the return action drops them",
     "beforeApplyOneEntryNormal": "before a request is applied",
     "afterApplyOneEntryNormal": "after a request is applied",
-    "beforeApplyOneConfChange": "before a change of the members is applied",
-    "afterApplyOneConfChange": "after a change of the members is applied",
-    "beforeSendWatchResponse": "before a response with events is sent",
-    "beforeAnswer": "before the answer to an applied request is sent",
-    "afterAnswer": "after these answers were sent by gRPC; the JSON gateway passes them on later",
+    "beforeApplyOneConfChange": "before a membership change is applied",
+    "afterApplyOneConfChange": "after a membership change is applied",
+    "beforeSendWatchResponse": "before a watch response with events is sent",
+    "beforeAnswer": "before the response to an applied request is sent",
+    "afterAnswer": "after such responses are sent over gRPC; the JSON gateway forwards them later",
     "beforeRangeStreamChunk": "before each chunk of a streamed range",
-    "beforeServeHTTPLeaseRenew": "when the leader gets a renewal from another member",
+    "beforeServeHTTPLeaseRenew": "when the leader receives a lease renewal from another member",
     "beforeCheckpointInLeaseRenew": "before the leader renews a lease",
-    "beforeLookupWhenLeaseTimeToLive": "before the leader looks up the time of a lease for its own client",
-    "beforeLookupWhenForwardLeaseTimeToLive": "before it does so for another member",
-    "beforePublishing": "at the start, before the member publishes its name and URLs",
-    "snapshotBeforeWrite": "before the member writes a snapshot of its own",
-    "snapshotAfterChunk": "after each chunk of its own or a received snapshot",
-    "snapshotBeforeSync": "before the complete file is synced",
-    "snapshotBeforeRename": "before the file gets its name",
-    "snapshotBeforeDirSync": "before the directory with the new name is synced",
-    "raftBeforeWALSaveSnaphot": "before the snapshot is noted in the log",
+    "beforeLookupWhenLeaseTimeToLive": "before the leader looks up a lease's TTL for its own client",
+    "beforeLookupWhenForwardLeaseTimeToLive": "before the leader looks up a lease's TTL for another member",
+    "beforePublishing": "at startup, before the member publishes its name and URLs",
+    "snapshotBeforeWrite": "before the member writes its own snapshot",
+    "snapshotAfterChunk": "after each chunk of a local or received snapshot is written",
+    "snapshotBeforeSync": "before the complete snapshot file is synced",
+    "snapshotBeforeRename": "before the snapshot file is renamed to its final name",
+    "snapshotBeforeDirSync": "after the rename, before the directory is synced",
+    "raftBeforeWALSaveSnaphot": "before the snapshot is recorded in the log",
     "snapshotBeforeRelease": "before older snapshots and entries are deleted",
-    "raftAfterWALRelease": "after that",
-    "defragOpenFileError": "when a defragmentation begins; with return, it fails",
+    "raftAfterWALRelease": "after older snapshots and entries are deleted",
+    "defragOpenFileError": "when a defragmentation starts; the return action makes it fail",
     "defragBeforeCopy": "before a defragmentation writes its snapshot",
-    "defragdbFail": "at the same place; with return, it fails",
-    "defragBeforeRename": "before that file gets its name",
+    "defragdbFail": "same as defragBeforeCopy; the return action makes the defragmentation fail",
+    "defragBeforeRename": "before a defragmentation's snapshot file is renamed to its final name",
     "snapshotBeforeSend": "before the leader sends a snapshot",
     "snapshotAfterSend": "after the leader has sent a snapshot",
     "snapDBRenameBeforeDirSync": "before the directory with a received snapshot is synced",
-    "snapDBDirSyncError": "at the same place; with return, the sync fails",
+    "snapDBDirSyncError": "same as snapDBRenameBeforeDirSync; the return action makes the sync fail",
     "raftBeforeSaveSnap": "before a received snapshot replaces the log",
-    "raftAfterSaveSnap": "after that",
+    "raftAfterSaveSnap": "after a received snapshot has replaced the log",
     "raftBeforeApplySnap": "before Raft learns that the received snapshot is durable",
-    "raftAfterApplySnap": "at the same place",
+    "raftAfterApplySnap": "same as raftBeforeApplySnap",
     "applyBeforeOpenSnapshot": "before a received snapshot replaces the state",
-    "applyAfterOpenSnapshot": "after that",
+    "applyAfterOpenSnapshot": "after a received snapshot has replaced the state",
     "compactBeforeCommitScheduledCompact": "before a compaction is applied",
-    "compactAfterCommitScheduledCompact": "after that, before old revisions are removed",
+    "compactAfterCommitScheduledCompact": "after a compaction is applied, before old revisions are removed",
     "compactAfterAcquiredBatchTxLock": "before each batch of old revisions is removed",
-    "compactBeforeCommitBatch": "at the same place",
-    "compactAfterCommitBatch": "after each batch",
-    "compactBeforeSetFinishedCompact": "after the last batch",
-    "compactAfterSetFinishedCompact": "after the compaction has ended",
+    "compactBeforeCommitBatch": "same as compactAfterAcquiredBatchTxLock",
+    "compactAfterCommitBatch": "after each batch of old revisions is removed",
+    "compactBeforeSetFinishedCompact": "after the last batch of old revisions is removed",
+    "compactAfterSetFinishedCompact": "after the compaction has finished",
 }
 """Maps each crash point's name to a description of when it is reached."""
 
@@ -184,7 +184,7 @@ class CrashPoints:
         invalid arguments.
         """
         if times is not None and (type(times) is not int or times < 1):
-            raise ValueError(f"times must be at least 1, or None for always: {times!r}")
+            raise ValueError(f"times must be at least 1 (or None for no limit), not {times!r}")
         _check_sleep(seconds)
         count = "" if times is None else f"{times}*"
         self._plan(point, f'{_skipping(skip)}{count}sleep("{abs(seconds):.6f}s")')
@@ -279,8 +279,8 @@ def _parse(text: str) -> Setting:
         match = _TERM.match(text, at)
         if match is None:
             raise ValueError(
-                f'cannot read {text!r}: expected panic, sleep(MILLISECONDS), sleep("1.5s"), print, '
-                "return or off, each with an optional 50.0% or 3* in front of it, and joined by ->"
+                f'cannot parse {text!r}: expected panic, sleep(MILLISECONDS), sleep("1.5s"), print, '
+                "return or off; an action can have a prefix such as 50.0% or 3*, and -> chains actions"
             )
         seconds = _seconds(match["value"] or "") if match["action"] == "sleep" else 0.0
         times = None if match["times"] is None else int(match["times"])
@@ -294,19 +294,19 @@ def _seconds(value: str) -> float:
     if value.isdigit():
         return _check_sleep(int(value) / 1000)
     if not value.startswith('"'):
-        raise ValueError('sleep needs a time, for example sleep(100) in milliseconds, or sleep("1.5s")')
+        raise ValueError('sleep needs a duration, such as sleep(100) for 100 ms, or sleep("1.5s")')
     return _check_sleep(parse_duration(value[1:-1]) / NANOSECONDS_PER_SECOND)
 
 
 def _check_sleep(seconds: float) -> float:
     if not 0 <= seconds <= LONGEST_SLEEP_SECONDS:
-        raise ValueError(f"a sleep must take 0 to {LONGEST_SLEEP_SECONDS} seconds, not {seconds:g}")
+        raise ValueError(f"a sleep must last 0 to {LONGEST_SLEEP_SECONDS} seconds, not {seconds:g}")
     return seconds
 
 
 def _skipping(skip: int) -> str:
     if type(skip) is not int or skip < 0:
-        raise ValueError(f"skip must be a whole number that is not negative: {skip!r}")
+        raise ValueError(f"skip must be a non-negative integer, not {skip!r}")
     return f"{skip}*off->" if skip else ""
 
 

@@ -44,7 +44,7 @@ class Exclusion:
     def extended(self, exclude: Iterable[Text] | Text, preset: str | None) -> Exclusion:
         """Return a copy that also excludes the prefixes in ``exclude`` and everything in ``preset``."""
         if preset is not None and str(preset) not in PRESETS:
-            raise ValueError(f"there is no preset {preset!r}; there is: {', '.join(PRESETS)}")
+            raise ValueError(f"there is no preset {preset!r}; choose from: {', '.join(PRESETS)}")
         if not isinstance(exclude, Iterable):
             raise TypeError(f'exclude must be a list of prefixes, for example ["own/"], not {exclude!r}')
         given = [exclude] if isinstance(exclude, Text) else exclude
@@ -113,7 +113,7 @@ class Data:
     async def put(self, key: Text, value: Text, lease: int = 0) -> int:
         """Write a key, even if the storage quota is exceeded.  Return the new revision."""
         if not isinstance(lease, int):
-            raise TypeError(f"lease must be the id of a lease, not {lease!r}")
+            raise TypeError(f"lease must be a lease id, not {lease!r}")
         request = rpc_pb2.PutRequest(key=_key(key), value=encoded("the value", value), lease=lease)
         backend = await self._find_backend()
         full = await backend.full_members()
@@ -124,7 +124,7 @@ class Data:
         """Delete a key, or all keys with ``prefix``.  Return how many were deleted."""
         keys = select("*", key=key, prefix=prefix).keys
         if keys is None:
-            raise ValueError('give a key or a prefix to delete; prefix="" deletes all keys')
+            raise ValueError('pass a key or a prefix to delete; prefix="" deletes all keys')
         backend = await self._find_backend()
         self._faults.note(f"delete {keys}")
         return await backend.delete(keys.key, keys.end)
@@ -171,7 +171,7 @@ class Data:
         ending = await selection.find(backend, self._faults.timeline.owner_of)
         if not ending:
             raise ValueError(describe_missing(selection, await self.leases()))
-        self._faults.note(f"expire the leases{selection}" + (", and tell their clients" if notify else ""))
+        self._faults.note(f"expire the leases{selection}" + (", and notify their clients" if notify else ""))
         await backend.change([rpc_pb2.LeaseRevokeRequest(ID=each.id) for each in ending])
         if notify:
             self._faults.tell_ended(ending, (await backend.time_to_live(ending[0].id)).header)
@@ -233,8 +233,8 @@ class Data:
             if trio.current_time() > deadline:
                 shown = (f"lease {it:x}" if isinstance(it, int) else show(it) for it in changed[:_SHOWN_KEYS])
                 raise TimeoutError(
-                    f"clients still write after {timeout:g} s: {', '.join(shown)}; stop these clients, or "
-                    "exclude their keys"
+                    f"clients are still writing after {timeout:g} s: {', '.join(shown)}; stop those clients, "
+                    "or exclude their keys"
                 )
         return total
 

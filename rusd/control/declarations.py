@@ -32,10 +32,10 @@ class Kind(enum.Enum):
     BYTES = "string or base64"
     PREFIXES = "list of strings or base64"
     CLIENT = "name"
-    LEASE_ID = "id of a lease"
-    HOLD = "id of a hold"
-    OUTAGE = "id of an outage"
-    CHECKPOINT = "id of a checkpoint"
+    LEASE_ID = "lease id"
+    HOLD = "hold id"
+    OUTAGE = "outage id"
+    CHECKPOINT = "checkpoint id"
 
     # Only results have these kinds.
     VALUE = "string or base64, or null"

@@ -27,7 +27,7 @@ def find_error(text: object) -> StatusError:
     If there is no such error, raises :class:`ValueError` and suggests similar messages.
     """
     if not isinstance(text, str):
-        raise ValueError(f'an error is given by its text, for example "request timed out": {text!r}')  # noqa: TRY004
+        raise ValueError(f'error must be a message such as "request timed out", not {text!r}')  # noqa: TRY004
     known = known_errors()
     for prefix in _PREFIXES:
         if reason := known.get(prefix + text):

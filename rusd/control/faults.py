@@ -276,7 +276,7 @@ class Faults:
         skip: int = 0,
     ) -> None:
         """Apply the next ``times`` matching calls (all of them if None), but never respond."""
-        selection = self.select(method, key, prefix, client, skip).without_streams("a dropped answer")
+        selection = self.select(method, key, prefix, client, skip).without_streams("dropping a response")
         self._plans.add(Fault(selection, checked_times(times), unanswered=True))
 
     def hold(
@@ -375,7 +375,7 @@ class Faults:
         selection, where = self.select(method, client=client), ""
         if endpoint is not None:
             where = f" at endpoint {checked_count('endpoint', endpoint, least=0)}"
-        self.note(f'break the streams of {selection}{where} with "{error.message}"')
+        self.note(f'break streams for {selection}{where} with "{error.message}"')
         broken = self._streams.selected(selection, endpoint)
         for stream in broken:
             stream.end(error)
@@ -429,7 +429,7 @@ class Faults:
     def check_not_down(self) -> None:
         """Raise :class:`RuntimeError` during a "down" outage."""
         if self.is_down:
-            raise RuntimeError('the server is dead during the outage "down"; end the outage first')
+            raise RuntimeError('the server is not running during a "down" outage; end the outage first')
 
     async def end_outage(self, outage: Outage) -> None:
         """End an outage if it is still active.  Wait until clients can connect and held calls are done."""

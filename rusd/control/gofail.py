@@ -40,7 +40,7 @@ def serve_gofail(address: str, points: CrashPoints) -> TCPServer:
     try:
         server = _Server(host, int(port), points)
     except OSError as error:
-        raise ValueError(f"cannot listen at GOFAIL_HTTP={address}: {error}") from error
+        raise ValueError(f"cannot listen on GOFAIL_HTTP={address}: {error}") from error
     threading.Thread(target=server.serve_forever, name="gofail", daemon=True).start()
     return server
 
@@ -83,7 +83,7 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         length = self.headers.get("Content-Length", "0")
         if "Origin" in self.headers or not _is_loopback(host_name(self.headers.get("Host", "localhost"))):
-            self._send(403, "this interface is not for web pages; use 127.0.0.1 or localhost\n")
+            self._send(403, "this interface rejects requests from web pages; use 127.0.0.1 or localhost\n")
         elif "Transfer-Encoding" in self.headers or not length.isdecimal() or int(length) > MAX_BODY_BYTES:
             self._send(400, f"the body needs a Content-Length of at most {MAX_BODY_BYTES}\n")
         else:
@@ -105,7 +105,7 @@ class _Handler(BaseHTTPRequestHandler):
                 case "DELETE":
                     self._points.disable(key)
                 case _:
-                    return 405, "the methods are GET, PUT and DELETE\n"
+                    return 405, "use GET, PUT or DELETE\n"
         except ValueError as error:
             return 404 if self.command == "GET" else 400, f"{error}\n"
         return 204, ""

@@ -49,9 +49,7 @@ class Handles:
 
     def _no_such_hold(self, hold: int) -> str:
         known = ", ".join(map(str, self._faults.holds)) or "none"
-        return (
-            f"there is no hold {hold}; those from /hold and /hold-events that are not released are: {known}"
-        )
+        return f"there is no hold {hold}; the active holds from /hold and /hold-events are: {known}"
 
     async def outage(self, kind: str, client: str | None) -> int:
         """Begin an outage, and return its id."""
@@ -64,7 +62,7 @@ class Handles:
         if outage in self._faults.outages:
             await self._faults.end_outage(self._faults.outages[outage])
         elif not 0 < outage <= self._last_outage:
-            raise ValueError(f"there is no outage {outage}: give the result of /outage")
+            raise ValueError(f"there is no outage {outage}; pass the id that /outage returned")
 
     def add_checkpoint(self, checkpoint: Checkpoint) -> int:
         """Store a checkpoint, and return its id.  This may evict the least recently used one."""
@@ -78,8 +76,8 @@ class Handles:
         """Return the checkpoint with this id."""
         if number not in self._checkpoints:
             raise ValueError(
-                f"there is no checkpoint {number}: give the result of /checkpoint; the "
-                f"{self._max_checkpoints} that were used last are kept"
+                f"there is no checkpoint {number}; pass the id that /checkpoint returned (only the "
+                f"{self._max_checkpoints} most recently used checkpoints are kept)"
             )
         self._checkpoints.move_to_end(number)
         return self._checkpoints[number]

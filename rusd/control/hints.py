@@ -18,12 +18,12 @@ MISSED_NOTHING = "missed-nothing"
 RENEWED_LEASE = "renewed-lease"
 
 TEXTS: Mapping[str, str] = {
-    NO_WATCH: 'break_watches() found no watch to break. Call wait_for_call("Watch/Watch") first, '
-    "after clear_calls() if an earlier watch has ended.",
-    MISSED_NOTHING: "A compaction hit a watch that had missed nothing. Change two keys during hold_events(), "
-    'and then call break_watches("required revision has been compacted").',
-    RENEWED_LEASE: "advance() ended a lease that its client had renewed. To end only some leases, call "
-    "expire_leases(). To check that renewals have stopped, let a short TTL run out.",
+    NO_WATCH: 'break_watches() found no watch to break. Call wait_for_call("Watch/Watch") first. '
+    "If an earlier watch has already ended, call clear_calls() before you wait.",
+    MISSED_NOTHING: "The history was compacted, but the watch had not missed any events. Change two keys "
+    'during hold_events(), and then call break_watches("required revision has been compacted").',
+    RENEWED_LEASE: "advance() expired a lease that its client had renewed. To expire only some leases, call "
+    "expire_leases(). To check that renewals have stopped, wait for a short TTL to run out.",
 }
 """The text of each hint, keyed by name."""
 
@@ -31,7 +31,7 @@ TEXTS: Mapping[str, str] = {
 def check_name(name: object) -> None:
     """Raise :class:`ValueError` unless ``name`` is a known hint."""
     if not isinstance(name, str) or name not in TEXTS:
-        raise ValueError(f"there is no hint {name!r}; there are: {', '.join(TEXTS)}")
+        raise ValueError(f"there is no hint {name!r}; choose from: {', '.join(TEXTS)}")
 
 
 class Hints:

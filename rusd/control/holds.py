@@ -82,15 +82,15 @@ class HeldCall:
         See :class:`Effect` for the other arguments.
         """
         if applied and not has_one_answer(self.call):
-            raise ValueError(f"applied=True needs a call with one answer, and {self.call} is a stream")
+            raise ValueError(f"applied=True needs a single response, but {self.call} is a stream")
         if revision and not self.call.is_range:
-            raise ValueError(f"only a range can be answered from an older revision, not {self.call}")
+            raise ValueError(f"only a range call can be served from an older revision, not {self.call}")
         if self._released.is_set():
             return
         if error is not None:
             self.entry.faults.append(describe_failure(error, applied))
         if revision:
-            self.entry.faults.append(f"stale, as at revision {revision}")
+            self.entry.faults.append(f"stale, as of revision {revision}")
         self._fate = Effect(
             error=error, applied=applied, revision=revision, answer_after=answer_after, ttl=ttl
         )
@@ -101,9 +101,9 @@ class HeldCall:
     def fail_now(self, error: StatusError) -> None:
         """Send ``error`` to the client now, but keep holding the call.  :meth:`release` applies it later."""
         if self.is_stream:
-            raise ValueError(f"only a call with one answer can fail early, and {self.call} is a stream")
+            raise ValueError(f"only a unary call can fail early, but {self.call} is a stream")
         self.entry.error = error
-        self.entry.faults.append("carried out late")
+        self.entry.faults.append("applied late")
         self.answer.fail(error)
 
     async def wait_settled(self) -> None:
@@ -201,11 +201,11 @@ class Hold:
         await self._timeline.wait_until(lambda: len(self.seen) >= count or not self._on_release, timeout)
         if len(self.seen) >= count:
             return self.seen[count - 1]
-        came = f"only {len(self.seen)} of {count} calls" if self.seen else "no call"
+        caught = f"only {len(self.seen)} of {count} calls" if self.seen else "no call"
         if self._on_release is None:
-            raise ValueError(f"the hold for {self.selection} was released, and {came} had come")
+            raise ValueError(f"the hold for {self.selection} was released, and had caught {caught}")
         raise TimeoutError(
-            f"{came} came within {timeout:g} s to the hold for {self.selection}"
+            f"the hold for {self.selection} caught {caught} within {timeout:g} s"
             + meanwhile(self._timeline, self._since)
         )
 
@@ -229,8 +229,8 @@ class Hold:
             from rusd.control.describing import as_lines
 
             raise TimeoutError(
-                f"the hold for {self} is released, but {len(left)} of its calls are not carried out after "
-                f"{timeout:g} s. Is their member paused, or are they delayed? They begin with:\n"
+                f"the hold for {self} was released, but {len(left)} of its calls did not finish within "
+                f"{timeout:g} s. Is the member paused, or is there a delay? The first unfinished calls:\n"
                 + "\n".join(as_lines(left[:_SHOWN_CALLS]))
             )
 
@@ -300,9 +300,9 @@ class EventHold:
         if self._on_release is None:
             raise ValueError(f"the hold for {self} was released")
         if (events := self._events()) < count:
-            came = f"only {events} of {count} events" if events else "no event"
+            caught = f"only {events} of {count} events" if events else "no event"
             raise TimeoutError(
-                f"{came} came within {timeout:g} s to the hold for {self}"
+                f"the hold for {self} caught {caught} within {timeout:g} s"
                 + meanwhile(self._timeline, self._since)
             )
 
@@ -353,7 +353,7 @@ def check_wait(timeout: object, count: int) -> None:
 def meanwhile(timeline: Timeline, since: int = 0) -> str:
     """Return a suffix for a timeout message that shows what happened instead."""
     lines = timeline.text(last=_SHOWN_CALLS, since=since)
-    return f". The latest lines of the timeline:\n{lines}" if lines else ", and nothing else happened"
+    return f". Latest timeline entries:\n{lines}" if lines else ", and nothing else happened"
 
 
 EventKeeper = EventBuffer  # its name in earlier releases

@@ -87,7 +87,7 @@ class Interceptor:
     @property
     def nursery(self) -> trio.Nursery:
         """The nursery for tasks that are cancelled when the server stops."""
-        assert self._nursery is not None, "the server does not serve clients"
+        assert self._nursery is not None, "the server is not serving clients"
         return self._nursery
 
     def serve_in(self, nursery: trio.Nursery | None) -> None:

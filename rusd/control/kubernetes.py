@@ -189,7 +189,7 @@ def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
         if tag & 7 == LENGTH_DELIMITED and end + length <= len(message):
             start, end = end, end + length
         elif tag & 7 != VARINT:
-            raise ValueError("a field is cut off, or has a wire type that Kubernetes doesn't use")
+            raise ValueError("a field is truncated, or has a wire type that Kubernetes doesn't use")
         yield tag >> 3, message[start:end]
 
 
@@ -199,4 +199,4 @@ def _varint(message: bytes, position: int) -> tuple[int, int]:
         value |= (octet & 0x7F) << 7 * count
         if octet < 128:
             return value, position + count + 1
-    raise ValueError("a number is cut off, or too long")
+    raise ValueError("a varint is truncated or too long")

@@ -42,7 +42,7 @@ class LeaseSelection:
 
     def __attrs_post_init__(self) -> None:
         if self.lease is not None and (not isinstance(self.lease, int) or isinstance(self.lease, bool)):
-            raise WrongTypeError(f"lease must be the id of a lease, not {self.lease!r}")
+            raise WrongTypeError(f"lease must be a lease id, not {self.lease!r}")
 
     async def find(self, backend: Backend, owner_of: Callable[[int], str]) -> list[Lease]:
         """Return the matching leases, sorted by client and keys.  ``owner_of`` maps an id to its client."""
@@ -79,11 +79,11 @@ def describe_missing(selection: LeaseSelection, existing: list[Lease]) -> str:
     if not existing:
         return (
             f"there is no lease{selection}, because the server has none. If the program is still starting, "
-            'first wait for it, for example with wait_for_call("write")'
+            'wait for it first, for example with wait_for_call("write")'
         )
     lines = [f"there is no lease{selection}. These leases exist:"]
     for lease in existing[:_SHOWN_LEASES]:
-        owner = f"of {show(lease.client.encode())}" if lease.client else "of a client without address_for"
+        owner = f"of {show(lease.client.encode())}" if lease.client else "of an unnamed client"
         keys = ", ".join(map(show, lease.keys[:_SHOWN_KEYS])) or "none"
         lines.append(f"  {lease.id} {owner}, keys: {keys}{', …' if len(lease.keys) > _SHOWN_KEYS else ''}")
     if len(existing) > _SHOWN_LEASES:

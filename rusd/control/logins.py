@@ -62,7 +62,7 @@ async def add_user(backend: Backend, name: str, password: str) -> None:
     """Add a user with the root role, or reset the password if the user exists.  A login takes about 1 ms."""
     hashed = _hash(password)
     if not isinstance(name, str):
-        raise WrongTypeError(f"the name of a user must be text, not {name!r}")
+        raise WrongTypeError(f"a user name must be a string, not {name!r}")
     # etcd hashes a new user's password itself, with its own bcrypt cost.  It accepts a precomputed hash only
     # in a password change.
     user = rpc_pb2.AuthUserAddRequest(name=name, password=secrets.token_hex(12), hashedPassword=hashed)
@@ -88,7 +88,7 @@ async def _change_unless(backend: Backend, request: Message, harmless: str) -> N
 
 def _hash(password: object) -> str:
     if not isinstance(password, str) or not 0 < len(password.encode()) <= _LONGEST_PASSWORD_BYTES:
-        raise ValueError(f"a password is text of 1 to {_LONGEST_PASSWORD_BYTES} bytes")
+        raise ValueError(f"a password must be a string of 1 to {_LONGEST_PASSWORD_BYTES} bytes")
     import bcrypt
 
     return base64.b64encode(bcrypt.hashpw(password.encode(), bcrypt.gensalt(LOWEST_COST, b"2a"))).decode()

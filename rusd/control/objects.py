@@ -64,9 +64,9 @@ class _Objects:
                 return ""
             names = [self._name(KeyRange(event.kv.key)) for event in entry.response.events[:LISTED]]
             return (
-                f"event of {', '.join(names)}"
+                f"event for {', '.join(names)}"
                 if names
-                else f"the watch of {self._name(access.reads[0])} ends"
+                else f"the watch on {self._name(access.reads[0])} ends"
             )
         if write := _write_in(entry):
             text = self._write(entry, *write)

@@ -67,7 +67,9 @@ class Outage:
 
     def __attrs_post_init__(self) -> None:
         if self.kind not in KINDS:
-            raise ValueError(f"the kind of an outage is {' or '.join(map(repr, KINDS))}, not {self.kind!r}")
+            raise ValueError(
+                f"the outage kind must be one of {', '.join(map(repr, KINDS))}, not {self.kind!r}"
+            )
 
     def strikes(self, client: str) -> bool:
         """Return whether this outage affects ``client``."""
@@ -92,7 +94,7 @@ class Outage:
 
     def __str__(self) -> str:
         whom = "" if self.client is None else f" for {show(self.client.encode())}"
-        return f'outage "{self.kind}"{whom}' + (
+        return f'"{self.kind}" outage{whom}' + (
             "" if self.endpoint is None else f" at endpoint {self.endpoint}"
         )
 
@@ -147,8 +149,8 @@ class Outages:
         """Begin an outage for ``selection.client``.  Raises :class:`ValueError` for invalid arguments."""
         outage = Outage(next(self._ids), kind, selection.client, endpoint=endpoint)
         if endpoint is not None and kind != CUT_OFF:
-            raise ValueError(f"only the outage {CUT_OFF!r} can be at one endpoint, not {kind!r}")
-        self._note(f"begin the {outage}")
+            raise ValueError(f"only a {CUT_OFF!r} outage can be limited to one endpoint, not {kind!r}")
+        self._note(f"start the {outage}")
         self.current[outage.id] = outage
         for stream in self._streams.selected(selection, endpoint):
             if kind == NO_LEADER or (kind == CUT_OFF and stream.requires_leader):
@@ -168,13 +170,13 @@ class Outages:
         """
         if selection.client is not None:
             raise ValueError(
-                f'a server is "{DOWN}" for all clients, so this outage takes no client; to cut one client '
-                f'off, use "{REFUSED}"'
+                f'a "{DOWN}" outage affects all clients, so it takes no client argument; to cut off one '
+                f'client, use "{REFUSED}"'
             )
         if power is None:
             raise ValueError(
-                f'the proxy has not started etcd, so it can\'t take it "{DOWN}"; `rusd --control` can do '
-                f'that. Here, "{REFUSED}" closes the connections, but leases get older meanwhile'
+                f'the proxy did not start etcd, so it can\'t cause a "{DOWN}" outage; `rusd --control` can '
+                f'do that. With the proxy, "{REFUSED}" closes the connections, but leases keep ageing'
             )
         async with self._switching:
             outage = self.begin(DOWN, selection)

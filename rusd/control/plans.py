@@ -54,15 +54,15 @@ class Fault:
             return describe_failure(self.error, self.applied)
         if self.hold is not None:
             return "held"
-        return "drop the answer" if self.unanswered else f"delay by {self.seconds:g} s"
+        return "drop the response" if self.unanswered else f"delay by {self.seconds:g} s"
 
     def describe_unmet(self) -> str:
         """Return a message saying that this fault hit fewer calls than planned."""
-        what = "get no answer" if self.error is None else f'fail with "{self.error.message}"'
-        came = self.skipped + self.met
-        return f"{self.selection} was to {what}, but no call came" + (
-            f" after the first {came}" if came else ""
-        )
+        what = "get no response" if self.error is None else f'fail with "{self.error.message}"'
+        count = self.skipped + self.met
+        calls = {0: "no matching call", 1: "only 1 matching call"}.get(count, f"only {count} matching calls")
+        # The tests of released Go packages search for "was to fail".
+        return f"{self.selection} was to {what}, but {calls} arrived"  # frozen text
 
 
 class PlannedFaults:
@@ -84,7 +84,7 @@ class PlannedFaults:
 
     def add(self, fault: Fault) -> None:
         """Plan an error, a delay or a dropped response."""
-        self._note(f"plan for {fault.selection}{_how_often(fault.left)}: {fault.label}")
+        self._note(f"plan a fault for {fault.selection}{_how_often(fault.left)}: {fault.label}")
         self._faults.append(fault)
 
     def hold(self, selection: Selection, times: int | None) -> Hold:
@@ -98,7 +98,7 @@ class PlannedFaults:
     def hold_events(self, selection: Selection, lag: float | None = None) -> EventHold:
         """Hold the matching watch events until released, or delay each one by ``lag`` seconds."""
         events = f"events{selection.details}"
-        self._note(f"hold {events}" if lag is None else f"let {events} lag by {lag:g} s")
+        self._note(f"hold {events}" if lag is None else f"delay {events} by {lag:g} s")
         hold = EventHold(
             next(self._ids), selection, self._timeline, self._end_hold, self._streams.of_watches, lag=lag
         )
@@ -176,7 +176,9 @@ def effect_of(entry: Entry, met: dict[Kind, Fault]) -> Effect:
 
 def checked_times(times: int | None) -> int | None:
     """Return ``times`` if it is None or a positive integer, and raise :class:`ValueError` otherwise."""
-    return None if times is None else checked_count("times", times, least=1, advice=", or None for all calls")
+    return (
+        None if times is None else checked_count("times", times, least=1, advice=" (or None for all calls)")
+    )
 
 
 def _how_often(times: int | None) -> str:

@@ -52,10 +52,10 @@ class Guard:
         authority = (request.header(b"host") or b"").decode(errors="replace")
         host = host_name(authority)
         if host not in self._hosts and not _is_ip_address(host):
-            return error_response(421, f"the API is not served under the name {host!r}: {self._host_advice}")
+            return error_response(421, f"the API does not accept the host name {host!r}; {self._host_advice}")
         origin = request.header(b"origin")
         if origin is not None and origin != f"http://{authority}".encode():
-            return error_response(403, "the API is not for web pages")
+            return error_response(403, "the API rejects requests from other sites' web pages")
         return None
 
 
@@ -98,18 +98,20 @@ def read_arguments(
     for alias, name in (aliases or {}).items():
         if alias in given:
             if name in given:
-                raise ValueError(f"{alias!r} is another name for {name!r}, so give only one of them")
+                raise ValueError(f"{alias!r} is an alias of {name!r}, so pass only one of them")
             given[name] = given.pop(alias)
     arguments = {}
     for name, value in given.items():
         if name not in parameters:
-            raise ValueError(f"there is no argument {name!r}; there are: {', '.join(parameters) or 'none'}")
+            known = ", ".join(parameters) or "none"
+            # The helpers search for "no argument 'base64'" to detect an older server.
+            raise ValueError(f"there is no argument {name!r}; valid arguments: {known}")  # frozen text
         wanted = parameters[name].annotation
         if not _fits(value, wanted):
             text = wanted.__name__ if isinstance(wanted, type) else str(wanted)
-            raise ValueError(f"{name} must be of type {text}: {value!r}")
+            raise ValueError(f"{name} must be of type {text}, not {value!r}")
         if wanted is float and not _is_finite(value):
-            raise ValueError(f"{name} must be a finite number: {value}")
+            raise ValueError(f"{name} must be a finite number, not {value}")
         arguments[parameters[name].name] = value
     for name, parameter in parameters.items():
         if parameter.default is parameter.empty and name not in given:

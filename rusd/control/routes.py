@@ -64,12 +64,12 @@ def _refusal(
 ) -> HttpResponse:
     """Return the response to a request with an unknown path, or with the wrong method."""
     if path in commands:
-        advice = f"{path} is a command, so use POST and not {request.method}; with curl, add -d '{{}}'"
+        advice = f"{path} is a command, so use POST instead of {request.method}; with curl, add -d '{{}}'"
         return error_response(405, advice, [(b"Allow", b"POST")])
     if path in pages:
-        return error_response(405, f"use GET for {path}, and not {request.method}", [(b"Allow", b"GET")])
+        return error_response(405, f"use GET for {path}, not {request.method}", [(b"Allow", b"GET")])
     known = [*(f"POST {path}" for path in commands), *(f"GET {path}" for path in pages)]
-    return error_response(404, f"there are: {', '.join(known)}")
+    return error_response(404, f"unknown path; choose from: {', '.join(known)}")
 
 
 @functools.cache
@@ -120,7 +120,7 @@ class Routes:
             index, _, rest = path.removeprefix("/members/").partition("/")
             numbers = [str(number) for number in range(len(self._members))]
             if index not in numbers:
-                return error_response(404, f"there is no member {index}; there are: {', '.join(numbers)}")
+                return error_response(404, f"there is no member {index}; choose from: {', '.join(numbers)}")
             return await self._members[int(index)].answer(request, f"/{rest}")
         match request.method, path:
             case "GET", "/calls":
@@ -161,7 +161,7 @@ class Routes:
 
         parameters = parse_qsl(query, keep_blank_values=True)
         if parameters not in ([], [("values", "true")], [("values", "false")]):
-            return error_response(400, f"the only parameter is values=true, not {query!r}")
+            return error_response(400, f"the only supported parameter is values=true, not {query!r}")
         values, entries = ("values", "true") in parameters, self._faults.timeline.entries()
         if path == "/objects.txt":  # in a thread, because it reads all entries before its first line
             lines = await trio.to_thread.run_sync(object_lines, entries, values, limiter=self._one_thread)

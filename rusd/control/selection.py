@@ -57,7 +57,7 @@ class Selection:
         unary = frozenset(filter(has_one_answer, self.methods))
         if not unary:
             streams = ", ".join(sorted(self.methods))
-            raise ValueError(f"{reason} needs calls with one answer, and {streams} is a stream")
+            raise ValueError(f"{reason} needs a call with a single response, but {streams} is a stream")
         return attrs.evolve(self, methods=unary)
 
     @property
@@ -92,17 +92,17 @@ def select(
     keys = _keys(key, prefix)
     if keys is not None and methods.isdisjoint(_WITH_KEYS):
         raise ValueError(
-            f"calls of {method} name no keys; key and prefix are for {', '.join(sorted(_WITH_KEYS))}"
+            f"{method} calls have no keys; key and prefix work only with {', '.join(sorted(_WITH_KEYS))}"
         )
     if client is not None and (not isinstance(client, str) or client not in clients):
-        known = f"; the names so far are: {', '.join(map(repr, sorted(clients)))}" if clients else ""
-        raise ValueError(f"no client has the name {client!r}: address_for gives a client its name{known}")
+        known = f"; the known clients are: {', '.join(map(repr, sorted(clients)))}" if clients else ""
+        raise ValueError(f"no client is named {client!r}; use address_for to name a client{known}")
     return Selection(method, methods, keys, client, checked_count("skip", skip, least=0))
 
 
 def _methods(method: object) -> frozenset[str]:
     if not isinstance(method, str):
-        raise WrongTypeError(f'a method is text like "KV/Put", "read" or "write": {method!r}')
+        raise WrongTypeError(f'method must be a string such as "KV/Put", "read" or "write", not {method!r}')
     found = _KINDS.get(method) or frozenset(name for name in METHODS if fnmatchcase(name, method))
     if not found:
         similar = ", ".join(get_close_matches(method, [*METHODS, *_KINDS], n=3, cutoff=0.3) or METHODS)
@@ -117,7 +117,7 @@ def _keys(key: Text | None, prefix: Text | None) -> KeyRange | None:
     if key is None:
         return None if prefix is None else KeyRange.of_prefix(encoded("prefix", prefix))
     if prefix is not None:
-        raise ValueError("give either key or prefix, not both")
+        raise ValueError("pass either key or prefix, not both")
     if not (wanted := encoded("key", key)):
         raise ValueError('key must not be empty; prefix="" selects all keys')
     return KeyRange(wanted)

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _REVOKED_TOGETHER = 64
 """The number of lease revocations that are batched into one log sync."""
 
-NO_BACKUPS = "only rusd.testing.Etcd can be restored from a backup, and not a cluster or a real etcd"
+NO_BACKUPS = "only rusd.testing.Etcd can be restored from a backup, not a cluster or a real etcd"
 
 
 class _Components(Protocol):
@@ -129,7 +129,7 @@ class Control(Commands):
 
     def stale_reads(self, share: float = 1.0, serializable: bool = False) -> None:
         """Always raise :class:`ValueError`, because only the proxy can replay earlier responses."""
-        raise ValueError("a server does not repeat earlier answers; `rusd fault-proxy` can do that")
+        raise ValueError("a server can't replay earlier responses; `rusd fault-proxy` can do that")
 
     async def advance(self, seconds: float) -> None:
         """Advance the lease clock by ``seconds``, and wait until the expired leases are revoked.
@@ -147,7 +147,7 @@ class Control(Commands):
                 await self._wait_for_leader()
                 if not replica.is_leader:
                     raise ValueError(
-                        f"leases expire only on the leader: send this command to member {replica.leader_id:x}"
+                        f"leases expire only on the leader; send this command to member {replica.leader_id:x}"
                     )
                 self._lease_clock.advance(seconds)
                 self.faults.note(f"advance {seconds:g} s")
@@ -212,7 +212,7 @@ class Control(Commands):
         if isinstance(known, SimpleTokens):
             return {token for token in tokens if known.drop(token)}
         if tokens:
-            raise ValueError("a server can't take back JSON Web Tokens; start it without --auth-token=jwt")
+            raise ValueError("JSON Web Tokens can't be revoked; start the server without --auth-token=jwt")
         return set()
 
     async def add_user(self, name: str, password: str) -> None:
@@ -259,4 +259,4 @@ class Control(Commands):
 
 def check_leaderless_time(seconds: float) -> None:
     """Raise :class:`ValueError` unless ``seconds`` is a valid duration for ``lose_leader``."""
-    check_seconds("a time without a leader", seconds)
+    check_seconds("the time without a leader", seconds)

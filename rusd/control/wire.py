@@ -65,13 +65,13 @@ class Codec:
                 try:
                     return b64decode(value, validate=True)
                 except ValueError:
-                    problem = f'with "base64": true, keys and values must be base64, unlike {value!r}'
+                    problem = f'with "base64": true, keys and values must be base64, not {value!r}'
                     raise ValueError(problem) from None
             case Kind.LEASE_ID if value is not None:
                 try:
                     return int(value)
                 except ValueError:
-                    raise ValueError(f"lease must be an id in decimal digits, not {value!r}") from None
+                    raise ValueError(f"lease must be a decimal lease id, not {value!r}") from None
             case Kind.CHECKPOINT:
                 return self._handles.checkpoint(value)
         return value
@@ -110,7 +110,7 @@ class Codec:
         try:
             return (b64encode(stored) if self._is_base64 else stored).decode()
         except UnicodeDecodeError:
-            raise ValueError('a key or value is not UTF-8 text: ask with "base64": true') from None
+            raise ValueError('a key or value is not valid UTF-8; pass "base64": true') from None
 
     def _address(self, urls: list[str]) -> dict[str, object]:
         first = urlsplit(urls[0])

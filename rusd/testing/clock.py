@@ -40,7 +40,7 @@ class ManualClock:
             ValueError: ``seconds`` is negative.
         """
         if seconds < 0:
-            raise ValueError(f"a clock only moves forwards: {seconds} must not be negative")
+            raise ValueError(f"a clock only moves forwards, so seconds must be 0 or more, not {seconds}")
         self._now += seconds
         self._sleepers.unpark_all()
 

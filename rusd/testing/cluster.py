@@ -83,7 +83,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
     ) -> None:
         size = read_size(size)
         if size < 1:
-            raise ValueError(f"a cluster has at least one member, not {size}")
+            raise ValueError(f"a cluster needs at least one member, not {size}")
         super().__init__(EventLoop())
         self._credentials = Credentials(tls=tls, auth=auth)
         self._network = MemoryTransport()
@@ -377,7 +377,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             self._noted("wipe and restart" if wiped else "restart", index)
             self._loop.run(self._membership.restart, index, wiped)
         elif wiped:
-            raise ValueError("wiped is for one member, whose number is missing; restore() resets all keys")
+            raise ValueError("wiped needs a member index; to reset all keys, use restore()")
         else:
             self._note("restart all members")
             self._loop.run(self._membership.restart_all)
@@ -489,7 +489,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
         async with self._changing:
             index = len(self._places)
             if index >= MAX_PLACES:
-                raise ValueError(f"a cluster can have {MAX_PLACES} members, the removed ones included")
+                raise ValueError(f"a cluster can have at most {MAX_PLACES} members, including removed ones")
             leader = self[await self._wait_for_leader()]
             names = [each.name for each in self._membership.all]
             # A cluster that started with one member may have given it a custom name and URLs.
@@ -523,8 +523,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
                 {leader, *self._membership.reachable(leader)}, without=index
             ):
                 raise ValueError(
-                    f"without member {index}, the members that run would be no majority; first add a member, "
-                    "or restart or remove those that are down"
+                    f"without member {index}, the running members would not be a majority; first add a "
+                    "member, or restart or remove the members that are down"
                 )
             self._faults.note(f"remove {member.name}")
             parts = self[leader].components
@@ -640,13 +640,13 @@ class Cluster(WithBlock, WithData, WithCredentials):
     async def _wait_for_crash(self, member: Member, timeout: float) -> str:
         crashes = member.crashes
         if not crashes.died_at and not crashes.planned:
-            raise ValueError(f"no crash is planned for {member.name}: call crash_at() first")
+            raise ValueError(f"no crash is planned for {member.name}; call crash_at() first")
         with trio.move_on_after(timeout):
             while True:
                 if crashes.died_at and not member.is_running:
                     return crashes.died_at
                 await trio.sleep(POLL_SECONDS)
-        raise TimeoutError(f"{member.name} has not reached {', '.join(crashes.planned)} in {timeout:g} s")
+        raise TimeoutError(f"{member.name} did not reach {', '.join(crashes.planned)} within {timeout:g} s")
 
     # -- links
 
@@ -675,7 +675,7 @@ class Cluster(WithBlock, WithData, WithCredentials):
             if other is None
             else [self._membership.member(one), self._membership.member(other)]
         )
-        self._note(f"cut {ends[0].name} from {'the others' if other is None else ends[1].name}")
+        self._note(f"cut {ends[0].name} off from {'the others' if other is None else ends[1].name}")
         self._loop.call(partial(self._machines.cut, *ends))
 
     def heal(self) -> None:
@@ -783,8 +783,8 @@ class Cluster(WithBlock, WithData, WithCredentials):
         if to == leader:
             return to
         if to not in candidates:
-            raise ValueError("there is no other member that runs and is linked to the leader")
-        self._faults.note(f"move the leader to {self[to].name}")
+            raise ValueError("the new leader must be another running member that is linked to the leader")
+        self._faults.note(f"transfer leadership to {self[to].name}")
         await self[leader].hand_over(self[to])
         return await self._membership.wait_for_leader(to)
 

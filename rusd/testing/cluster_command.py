@@ -35,38 +35,38 @@ ports. Once the cluster has a leader, the command prints one line of JSON with `
 
 Other flags of `rusd --help` are passed on to all members. For example, \
 --heartbeat-interval=20 --election-timeout=200 makes elections five times as fast. Flags for data \
-directories, peer URLs and the initial cluster are refused. --name and client URLs need `--members 1`."""
+directories, peer URLs and the initial cluster are rejected. --name and client URLs need `--members 1`."""
 
 EPILOG = f"""\
 A test controls the cluster with POST requests to control_url. Members are numbered from 0:
 
   curl -H "Authorization: Bearer $TOKEN" $CONTROL_URL/kill -d '{{"member": 0}}'
 
-  /kill {{"member": 0}}              as kill -9; the member keeps its data and its port
-  /restart {{"member": 0}}           kill it if running, and start it; without "member", all of them
-  /pause, /resume {{"member": 0}}    as SIGSTOP and SIGCONT
-  /cut {{"member": 0, "other": 1}}   cut one link; without "other", all links of the member
+  /kill {{"member": 0}}              like kill -9; the member keeps its data and its port
+  /restart {{"member": 0}}           kill it if running, and start it; without "member", restart all
+  /pause, /resume {{"member": 0}}    like SIGSTOP and SIGCONT
+  /cut {{"member": 0, "other": 1}}   cut one link; without "other", cut all of the member's links
   /add-member                      add and start a member, and return its number
   /remove-member {{"member": 0}}     remove a member; the others keep their numbers
   /heal                            restore all links
-  /leader, /move-leader {{"to": 1}}  return the number of the leader; make another member the leader
+  /leader, /move-leader {{"to": 1}}  return the leader's number; make another member the leader
 
 The commands of `rusd --control`, such as /fail, /hold and /restore, act on the whole cluster. \
 For one member, use a path such as /members/0/fail. See docs/testing/other-languages.md.
 
-With --on-demand, one process serves a whole suite. It starts no cluster, and its line of JSON has only \
+With --on-demand, one process serves a whole suite. It starts without a cluster, and its JSON line has only \
 `control_url`, `control_token`, `pid` and `keeps_logs`. Each test asks for a new server, which takes \
 milliseconds:
 
   /start {{"flags": ["--tls"]}}      start a server, and return its JSON with an `id` and its `warnings`
   /stop {{"server": 1}}              stop the server with this id, and remove its files
 
-/start also takes `members`, by default 1. Its `flags` are this command's flags, and come after the ones \
-that the process has received. With `"keep_log": true`, the server's log does not go to the standard error, \
-and /stop returns it as `log`. At most {MAX_SERVERS} servers run at a time.
+/start also takes `members`, by default 1. `flags` takes this command's flags, and is appended to the flags \
+that the process was started with. With `"keep_log": true`, /stop returns the server's log as `log`, and the \
+log is not written to standard error. At most {MAX_SERVERS} servers can run at a time.
 
-The command runs until a signal ends it. The exit status is 1 if the cluster can't start, and 2 for a wrong \
-flag."""
+The command runs until a signal stops it. The exit status is 1 if the cluster can't start, and 2 for an \
+invalid flag."""
 _ANY_PORT = "127.0.0.1:0"
 
 
@@ -125,7 +125,7 @@ def _prepare_for_demand(options: argparse.Namespace, flags: Sequence[str]) -> Ca
         own, own_flags = parser.parse_known_args(more, argparse.Namespace(**defaults))
         if own.on_demand or own.ready_file not in ("", "-"):
             raise ValueError(
-                "--on-demand and --ready-file are for the process; /start returns the ready file"
+                "--on-demand and --ready-file apply only to the whole process; /start returns the ready file"
             )
         return _make_checked(own, [*flags, *own_flags], members=1, streams={"stderr": log, "stdout": stdout})
 
@@ -146,7 +146,7 @@ class _RefusingParser(Parser):
         raise ValueError(message)
 
     def print_help(self, file: object = None) -> NoReturn:
-        raise ValueError("--help starts no server; run `rusd cluster --help`")
+        raise ValueError("--help does not start a server; run `rusd cluster --help`")
 
 
 def make_cluster(
@@ -168,7 +168,7 @@ def make_cluster(
     environment = real_environment(log_sink=streams["stderr"] if streams else None)
     settings, warnings = read_settings(flags, options.members, tls=options.tls)
     if client_port and "listen_client_urls" in settings:
-        raise ValueError("give either --port or --listen-client-urls")
+        raise ValueError("pass either --port or --listen-client-urls, not both")
     control, token = settings.pop("control", "") or control, settings.pop("control_token", token)
     is_frozen = options.frozen_time or settings.get("frozen_time", False)
     settings |= {"frozen_time": is_frozen, "tls": options.tls, "auth": options.auth}
@@ -211,15 +211,15 @@ def make_parser(kind: type[Parser] = Parser) -> Parser:
     add(
         "--on-demand",
         action="store_true",
-        help="start no cluster, but a new one for each request to /start; if the standard input is a pipe, "
-        "the process ends when that is closed, unless it was closed from the start",
+        help="start a new cluster for each /start request, and none at startup; if standard input is a pipe, "
+        "the process exits when the pipe closes, unless it was already closed at startup",
     )
     add(
         "--ready-file",
         metavar="FILE",
         default="-",
-        help="write the line of JSON to this file, which only you can read, and which stays after the "
-        "end; - is the standard output (default: -)",
+        help="write the JSON line to this file, which only you can read, and which is not deleted on exit; "
+        "- means standard output (default: -)",
     )
     add(
         "--end-with-parent",
@@ -230,15 +230,19 @@ def make_parser(kind: type[Parser] = Parser) -> Parser:
         "--control",
         metavar="HOST:PORT",
         default=_ANY_PORT,
-        help="address of the HTTP API for tests (default: a free port of 127.0.0.1)",
+        help="address of the HTTP API for tests (default: a free port on 127.0.0.1)",
     )
     add(
         "--control-token",
         metavar="TOKEN",
         default="",
-        help="the token that requests to --control must have (default: a random one)",
+        help="the token that requests to --control must carry (default: a random token)",
     )
     add("--frozen-time", action="store_true", help="freeze the lease clock; a test moves it with /advance")
-    add("--tls", action="store_true", help="serve https; the JSON then has ca_file, cert_file and key_file")
-    add("--auth", action="store_true", help="enable access control; the JSON then has user and password")
+    add(
+        "--tls",
+        action="store_true",
+        help="serve https; the JSON then includes ca_file, cert_file and key_file",
+    )
+    add("--auth", action="store_true", help="enable access control; the JSON then includes user and password")
     return parser

@@ -75,7 +75,7 @@ class Crashes:
         if not self.died_at:
             self._points.reach(point)
         if self.died_at:
-            raise CrashedError(f"the member has died at the crash point {self.died_at}")
+            raise CrashedError(f"the member crashed at the crash point {self.died_at}")
 
     def _die(self, point: str) -> None:
         def die() -> None:

@@ -98,7 +98,7 @@ class EventLoop:
 
     def _submit(self, function: Callable[[], Awaitable[T]], scope: trio.CancelScope) -> Future[T]:
         if not self._ready.done():
-            raise RuntimeError("the server was not started: use it in a with statement")
+            raise RuntimeError("the server was not started; use it in a with statement")
         future: Future[T] = Future()
 
         async def call() -> None:
@@ -134,7 +134,7 @@ class EventLoop:
         try:
             return self.run(function)
         except TimeoutError as error:
-            advice = f"\nThis wait has blocked the test's event loop. Use `await {awaitable_form}(…)` there."
+            advice = f"\nThis wait blocked the test's event loop. Use `await {awaitable_form}(…)` instead."
             raise TimeoutError(f"{error}{advice if _is_in_event_loop() else ''}") from None
 
     def call(self, function: Callable[[], T]) -> T:

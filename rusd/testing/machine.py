@@ -45,7 +45,7 @@ class Machine:
         memory: Disk | None = None,
     ) -> None:
         """Start a server in the background.  The arguments are the same as for :func:`rusd.serve`."""
-        assert not self.is_running, f"{self.name} runs already"
+        assert not self.is_running, f"{self.name} is already running"
         self._scope, self._settled, self.ended = trio.CancelScope(), trio.Event(), trio.Event()
         self.failure = None
         nursery.start_soon(self._serve, config, environment, memory, name=f"server {self.name}")

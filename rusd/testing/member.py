@@ -125,7 +125,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         ``https://``.  Reading it before the first start raises :class:`RuntimeError`.
         """
         if not self._url:
-            raise RuntimeError("the server was not started: use it in a with statement")
+            raise RuntimeError("the server was not started; use it in a with statement")
         return self._url
 
     @property
@@ -171,7 +171,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
                 assert etcd.get("workers/1") is None
         """
         if self._is_in_cluster and not self.is_leader:
-            raise ValueError("leases expire only on the leader: call advance() on the cluster instead")
+            raise ValueError("leases expire only on the leader; call advance() on the cluster instead")
         super().advance(seconds)
 
     def restart(self) -> None:
@@ -212,7 +212,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """Describe the errors and crashes that were planned for this member but have not happened."""
         points = ", ".join(self._crashes.planned)
         return self._faults.unmet() + (
-            [f"{self.name} was to crash, but has not reached {points}"] if points else []
+            [f"{self.name} was set to crash, but never reached {points}"] if points else []
         )
 
     def _run(self, command: Callable[..., Awaitable[T]], *arguments: object) -> T:
@@ -228,7 +228,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     def _check_not_paused(self) -> None:
         if self.is_paused:
-            raise RuntimeError("the member is paused, and can't do anything until the test calls resume()")
+            raise RuntimeError("the member is paused; call resume() first")
 
     # -- for Etcd and Cluster, in the event loop
 
@@ -376,7 +376,7 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         """
         for name in FIXED_SETTINGS:
             if name in settings:
-                raise TypeError(f"{name} can't be changed; give it to Etcd, Cluster or the marker etcd")
+                raise TypeError(f"{name} can't be changed; pass it to Etcd, Cluster or the etcd marker")
         check_names(settings)
         self._settings = self._settings | settings
 
@@ -393,11 +393,10 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
         except Exception as error:
             if self._crashes.died_at:  # the test planned this crash
                 return
-            raise rusd.StartError(f"{error}\n\nThe log of the server:\n{self.log}") from error
+            raise rusd.StartError(f"{error}\n\nServer log:\n{self.log}") from error
         await self.stop()
         raise rusd.StartError(
-            f"the server does not serve clients after {START_SECONDS:g} s\n\n"
-            f"The log of the server:\n{self.log}"
+            f"the server is still not serving clients after {START_SECONDS:g} s\n\nServer log:\n{self.log}"
         )
 
     def start_soon(self, *, wiped: bool = False) -> None:
@@ -431,15 +430,15 @@ class Member(FaultyServer, WithData, WithCredentials, Machine):
 
     def _halt(self) -> None:
         """Block all further output to clients, and stop the server."""
-        self._faults.note(f"{self.name} dies at {self._crashes.died_at}")
+        self._faults.note(f"{self.name} crashes at {self._crashes.died_at}")
         self.standstill.begin()
         self._scope.cancel()
 
     def _after_end(self) -> None:
         if self._crashes.died_at:
-            self._log.write(f"the server has died at the crash point {self._crashes.died_at}")
+            self._log.write(f"the server crashed at the crash point {self._crashes.died_at}")
             self.standstill.end()
             if self._crashes.has_lost_power and self._disk is not None:
                 self._disk = self._disk.crash()
         elif self.failure is not None:
-            self._log.write(f"the server has ended: {self.failure!r}")
+            self._log.write(f"the server failed: {self.failure!r}")

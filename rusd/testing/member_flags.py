@@ -14,10 +14,10 @@ from rusd.config.old_flags import check_new_member
 from rusd.config.parsing import CONFIG_FILE, KINDS, VERSION, read_arguments, with_present_names
 from rusd.testing.kit import local_config
 
-_PEERS = "the members reach each other through memory"
-_FOUNDING = "rusd founds a new cluster, whose size is --members"
-_PLAIN = "the members serve http; add --tls, or give --listen-client-urls an https URL"
-_PRINTS = "it starts no server; give it to plain `rusd`"
+_PEERS = "the members communicate in memory"
+_FOUNDING = "rusd always creates a new cluster, and --members sets its size"
+_PLAIN = "the members serve http; add --tls, or pass an https URL to --listen-client-urls"
+_PRINTS = "it does not start a server; pass it to plain `rusd`"
 
 _REFUSED = {
     "data-dir wal-dir": "the members are in memory",
@@ -26,13 +26,13 @@ _REFUSED = {
 }
 """Maps flag patterns to the reason shown to the user.  The tables below have the same format."""
 
-_ONLY_ALONE = {"name *-urls": "each member needs its own, so it works only with --members 1"}
+_ONLY_ALONE = {"name *-urls": "each member needs its own value, so it works only with --members 1"}
 _WITHOUT_EFFECT = {
     "unsafe-no-fsync": "the members are in memory, and never wait for a disk",
     "peer-*": f"{_PEERS}, without TLS",
     "discovery-*": _FOUNDING,
-    "auto-tls self-signed-cert-validity": "--tls makes the certificates",
-    "socket-reuse-port": "rusd reserves the ports of the members",
+    "auto-tls self-signed-cert-validity": "--tls generates the certificates",
+    "socket-reuse-port": "rusd reserves the members' ports",
 }
 _ONLY_WITH_TLS = {"*-file client-cert-* cipher-suites tls-*": _PLAIN}
 
@@ -64,10 +64,10 @@ def read_settings(words: Sequence[str], size: int, *, tls: bool) -> tuple[dict[s
     if given.get("feature-gates", {}).get("SetMemberLocalAddr"):
         notices.append(Notice("warn", f"feature gate SetMemberLocalAddr has no effect: {_PEERS}"))
     if tls and given.get("cert-file"):
-        advice = "clients must trust your own CA, and not the one in ca_file and ETCDCTL_CACERT"
-        notices.append(Notice("warn", f"--cert-file replaces the certificate of --tls: {advice}"))
+        advice = "clients must trust your own CA, not the one in ca_file and ETCDCTL_CACERT"
+        notices.append(Notice("warn", f"--cert-file replaces the certificate that --tls generates: {advice}"))
     if tls and "listen-client-urls" in given and not any(url.is_tls for url in given["listen-client-urls"]):
-        raise ValueError("with --tls, --listen-client-urls needs a URL with https")
+        raise ValueError("with --tls, --listen-client-urls needs an https URL")
     if settings:
         with contextlib.suppress(UsageError):  # reported when the member starts
             validate(local_config(**settings | {"name": "member"}), notices)
@@ -95,7 +95,7 @@ def _read_flags(words: Sequence[str], notices: list[Notice]) -> dict[str, Any]:
             from rusd.config import yaml_file
 
             notices += [
-                Notice("warn", f"--{name} has no effect: --config-file replaces it")
+                Notice("warn", f"--{name} has no effect: --config-file overrides it")
                 for name, value in given.items()
                 if (name, value) != ("log-level", "error")  # the test helpers always pass this flag
             ]

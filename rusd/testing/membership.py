@@ -48,11 +48,11 @@ class Membership:
     def member(self, number: int) -> Member:
         """Validate a member number from a test, and return that member."""
         if not isinstance(number, int):
-            raise TypeError(f"a member is given by its number, for example 0, not {number!r}")
+            raise TypeError(f"expected a member number such as 0, not {number!r}")
         if number in self._removed:
-            raise IndexError(f"member {number} was removed: the members are {self._listed()}")
+            raise IndexError(f"member {number} was removed; the members are {self._listed()}")
         if not 0 <= number < len(self.all):
-            raise IndexError(f"there is no member {number}: the members are {self._listed()}")
+            raise IndexError(f"there is no member {number}; the members are {self._listed()}")
         return self.all[number]
 
     def _listed(self) -> str:
@@ -174,7 +174,7 @@ class Membership:
                     if wanted in (None, number) and self._is_followed(number):
                         return number
                 await trio.sleep(POLL_SECONDS)
-        raise RuntimeError(f"the cluster has no leader after {START_SECONDS:g} s\n\n{self.log}")
+        raise RuntimeError(f"the cluster still has no leader after {START_SECONDS:g} s\n\n{self.log}")
 
     async def wait_for_agreement(self) -> list[Member]:
         """Wait until all members that can talk to the leader follow it.  Return the leader and these members.
@@ -189,7 +189,7 @@ class Membership:
                     return [leader, *others]
                 await trio.sleep(POLL_SECONDS)
             return []
-        raise RuntimeError(f"the members don't agree on a leader after {START_SECONDS:g} s\n\n{self.log}")
+        raise RuntimeError(f"the members did not agree on a leader within {START_SECONDS:g} s\n\n{self.log}")
 
     async def catch_up(self) -> None:
         """Wait until all members that can reach the leader have applied all committed entries."""

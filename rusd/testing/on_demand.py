@@ -104,8 +104,8 @@ class Servers:
         """
         if len(self._servers) >= self._most:
             raise ValueError(
-                f"this process runs {self._most} servers, which is its limit; send /stop at the end of each "
-                f"test, or start a second process. The ids are: {self._listed()}"
+                f"this process has reached its limit of {self._most} servers; send /stop at the end of each "
+                f"test, or start a second process. Running servers: {self._listed()}"
             )
         number = next(self._ids)
         if not self._servers or number % _STARTS_BETWEEN_COLLECTIONS == 0:
@@ -135,14 +135,17 @@ class Servers:
         stopping = self._servers.get(server)
         if stopping is None:
             raise ValueError(
-                f"there is no server {server}; give the id from /start. These run: {self._listed()}"
+                f"there is no server {server}; pass the id that /start returned. "
+                f"Running servers: {self._listed()}"
             )
         stopping.must_stop.set()
         await stopping.ended.wait()
         self._servers.pop(server, None)
         log = str(stopping.kept_log or "")
         if stopping.failure:
-            raise ValueError(f"the server is stopped, but it had failed: {stopping.failure}\n{log}".rstrip())
+            raise ValueError(
+                f"the server was stopped, but had already failed: {stopping.failure}\n{log}".rstrip()
+            )
         return None if stopping.kept_log is None else {"log": log}
 
     def remove_files(self) -> None:
@@ -182,13 +185,13 @@ async def serve_on_demand(
             try:
                 await nursery.start(port.serve_control, routes, name="control API")
             except OSError as error:
-                raise rusd.StartError(f"cannot listen at --control: {error}") from error
+                raise rusd.StartError(f"cannot listen on --control: {error}") from error
             # Check before writing the ready file, because the caller may close the pipe right after reading
             # it.
             ends_with_input = _is_pipe(_INPUT)
             if ends_with_input and _is_at_end(_INPUT) and not _is_orphan():  # as in GitHub Actions
                 stderr.write(
-                    "rusd cluster: the input is already closed, so rusd ends with its parent instead"
+                    "rusd cluster: standard input is already closed, so rusd exits with its parent instead"
                 )
                 ends_with_input, with_parent = False, True
             write_ready_file(

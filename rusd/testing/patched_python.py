@@ -28,8 +28,8 @@ def green_threads_problem() -> str:
         if is_patched and (is_patched("select") or is_patched(threads)):
             return (
                 f"rusd's server can't run in this process, because {library} has monkey-patched threads or "
-                "select. Give it a process of its own with `rusd run -- pytest`, and let the tests take its "
-                "address from the variable RUSD_ENDPOINT."
+                "select. Run the server in its own process with `rusd run -- pytest`, and read its address "
+                "from the RUSD_ENDPOINT environment variable."
             )
     return ""
 

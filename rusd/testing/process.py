@@ -159,7 +159,7 @@ class ServerProcess:
         :class:`rusd.StartError` if the program is already running or can't be run.
         """
         if self.running:
-            raise rusd.StartError(f"{self.program.name} is running already")
+            raise rusd.StartError(f"{self.program.name} is already running")
         command = [*self.program.command, *self.flags(more)]
         self.folder.mkdir(parents=True, exist_ok=True)
         nothing = subprocess.DEVNULL
@@ -190,7 +190,7 @@ class ServerProcess:
             if time.monotonic() > deadline:
                 self.kill()
                 raise rusd.StartError(
-                    f"{self.program.name} is not ready after {seconds:g} s:\n{self.log_tail()}"
+                    f"{self.program.name} is still not ready after {seconds:g} s:\n{self.log_tail()}"
                 )
             time.sleep(POLL_SECONDS)
 
@@ -198,7 +198,7 @@ class ServerProcess:
         """Raise :class:`rusd.StartError` with the tail of the log if the process has exited."""
         if not self.running and self.process is not None:
             status = self.process.returncode
-            raise rusd.StartError(f"{self.program.name} has ended with status {status}:\n{self.log_tail()}")
+            raise rusd.StartError(f"{self.program.name} exited with status {status}:\n{self.log_tail()}")
 
     def log_tail(self, lines: int = 40) -> str:
         """Return the last lines of the log, or just an unknown-flag error, which the help text would bury."""

@@ -57,72 +57,70 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--etcd-binary",
         metavar="PATH",
-        help="run the tests on this etcd program in place of rusd; tests that use etcd_cluster, "
+        help="run the tests on this etcd binary instead of rusd; tests that use etcd_cluster, "
         "advance, lose_leader, frozen_time or tls are skipped; etcd.explore searches on rusd, "
-        "and repeats its findings on this program",
+        "and replays its findings on this binary",
     )
     group.addoption(
         "--etcd-option",
         metavar="NAME=VALUE",
         action="append",
         default=[],
-        help="a setting of the marker etcd for the servers of all fixtures, for example "
-        "quota-backend-bytes=1000000 or auth=true; it wins over etcd_options, and a test's marker wins over "
+        help="apply a setting of the etcd marker to all fixtures' servers, for example "
+        "quota-backend-bytes=1000000 or auth=true; it overrides etcd_options, and a test's marker overrides "
         "both; can be repeated",
     )
     group.addoption(
         "--etcd-restore",
         action="store_true",
-        help="after each test, put the keys and leases of etcd_session back as they were before it; those "
-        "of fixtures with a wider scope stay",
+        help="after each test, reset etcd_session's keys and leases to their state before the test; those "
+        "created by wider-scoped fixtures are kept",
     )
     group.addoption(
         "--etcd-show-values",
         action="store_true",
-        help="also show the values of keys in the timeline of calls that a failed test prints",
+        help="include the keys' values in the timeline that a failed test prints",
     )
     parser.addini("etcd_restore", "the same as --etcd-restore", type="bool", default=False)
     parser.addini(
         "etcd_restore_exclude",
-        "prefixes that etcd_restore leaves alone, one in each line, without quotes or comments",
+        "prefixes that etcd_restore leaves alone, one per line, without quotes or comments",
         type="linelist",
     )
     parser.addini(
         "etcd_restore_preset",
-        "with the value kubernetes, etcd_restore leaves alone the keys that the API server needs",
+        "if set to kubernetes, etcd_restore skips the keys that the API server needs",
         default="",
     )
     parser.addini(
         "etcd_restore_until_quiet",
-        "keep restoring until nothing has changed for this time, such as 0.3 or 300ms, and fail if "
-        "clients still write after 10 s; 0 restores once",
+        "keep restoring until nothing has changed for this long, such as 0.3 or 300ms, and fail if "
+        "clients are still writing after 10 s; 0 restores once",
         default="0",
     )
     parser.addini(
         "etcd_ignore_hints",
-        "hints that the summary leaves out: no-watch, missed-nothing or renewed-lease",
+        "hints to omit from the summary: no-watch, missed-nothing or renewed-lease",
         type="args",
     )
     parser.addini("etcd_show_values", "the same as --etcd-show-values", type="bool", default=False)
     parser.addini(
         "etcd_binary",
-        "the same as --etcd-binary, but a relative path starts at the folder of this file",
+        "the same as --etcd-binary, but a relative path is resolved from this file's folder",
         type="string",
         default="",
     )
-    parser.addini(
-        "etcd_options", "the same as --etcd-option, with one NAME=VALUE in each line", type="linelist"
-    )
+    parser.addini("etcd_options", "the same as --etcd-option, with one NAME=VALUE per line", type="linelist")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the ``etcd`` marker, and enable ``etcd_restore`` if requested."""
     config.addinivalue_line(
         "markers",
-        "etcd(**settings): settings for the servers of a test, with the names of etcd's flags: "
+        "etcd(**settings): settings for a test's servers, named after etcd's flags: "
         "@pytest.mark.etcd(quota_backend_bytes=1_000_000); frozen_time=True lets leases expire only when "
-        "the test says so; tls=True and auth=True make certificates and a user; "
-        "members=5 is for etcd_cluster",
+        "the test says so; tls=True generates certificates; auth=True creates a user; "
+        "members=5 sets the size of etcd_cluster",
     )
     config.stash[_running] = {}
     config.pluginmanager.register(_Hints(config))
@@ -179,10 +177,10 @@ class _Hints:
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
         """Show one line for each kind of hint."""
         if self._tests:
-            terminalreporter.section("etcd hints: these tests could pass with a bug", yellow=True)
+            terminalreporter.section("etcd hints: these tests could pass despite a bug", yellow=True)
         for (name, text), (first, *others) in self._tests.items():
             tests = f"{first} and {len(others)} more" if others else first
-            terminalreporter.line(f'{tests}: {text} If you mean it, call ignore_hint("{name}").')
+            terminalreporter.line(f'{tests}: {text} If this is intended, call ignore_hint("{name}").')
 
 
 class _Resets:
@@ -221,7 +219,7 @@ class _Resets:
             for prefix in doubtful:
                 terminalreporter.line(f"etcd_restore_exclude: {prefix!r} counts as a single prefix.")
             terminalreporter.line(
-                "To keep other keys, write each prefix on a line of its own, without quotes or a comment."
+                "To exclude several prefixes, put each on its own line, without quotes or comments."
             )
 
     @pytest.fixture(autouse=True)
@@ -376,7 +374,7 @@ def _cluster(config: pytest.Config, settings: dict[str, Any]) -> Cluster:
 
 def _single(config: pytest.Config, settings: dict[str, Any]) -> Etcd | RealEtcd:
     if "size" in settings:
-        raise pytest.UsageError("members (or size) is for the fixture etcd_cluster, and this test uses etcd")
+        raise pytest.UsageError("members (or size) needs the etcd_cluster fixture, but this test uses etcd")
     path = etcd_binary(config)
     if not path:
         from rusd.testing.etcd import Etcd
@@ -436,6 +434,6 @@ def _settings(request: pytest.FixtureRequest, is_cluster: bool) -> dict[str, Any
     given = [(name, value) for name, value in given if is_cluster or name not in ("size", "members")]
     for marker in reversed(list(request.node.iter_markers("etcd"))):
         if marker.args:
-            raise pytest.UsageError(f"settings of @pytest.mark.etcd need names, unlike {marker.args[0]!r}")
+            raise pytest.UsageError(f"@pytest.mark.etcd takes only keyword arguments, not {marker.args[0]!r}")
         given += marker.kwargs.items()
     return {"size" if name == "members" else name: value for name, value in given}

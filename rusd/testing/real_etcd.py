@@ -40,7 +40,7 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
     ) -> None:
         if as_bool(tls):
             raise ValueError(
-                "tls=True needs rusd.testing.Etcd, because the proxy in front of etcd serves no TLS"
+                "tls=True needs rusd.testing.Etcd, because the proxy in front of etcd does not support TLS"
             )
         super().__init__(EventLoop(), settings)
         self._credentials = Credentials(auth=auth)
@@ -69,7 +69,7 @@ class RealEtcd(Explorable, WithCredentials, WithBlock):
     def control(self) -> ProxyControl:
         """Controls etcd through the proxy."""
         if self._control is None:
-            raise RuntimeError("etcd was not started: use it in a with statement")
+            raise RuntimeError("etcd was not started; use it in a with statement")
         return self._control
 
     @property

@@ -128,7 +128,7 @@ async def translated(call: Awaitable[T]) -> T:
     except StatusError as error:
         if error.message in NEEDS_LOGIN:
             raise ValueError(
-                "etcd has access control: give rusd fault-proxy --user, or RealEtcd auth=True"
+                "etcd requires a login; pass --user to rusd fault-proxy, or auth=True to RealEtcd"
             ) from error
         kind = TooLargeError if error.message.startswith(_TOO_LARGE) else ValueError
         raise kind(error.message) from error

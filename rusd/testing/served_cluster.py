@@ -110,7 +110,7 @@ class ServedCluster(Cluster):
         try:
             return self._loop.call(self._describe_deaths)
         except RuntimeError:
-            return "its event loop has ended"
+            return "its event loop stopped"
 
     async def _open(self) -> None:
         if self._client_port:
@@ -132,7 +132,7 @@ class ServedCluster(Cluster):
         try:
             await self._loop.nursery.start(self._port.serve_control, routes, name="control API")
         except OSError as error:
-            raise rusd.StartError(f"cannot listen at --control: {error}") from error
+            raise rusd.StartError(f"cannot listen on --control: {error}") from error
         if path := self._settings.get("ready_file"):
             try:
                 write_ready_file(path, self.describe())
@@ -228,7 +228,7 @@ def _describe_death(member: Member) -> str:
     cause: BaseException | None = error
     while isinstance(cause, ExceptionGroup):
         cause = cause.exceptions[0]
-    return "" if cause is None else f"{member.name} has ended with {cause!r}"
+    return "" if cause is None else f"{member.name} failed with {cause!r}"
 
 
 def _forwarded(to: Cluster | Member, target: Target) -> dict[str, Command]:

@@ -62,7 +62,7 @@ def read_setting(name: str, value: Any) -> Any:
             return flag.default
         if _works_unread(flag, value):
             return value
-        raise ValueError(f"{name}={value!r} can't be read: {_advice(flag.kind, value, error)}") from None
+        raise ValueError(f"{name}={value!r} is invalid: {_advice(flag.kind, value, error)}") from None
 
 
 def read_option(option: str) -> tuple[str, Any]:
@@ -90,7 +90,7 @@ def read_option(option: str) -> tuple[str, Any]:
     # Unlike the marker, options reject unrecognized strings, because a mistyped "false" would count as true.
     is_clear = equals and (not text or (kind is BOOL and text.lower() in _FALSE_WORDS | _TRUE_WORDS))
     if problem and not is_clear:
-        raise ValueError(f"{text!r} is no value for etcd's flag --{written}: {problem}")
+        raise ValueError(f"{text!r} is not a valid value for etcd's --{written} flag: {problem}")
     read_setting(name, text)  # only a check, because the server needs the text for its warning
     return name, text
 
@@ -126,7 +126,7 @@ def find_warnings(config: Config, **arguments: object) -> list[Notice]:
         for part in [{gate: state} for gate, state in value.items()] if is_gates else [value]:
             if reason := _why_refused(flag.kind, part):
                 fields = {"setting": name, "value": repr(part), "reason": reason}
-                notices.append(Notice("warn", "the command line would refuse this setting", fields))
+                notices.append(Notice("warn", "the command line would reject this setting", fields))
     return notices
 
 
@@ -167,7 +167,7 @@ def _advice(kind: Kind[Any], text: str, error: Exception) -> str:
     if kind is BOOL:
         return "use true or false"
     if kind is DURATION:
-        return "use a number of seconds, or text with a unit, such as '1.5s' or '100ms'"
+        return "use a number of seconds, or a string with a unit, such as '1.5s' or '100ms'"
     if kind is UINT32:
         return "use a whole number from 0 to 2**32 - 1"
     if kind.go_type.startswith(UINT.go_type):

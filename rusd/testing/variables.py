@@ -20,14 +20,14 @@ PARTS = (
 """The placeholders that can appear in braces in an ``--env`` value."""
 
 PARTS_HELP = """\
-The TEXT of --env can have these names:
-  {endpoints}              host:port of all members, with commas between them
+The TEXT in --env can contain these placeholders:
+  {endpoints}              host:port of all members, separated by commas
   {endpoint}               host:port of the first member
-  {urls}                   the URLs of all members, with commas between them
+  {urls}                   the URLs of all members, separated by commas
   {url}                    the URL of the first member
   {host}, {port}           the host and the port of the first member
-  {ca_file}                the file of the certificate to trust; empty without --tls
-  {cert_file}, {key_file}  the files of the client's certificate and key; empty without --tls
+  {ca_file}                the path of the CA certificate to trust; empty without --tls
+  {cert_file}, {key_file}  the paths of the client's certificate and key; empty without --tls
   {user}, {password}       the login; empty without --auth"""
 
 _PART = re.compile(r"\{(\w+)\}")
@@ -52,8 +52,8 @@ def add_address_flags(group: argparse._ActionsContainer, parts: Sequence[str] = 
         type=partial(_own_variable, parts),
         action="append",
         default=[],
-        help="put host:port of all members into this variable, with commas between them; for another form, "
-        "give a TEXT with the names in braces that are listed below, as in NAME={url}; can be repeated",
+        help="set this variable to all members' host:port, separated by commas; for another format, add a "
+        "TEXT with the placeholders listed below, as in NAME={url}; can be repeated",
     )
 
 
@@ -90,23 +90,24 @@ def fill(own: Iterable[tuple[str, str]], parts: Mapping[str, str]) -> dict[str, 
 def describe_port_error(port: int, error: OSError) -> str:
     """Return an error message for a ``--port`` that can't be used."""
     if error.errno == errno.EADDRINUSE:
-        return f"port {port} is in use; end the program that has it, or choose another --port"
+        return f"port {port} is in use; stop the program that is using it, or choose another --port"
     return f"port {port} can't be used ({error.strerror}); choose another --port"
 
 
 def _port(text: str) -> int:
     if not (text.isascii() and text.isdigit() and int(text) <= 65535):
-        raise argparse.ArgumentTypeError(f"a port is a number up to 65535, such as 2379, not {text!r}")
+        raise argparse.ArgumentTypeError(f"expected a port number up to 65535, such as 2379, not {text!r}")
     return int(text)
 
 
 def _own_variable(parts: Sequence[str], word: str) -> tuple[str, str]:
     name, equals, text = word.partition("=")
     if not re.fullmatch(r"[A-Za-z_][\w.-]*", name):
-        raise argparse.ArgumentTypeError(f"give the name of a variable, such as ETCD_ADDR, not {name!r}")
+        raise argparse.ArgumentTypeError(f"expected a variable name such as ETCD_ADDR, not {name!r}")
     for part in _PART.findall(text):
         if part not in parts:
             raise argparse.ArgumentTypeError(
-                f"there is no {{{part}}}; choose from {', '.join(parts)}{did_you_mean(part, parts)}"
+                f"there is no placeholder {{{part}}}; choose from {', '.join(parts)}"
+                f"{did_you_mean(part, parts)}"
             )
     return name, text if equals else "{endpoints}"

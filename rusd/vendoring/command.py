@@ -19,9 +19,9 @@ from rusd.vendoring import files, go, java, node, pins
 from rusd.vendoring.script import server_files
 
 DESCRIPTION = """\
-Copy the helper for tests into your project, together with a script that installs a pinned rusd. Commit the \
-files. Contributors then only run the tests, and the first test installs the server into their cache. For \
-that, they need uv, or Python 3.11 or newer.
+Copy rusd's test helper into your project, together with a script that installs a pinned rusd. Commit the \
+files. Contributors then just run the tests, and the first test installs the server into their cache. That \
+requires uv, or Python 3.11 or newer.
 
 Run the command again to update the files. It never overwrites a file that it did not write."""
 
@@ -96,6 +96,6 @@ def make_parser() -> Parser:
         dest="source",
         metavar="SOURCE",
         help="the server to pin: a git URL, optionally with @BRANCH, @TAG or @COMMIT, or the path or URL of "
-        "a wheel (default: the git commit from which this rusd was installed, or else this rusd as a wheel)",
+        "a wheel (default: the git commit that this rusd was installed from, or else a wheel built from it)",
     )
     return parser

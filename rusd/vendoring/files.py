@@ -49,8 +49,8 @@ def update(folder: Path, files: Mapping[str, bytes]) -> None:
     ]
     if in_the_way:
         raise ValueError(
-            f"{folder} has files that rusd did not write: {', '.join(sorted(in_the_way))}. "
-            "Move them away, or choose another folder."
+            f"{folder} contains files that rusd did not write: {', '.join(sorted(in_the_way))}. "
+            "Move them elsewhere, or choose another folder."
         )
     folder.mkdir(parents=True, exist_ok=True)
     # This order lets the next run recognize rusd's wheel even if this run is interrupted.

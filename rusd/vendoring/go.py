@@ -38,7 +38,7 @@ def helper_files(folder: Path, server_files: Collection[str]) -> dict[str, str]:
         package = re.search(r"^package (\w+)", path.read_text(errors="replace"), re.MULTILINE)
         if package and package[1] not in ("rusdtest", "rusdtest_test"):
             raise ValueError(
-                f"{folder} already has the Go package {package[1]}; "
+                f"{folder} already contains the Go package {package[1]}; "
                 "choose a new folder, such as internal/rusdtest"
             )
     texts = {path.name: path.read_text() for path in go_sources()}

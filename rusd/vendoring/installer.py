@@ -84,20 +84,18 @@ class Installer:
 
     def _install_with(self, create: list[str], install: list[str]) -> None:
         shutil.rmtree(self._folder, ignore_errors=True)  # the remains of an interrupted install
-        self._advice = "Install uv, or Python with its module venv (python3-venv on Debian and Ubuntu)."
+        self._advice = "Install uv, or Python with the venv module (python3-venv on Debian and Ubuntu)."
         self._run(*create, str(self._folder))
         self._advice = (
             "This step needs a package index. For a mirror or a proxy, set PIP_INDEX_URL or HTTPS_PROXY. "
-            "If your tests have no network, run `sh rusd.sh --install` in the helper's folder before them."
+            "If your tests have no network, run `sh rusd.sh --install` in the helper's folder first."
         )
         is_git = self._source.startswith("git+")
         listed = self._folder / "requirements.txt"
         listed.write_text(self._requirements + ("" if is_git else f"\nrusd @ {self._source}\n"))
         self._run(*install, "--no-deps", "--require-hashes", "-r", listed.as_uri())
         if is_git:  # a commit has no hash that pip can check, and the requirements include its build tool
-            self._advice = (
-                "This step needs access to the repository with git, without a prompt for a password."
-            )
+            self._advice = "This step needs git access to the repository, without a password prompt."
             self._run(*install, "--no-deps", "--no-build-isolation", self._source)
 
     def _run(self, *command: str) -> None:
@@ -113,7 +111,7 @@ class Installer:
         if done.returncode:
             name = " ".join([os.path.basename(command[0]), *command[1:3]])
             lines = done.stdout.decode(errors="replace").strip().splitlines()[-_SHOWN_LINES:]
-            raise InstallError("\n    ".join([f"`{name}` has failed:", *lines]))
+            raise InstallError("\n    ".join([f"`{name}` failed:", *lines]))
 
 
 def _checked_source(source: str, sha256: str, here: Path) -> str:
@@ -123,7 +121,7 @@ def _checked_source(source: str, sha256: str, here: Path) -> str:
     """
     if source.startswith("git+"):
         if not shutil.which("git"):
-            raise InstallError("git is not on the path, and the project has pinned a git commit.")
+            raise InstallError("the project pins a git commit, but git is not on PATH.")
         return source
     if "://" not in source:
         wheel = here / source
@@ -150,7 +148,7 @@ def _install_once(folder: Path, source: str, uv: str, requirements: str) -> None
     folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     if folder.parent.stat().st_uid != os.geteuid():
         raise InstallError(
-            f"{folder.parent} belongs to another user. Set RUSD_CACHE_DIR to a folder of yours."
+            f"{folder.parent} belongs to another user. Set RUSD_CACHE_DIR to a folder that you own."
         )
     os.umask(0o077)
     marker, content = folder / "installed", os.fsencode(folder) + b"\n"
@@ -188,7 +186,7 @@ def main() -> None:
     except OSError as error:
         sys.exit(f"rusd can't be installed: {error}. To use another folder, set RUSD_CACHE_DIR.")
     except KeyboardInterrupt:
-        sys.exit("The install of rusd was interrupted. The next run starts it again.")
+        sys.exit("Installation of rusd was interrupted. The next run will start it again.")
 
 
 if __name__ == "__main__":

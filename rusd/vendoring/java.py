@@ -93,7 +93,7 @@ def _package(folder: Path) -> str:
     parts = found[1].removesuffix("/").split("/") if found else [""]
     if not all(part.isidentifier() and part not in _KEYWORDS for part in parts):
         raise ValueError(
-            f"{folder} implies no valid Java package; use a folder like src/test/java/com/example/rusd"
+            f"{folder} does not map to a valid Java package; use a folder like src/test/java/com/example/rusd"
         )
     return ".".join(parts)
 

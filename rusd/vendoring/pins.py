@@ -28,7 +28,7 @@ _COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _SCP_ADDRESS = re.compile(r"(?:git\+)?([\w.-]+@[\w.-]+):/?(.+)")  # such as git@example.com:team/rusd.git
 _WHEEL_NAME = re.compile(r"rusd-[\w.+!-]+\.whl")
 _SECONDS = 120
-_ONLY_HERE = "The pin is a path on this machine. For other contributors, give --from a URL or a wheel."
+_ONLY_HERE = "The pin is a path on this machine. For other contributors, pass a URL or a wheel to --from."
 
 
 @attrs.frozen
@@ -54,8 +54,8 @@ def default_pin() -> Pin:
             return _git_pin(origin["url"], origin["vcs_info"]["commit_id"], origin.get("subdirectory", ""))
     content = wheel.pack()
     note = (
-        f"The folder has that wheel ({len(content) / 1e6:.1f} MB), because this rusd was not installed from "
-        "a git URL.\nTo pin a commit instead, add --from git+URL."
+        f"That wheel is in the folder ({len(content) / 1e6:.1f} MB), because this rusd was not installed "
+        "from a git URL.\nTo pin a commit instead, add --from git+URL."
     )
     return Pin(wheel.WHEEL_NAME, hashlib.sha256(content).hexdigest(), content, (note,))
 
@@ -73,7 +73,9 @@ def pin_for(source: str) -> Pin:
     if not re.fullmatch(
         r"(.*@)?(\[.*\]|[^:]*)(:\d+)?", parts.netloc
     ):  # the message must not repeat a password
-        raise ValueError("the URL has a wrong port, or a password with / or #; write these as %2F and %23")
+        raise ValueError(
+            "the URL has an invalid port, or a password with / or #; escape those as %2F and %23"
+        )
     if parts.path.endswith(".whl"):
         return _local_pin(Path(unquote(parts.path))) if parts.scheme == "file" else _remote_wheel_pin(source)
     path, _, revision = parts.path.partition("@")
@@ -87,9 +89,7 @@ def _local_pin(path: Path) -> Pin:
         content = path.read_bytes()
         return Pin(path.name, _hash_of_wheel(path.name, content), content, _notes_on_wheel(path.name))
     if not ((path / ".git").exists() or (path / "HEAD").is_file()):
-        raise ValueError(
-            "--from needs a git URL, a git repository or a wheel of rusd, but not a package's name"
-        )
+        raise ValueError("--from needs a git URL, a git repository or a rusd wheel, not a package name")
     url = path.resolve().as_uri()
     return _git_pin(url, _commit_of(url, "HEAD"))
 
@@ -98,7 +98,7 @@ def _git_pin(url: str, commit: str, subdirectory: str = "") -> Pin:
     public = _without_secrets(url)
     notes = [_ONLY_HERE] if public.startswith("file:") else []
     if public != url or public.startswith("ssh:"):
-        notes.append("The pin has no credentials, so contributors and CI need their own access with git.")
+        notes.append("The pin has no credentials, so contributors and CI need their own git access.")
     fragment = f"#subdirectory={subdirectory}" if subdirectory else ""
     return Pin(f"git+{public}@{commit}{fragment}", notes=tuple(notes))
 
@@ -125,7 +125,7 @@ def _commit_of(url: str, revision: str) -> str:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired):
-        raise ValueError(f"git is missing, or has not reached {public}; add @COMMIT to the URL") from None
+        raise ValueError(f"git is missing, or could not reach {public}; add @COMMIT to the URL") from None
     if done.returncode:
         reason = re.sub(r"\w+://[^\s'\"]+", public, done.stderr.strip().partition("\n")[0])
         raise ValueError(f"git can't read {public}: {reason}")
@@ -133,15 +133,15 @@ def _commit_of(url: str, revision: str) -> str:
     for name in names:
         if name in commits:
             return commits[name]
-    raise ValueError(f"{public} has no branch or tag {revision!r}; a commit needs all of its 40 digits")
+    raise ValueError(f"{public} has no branch or tag {revision!r}; for a commit, use the full 40-digit hash")
 
 
 def _remote_wheel_pin(source: str) -> Pin:
     url = source.partition("#")[0]
     if _without_secrets(url) != url:
         raise ValueError(
-            "the URL of a wheel can't have a login or a query, because these would be committed; "
-            "download the wheel, and give its path to --from"
+            "a wheel's URL can't contain credentials or a query, because they would be committed; "
+            "download the wheel, and pass its path to --from"
         )
     try:
         with urllib.request.urlopen(url, timeout=_SECONDS) as response:  # noqa: S310 - the scheme is checked
@@ -154,10 +154,10 @@ def _remote_wheel_pin(source: str) -> Pin:
 
 def _hash_of_wheel(name: str, content: bytes) -> str:
     if not (_WHEEL_NAME.fullmatch(name) and zipfile.is_zipfile(io.BytesIO(content))):
-        raise ValueError(f"{name} is not a wheel of rusd, such as {wheel.WHEEL_NAME}")
+        raise ValueError(f"{name} is not a rusd wheel, such as {wheel.WHEEL_NAME}")
     return hashlib.sha256(content).hexdigest()
 
 
 def _notes_on_wheel(name: str) -> tuple[str, ...]:
-    note = "This wheel is compiled, so it works only with the same system and version of Python."
+    note = "This wheel is compiled, so it works only on the same platform and Python version."
     return () if name.endswith("-any.whl") else (note,)

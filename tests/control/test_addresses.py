@@ -42,7 +42,10 @@ def test_a_name_is_any_text(target: Any, kind: Any) -> None:
 
 @pytest.mark.parametrize("name", ["", "a\nb", "x" * 101, None, b"worker"])
 def test_a_wrong_name_is_refused(name: Any) -> None:
-    with Etcd() as etcd, pytest.raises(ValueError, match='text like "worker", of 1 to 100 characters'):
+    with (
+        Etcd() as etcd,
+        pytest.raises(ValueError, match='a string of 1 to 100 printable characters, such as "worker"'),
+    ):
         etcd.address_for(name)
 
 
@@ -93,7 +96,7 @@ def test_a_fixed_port_is_refused_while_it_is_in_use_and_is_free_at_once_afterwar
         with Etcd() as etcd, Etcd() as second:
             assert etcd.address_for("worker", port=port).port == port == etcd.address_for("worker").port
             JsonClient(f"127.0.0.1:{port}").get(b"k")  # the server closes first, so the connection lingers
-            with pytest.raises(ValueError, match=f"the port {port} is in use"):
+            with pytest.raises(ValueError, match=f"^port {port} is in use"):
                 second.address_for("worker", port=port)
             with etcd.outage(client="worker"), pytest.raises(ValueError, match="is in use"):
                 second.address_for("worker", port=port)
@@ -135,7 +138,7 @@ def test_the_endpoints_of_a_client_share_its_name_and_look_like_members(kind: An
         ("new", {"port": "2379"}, "must be an integer"),
         ("new", {"endpoints": 0}, "at least 1"),
         ("new", {"endpoints": 10}, "at most 9"),
-        ("old", {"endpoints": 3}, "keeps its address"),
+        ("old", {"endpoints": 3}, "already has the address"),
     ],
 )
 def test_wrong_ports_and_endpoints_are_refused(name: str, options: Any, text: str) -> None:

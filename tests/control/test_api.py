@@ -71,7 +71,9 @@ def client(server: Running) -> Iterator[Client]:
 @pytest.mark.full
 def test_a_planned_error_is_met_and_the_calls_are_listed(api: Api, client: Client) -> None:
     assert api("/fail", {"method": "KV/Put", "error": "request timed out", "applied": True}) == (200, {})
-    assert api("/unmet")[1] == ['KV/Put was to fail with "etcdserver: request timed out", but no call came']
+    assert api("/unmet")[1] == [
+        'KV/Put was to fail with "etcdserver: request timed out", but no matching call arrived'
+    ]
     with pytest.raises(grpc.RpcError, match="request timed out"):
         client.put(b"k", b"v")
     assert client.get(b"k") == b"v"
@@ -112,12 +114,12 @@ def test_wrong_requests_are_told_what_would_be_right(api: Api) -> None:
     assert api("/fail", {"method": "KV/Put"}) == (400, "the argument 'error' is missing")
     assert api("/fail", {"methods": "KV/Put"}) == (
         400,
-        "there is no argument 'methods'; there are: "
+        "there is no argument 'methods'; valid arguments: "
         "method, error, times, applied, key, prefix, client, skip, base64",
     )
-    assert api("/advance", {"seconds": "1"}) == (400, "seconds must be of type float: '1'")
+    assert api("/advance", {"seconds": "1"}) == (400, "seconds must be of type float, not '1'")
     assert api("/delay", {"method": "KV/Put", "seconds": True})[0] == 400
-    assert api("/advance", {"seconds": float("inf")}) == (400, "seconds must be a finite number: inf")
+    assert api("/advance", {"seconds": float("inf")}) == (400, "seconds must be a finite number, not inf")
     assert api("/advance", [1]) == (400, "the body must be a JSON object")
     assert "similar ones are: KV/Put" in api("/fail", {"method": "KV/Puts", "error": "no leader"})[1]
     status, text = api("/what")
@@ -128,11 +130,11 @@ def test_wrong_requests_are_told_what_would_be_right(api: Api) -> None:
 def test_wrong_arguments_for_keys_and_holds_are_told_what_would_be_right(api: Api) -> None:
     assert api("/checkpoint", {"exclude": "own/"}) == (
         400,
-        "exclude must be of type list[str] | None: 'own/'",
+        "exclude must be of type list[str] | None, not 'own/'",
     )
-    assert api("/checkpoint", {"preset": "k8s"}) == (400, "there is no preset 'k8s'; there is: kubernetes")
-    assert "give the result of /checkpoint" in api("/restore", {"checkpoint": 999})[1]
-    assert "that are not released are: none" in api("/release", {"hold": 999})[1]
+    assert api("/checkpoint", {"preset": "k8s"}) == (400, "there is no preset 'k8s'; choose from: kubernetes")
+    assert "pass the id that /checkpoint returned" in api("/restore", {"checkpoint": 999})[1]
+    assert "the active holds from /hold and /hold-events are: none" in api("/release", {"hold": 999})[1]
     assert "must be base64" in api("/get", {"key": "!", "base64": True})[1]
     assert "values=true" in api("/timeline?value=1")[1]
 
@@ -170,7 +172,7 @@ def test_an_outage_lasts_until_it_is_ended(api: Api, client: Client) -> None:
     assert api("/end-outage", {"outage": outage}) == api("/end-outage", {"outage": outage}) == (200, {})
     assert client.get(b"absent") is None
     assert "there is no outage" in api("/end-outage", {"outage": outage + 1})[1]
-    assert "the kind of an outage" in api("/outage", {"kind": "dead"})[1]
+    assert "the outage kind must be" in api("/outage", {"kind": "dead"})[1]
     assert api("/break-renewals", {}) == api("/expire-logins", {}) == (200, {"result": 0})
 
 
@@ -275,7 +277,7 @@ def test_an_address_that_cannot_be_used_ends_the_start() -> None:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
         done = run("--data-dir=:memory:", f"--control={taken}", *PORTS)
     assert done.returncode == 1
-    assert f"cannot listen at --control {taken}: " in fatal(done.stderr)["error"]
+    assert f"cannot listen on --control {taken}: " in fatal(done.stderr)["error"]
     done = run("--data-dir=:memory:", "--control=here", *PORTS)
     assert done.returncode == 1
     assert fatal(done.stderr)["error"] == '--control must be HOST:PORT, for example 127.0.0.1:0, not "here"'
@@ -316,13 +318,13 @@ def test_leases_are_listed_and_ended_by_ids_that_javascript_can_read(api: Api, c
         "client": "",
     }
     assert api("/leases", {"lease": lease, "base64": True})[1]["result"][0]["keys"] == ["bGVhc2Vk"]
-    assert "decimal digits" in api("/expire-leases", {"lease": "ab"})[1]
+    assert "decimal lease id" in api("/expire-leases", {"lease": "ab"})[1]
     assert api("/expire-leases", {"lease": found["id"], "notify": True}) == (200, {"result": 1})
     assert "there is no lease" in api("/expire-leases", {"lease": found["id"]})[1]
 
 
 def test_a_test_waits_for_a_call_deletes_a_key_and_takes_its_hints(api: Api, client: Client) -> None:
-    assert "no call of KV/Put" in api("/wait-for-call", {"method": "KV/Put", "timeout": 0})[1]
+    assert "no call matched KV/Put" in api("/wait-for-call", {"method": "KV/Put", "timeout": 0})[1]
     client.put(b"awaited", b"v")
     assert api("/wait-for-call", {"method": "write"})[1]["result"]["method"] == "KV/Put"
     assert api("/delete", {"prefix": "await"}) == (200, {"result": 1})
@@ -341,7 +343,11 @@ def test_the_server_is_down_until_its_outage_ends(server: Running, api: Api) -> 
         outage = api("/outage", {"kind": "down"})[1]["result"]
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((host, int(port)))
-        assert "dead during the outage" in api("/get", {"key": "before"})[1] == api("/restart", {})[1]
+        assert (
+            'not running during a "down" outage'
+            in api("/get", {"key": "before"})[1]
+            == api("/restart", {})[1]
+        )
         assert api("/advance", {"seconds": 60}) == (200, {})
         assert api(end, {"outage": outage} if end == "/end-outage" else {}) == (200, {})
         with Client(f"{host}:{port}") as client:

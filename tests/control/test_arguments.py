@@ -24,7 +24,7 @@ def test_seconds_are_checked_alike(target: Any, wrong: Any) -> None:
 
 @pytest.mark.parametrize("wrong", [-1, "1", 1.5])
 def test_a_revision_is_checked(target: Any, wrong: Any) -> None:
-    with pytest.raises(ValueError, match=r"revision must be .* \(0 is the current one\)"):
+    with pytest.raises(ValueError, match=r"revision must be .* \(0 means the current revision\)"):
         target.compact(wrong)
 
 

@@ -58,7 +58,7 @@ def test_a_watch_counts_only_once_it_exists(target, other):
         with target.hold("Watch/Watch") as held:
             watches.send(create_request={"key": b"k"})
             held.wait(SECONDS)
-            with pytest.raises(TimeoutError, match="a watch was asked for, but not created"):
+            with pytest.raises(TimeoutError, match="a watch was requested, but not created"):
                 target.wait_for_call("Watch/Watch", timeout=0)
         target.wait_for_call("Watch/Watch", key="k", timeout=SECONDS)
         target.put("k", "v")
@@ -66,14 +66,14 @@ def test_a_watch_counts_only_once_it_exists(target, other):
         assert watches.keys(1) == [b"k"]
         watches.send(cancel_request={"watch_id": 0})
         assert watches.next().canceled
-        with pytest.raises(TimeoutError, match="only 1 of 2 calls of Watch/Watch came within 0 s"):
+        with pytest.raises(TimeoutError, match="only 1 of 2 calls matched Watch/Watch within 0 s"):
             target.wait_for_call("Watch/Watch", count=2, timeout=0)
 
 
 def test_a_time_out_shows_what_came_instead(target, other):
     other.get(b"jobs/1")
     with pytest.raises(
-        TimeoutError, match=r"no call of write came within 0 s\. The latest(.|\n)*jobs/1"
+        TimeoutError, match=r"no call matched write within 0 s\. Latest(.|\n)*jobs/1"
     ) as failure:
         target.wait_for_call("write", timeout=0)
     assert "event loop" not in str(failure.value)

@@ -126,7 +126,9 @@ def test_a_dropped_answer_leaves_the_client_waiting_for_a_call_that_was_applied(
     call.cancel()
     etcd.check_faults()
     etcd.drop_answer("KV/Range")
-    with pytest.raises(AssertionError, match=r"KV/Range was to get no answer, but no call came"):
+    with pytest.raises(
+        AssertionError, match=r"KV/Range was to get no response, but no matching call arrived"
+    ):
         etcd.check_faults()
     etcd.clear_faults()
 
@@ -137,7 +139,7 @@ def test_an_error_that_no_call_met_is_reported_at_the_end() -> None:
         etcd.fail("KV/Put", "leader changed", times=2)
         with Client(etcd.endpoint) as client:
             error_of(client.put, b"k", b"1")
-        with pytest.raises(AssertionError, match=r"KV/Put was to fail .* no call came after the first 1"):
+        with pytest.raises(AssertionError, match=r"KV/Put was to fail .* only 1 matching call arrived"):
             stack.close()
 
 
@@ -162,7 +164,7 @@ def test_wrong_names_are_refused_with_similar_ones(etcd: Etcd) -> None:
         etcd.drop_answer("Watch/*")
     with pytest.raises(ValueError, match="times must be at least 1"):
         etcd.fail("KV/Put", "leader changed", times=0)
-    with pytest.raises(ValueError, match="must not be negative"):
+    with pytest.raises(ValueError, match="0 or more, not -1"):
         etcd.delay("KV/Put", -1)
 
 
@@ -288,7 +290,7 @@ def test_an_hour_passes_for_leases_at_once(frozen_time: bool) -> None:
         assert client.get(b"k") == b"1"
         etcd.advance(100)
         assert client.get(b"k") is None
-        with pytest.raises(ValueError, match="time only moves forwards"):
+        with pytest.raises(ValueError, match=r"the time to advance must be .* 0 or more"):
             etcd.advance(-1)
 
 

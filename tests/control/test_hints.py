@@ -70,7 +70,7 @@ def test_a_hint_is_ignored_until_the_end_of_the_test(target, hints):
     target.break_watches()
     target.clear_faults()
     assert hints() == ["no-watch"]
-    with pytest.raises(ValueError, match="there are: no-watch, missed-nothing, renewed-lease"):
+    with pytest.raises(ValueError, match="choose from: no-watch, missed-nothing, renewed-lease"):
         target.ignore_hint("watch")
 
 

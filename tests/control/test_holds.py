@@ -126,12 +126,12 @@ def test_clearing_the_faults_releases_calls(target: Any, other: Client) -> None:
 def test_waiting_in_vain_shows_what_came_instead(target: Any, other: Client) -> None:
     with target.hold("write", key="jobs/1") as held:
         other.put(b"job/1", b"1")
-        text = r"no call came within 0.01 s to the hold for write of jobs/1\. .*\n.*KV/Put job/1"
+        text = r"the hold for write of jobs/1 caught no call within 0.01 s\. .*\n.*KV/Put job/1"
         with pytest.raises(TimeoutError, match=text):
             held.wait(0.01)
         with pytest.raises(ValueError, match="timeout must be a finite number"):
             held.wait(-1)
-    with pytest.raises(ValueError, match="was released, and no call had come"):
+    with pytest.raises(ValueError, match="was released, and had caught no call"):
         held.wait()
     other.put(b"jobs/1", b"1")
 
@@ -194,9 +194,7 @@ def test_a_release_on_a_paused_member_names_the_calls_that_are_left(method: str)
         calls = [begin_put(client, b"1") if method == "KV/Put" else begin_lock(client, lease) for _ in "ab"]
         held.wait(SECONDS, 2)
         cluster.pause(0)
-        with pytest.raises(
-            TimeoutError, match=rf"2 of its calls are not carried out .*(\n.*{method}.*){{2}}"
-        ):
+        with pytest.raises(TimeoutError, match=rf"2 of its calls did not finish .*(\n.*{method}.*){{2}}"):
             held.release(timeout=0.01)
         cluster.resume(0)
         assert [call.exception() for call in calls] == [None, None]

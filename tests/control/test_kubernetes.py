@@ -140,7 +140,7 @@ def test_faults_are_told_also_for_an_object_of_an_earlier_test(server: Etcd, cli
     assert story(server) == [
         "update App default/shop: spec",
         'read App default/shop → error "no leader"  [fail with "no leader"]',
-        "event of App default/shop  [held]",
+        "event for App default/shop  [held]",
     ]
 
 

@@ -86,8 +86,8 @@ def test_selecting_no_lease_is_an_error_that_lists_the_others(target, a):
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        ({"lease": "1"}, "the id of a lease"),
-        ({"client": "nobody"}, "no client has the name"),
+        ({"lease": "1"}, "must be a lease id"),
+        ({"client": "nobody"}, "no client is named"),
         ({"key": "a", "prefix": "b"}, "not both"),
         ({"notify": "no"}, "True or False"),
     ],

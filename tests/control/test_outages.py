@@ -154,9 +154,9 @@ def test_a_hold_that_is_planned_during_a_silence_is_left_for_a_later_call(target
 
 
 def test_wrong_outages_are_refused(target):
-    with pytest.raises(ValueError, match="'down' or 'no leader' or 'silent' or 'cut off', not 'dead'"):
+    with pytest.raises(ValueError, match="'down', 'no leader', 'silent', 'cut off', not 'dead'"):
         target.outage("dead")
-    with pytest.raises(ValueError, match="no client has the name 'typo'"):
+    with pytest.raises(ValueError, match="no client is named 'typo'"):
         target.outage(client="typo")
 
 

@@ -91,7 +91,7 @@ def test_it_can_fail_or_lose_its_answer_after_it_was_carried_out(target: Any, ot
     assert f"{KEYS} keys, applied at revision" in target.timeline
     target.drop_answer("read")
     call = other.stream(b"k/")
-    eventually(lambda: "[drop the answer]" in target.timeline and entry_of(target).is_done, "it is read")
+    eventually(lambda: "[drop the response]" in target.timeline and entry_of(target).is_done, "it is read")
     assert len(entry_of(target).found.kvs) == KEYS
     assert not call.done()
     call.cancel()

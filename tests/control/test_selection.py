@@ -64,12 +64,12 @@ def test_prefixes_overlap_if_one_begins_with_the_other(one: bytes, other: bytes)
     ("method", "arguments", "text"),
     [
         ("writes", {}, "similar ones are: write"),
-        (None, {}, 'text like "KV/Put"'),
+        (None, {}, 'a string such as "KV/Put"'),
         ("write", {"key": "a", "prefix": "a"}, "either key or prefix"),
         ("write", {"key": ""}, 'prefix="" selects all keys'),
         ("write", {"prefix": 1}, "prefix must be str or bytes"),
-        ("Lease/LeaseGrant", {"key": "a"}, "name no keys; key and prefix are for .*KV/Put"),
-        ("write", {"client": "walker"}, "no client has the name 'walker'.*so far are: 'worker'"),
+        ("Lease/LeaseGrant", {"key": "a"}, "have no keys; key and prefix work only with .*KV/Put"),
+        ("write", {"client": "walker"}, "no client is named 'walker'.*known clients are: 'worker'"),
         ("write", {"skip": -1}, "skip must be at least 0"),
         ("write", {"skip": 1.5}, "skip must be an integer"),
     ],
@@ -85,7 +85,7 @@ def test_an_error_hits_one_call_of_one_client(target: Any, worker: Any, other: C
     worker.put(b"log", b"1")
     worker.put(b"jobs/1", b"first")
     assert worker.get(b"jobs/1") == b"first"
-    with pytest.raises(AssertionError, match=r"write of jobs/\* by worker .* no call came after the first 1"):
+    with pytest.raises(AssertionError, match=r"write of jobs/\* by worker .* only 1 matching call arrived"):
         target.check_faults()
     assert refusal(worker.put, b"jobs/2", b"second") == "etcdserver: request timed out"
     worker.put(b"jobs/3", b"third")

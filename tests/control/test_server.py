@@ -31,7 +31,7 @@ async def test_a_follower_refuses_to_advance_and_names_the_leader(autojump_clock
         leader = await cluster.leader()
         follower, _ = await cluster.followers()
         before = follower.lease_clock.monotonic()
-        with pytest.raises(ValueError, match=f"only on the leader: .* member {leader.id:x}"):
+        with pytest.raises(ValueError, match=f"only on the leader; .* member {leader.id:x}"):
             await control_of(follower).advance(3600)
         assert follower.lease_clock.monotonic() == before
 

@@ -131,7 +131,7 @@ def test_few_events_are_kept_and_none_is_lost(target: Any, other: Client) -> Non
             for key in keys:
                 other.put(key, bytes(256 << 10))
             held.wait(SECONDS, 16)
-            with pytest.raises(TimeoutError, match=r"only 1\d of 20 events came"):
+            with pytest.raises(TimeoutError, match=r"caught only 1\d of 20 events"):
                 held.wait(0.05, 20)
         assert watches.keys(30) == keys
 

@@ -46,7 +46,7 @@ def test_the_timeline_tells_what_happened() -> None:
     assert lines(str(etcd.timeline)) == [
         "worker Lease/LeaseGrant for 5 s → lease a, revision 1",
         "worker KV/Put jobs/1 → revision 2",
-        '(test) plan for write of jobs/1: fail with "request timed out", applied',
+        '(test) plan a fault for write of jobs/1: fail with "request timed out", applied',
         f'{txn} → succeeded, applied at revision 3, but told "request timed out"'
         ' [fail with "request timed out", applied]',
         f"{txn} → comparison failed, 1 key, revision 3",

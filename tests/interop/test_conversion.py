@@ -29,7 +29,7 @@ def test_rusd_replaces_a_stopped_etcd_and_names_the_way_back(tmp_path: Path, *, 
     with Server("etcd", tmp_path, [f"--wal-dir={wal_dir}"], sync=False) as etcd:
         lease = fill(etcd)
         before = picture(etcd, lease)
-        with pytest.raises(FormatError, match="stop that first"):
+        with pytest.raises(FormatError, match="stop that process first"):
             start(RealDisk(), etcd.data_dir, wal_dir)
         (log,) = tmp_path.rglob("*.wal")
         with pytest.raises(BlockingIOError), locked(RealDisk(), [str(log)]):

@@ -116,7 +116,9 @@ class Api:
         found = {}
         for method, route in re.findall(r"(GET|POST) /([\w-]+)", self.refusal("unknown", {})):
             names = (
-                self.refusal(route, {"unknown": 1}).partition("there are: ")[2] if method == "POST" else ""
+                self.refusal(route, {"unknown": 1}).partition("valid arguments: ")[2]
+                if method == "POST"
+                else ""
             )
             found[route] = set(re.findall(r"\w+", names)) - {"none"}
         return found
@@ -264,9 +266,9 @@ def test_a_request_with_the_wrong_method_is_told_the_right_one(apis: dict[str, A
     api = ApiClient(apis["cluster"].url, apis["cluster"].token)
     assert api("/members/0/compact") == (
         405,
-        "/compact is a command, so use POST and not GET; with curl, add -d '{}'",
+        "/compact is a command, so use POST instead of GET; with curl, add -d '{}'",
     )
-    assert api("/unmet", {}) == (405, "use GET for /unmet, and not POST")
+    assert api("/unmet", {}) == (405, "use GET for /unmet, not POST")
     assert api("/address-for", {"client": "a"}) == api("/address-for", {"name": "a"})
 
 

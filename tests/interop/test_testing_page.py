@@ -115,7 +115,7 @@ def test_the_commands_for_other_languages_work(tmp_path: Path) -> None:
     with running(tmp_path, *flags_after("rusd --data-dir :memory:"), data=":memory:") as server:
         output = paste("api=", server)
     assert output.startswith('{"result":1}{"result":2}')
-    assert 'but no call came"]{}{"result":1}' in output
+    assert 'but no matching call arrived"]{}{"result":1}' in output
 
 
 def test_the_commands_for_a_cluster_work(tmp_path: Path) -> None:

@@ -56,6 +56,6 @@ def test_the_example_and_the_helper(tmp_path: Path) -> None:
         "failsByAnUnmetFault": {"failure"},
         "isSkippedWithAnUnmetFault": {"skipped"},
     }, done.stdout
-    assert done.stdout.count("timeline of etcd") == 3
+    assert done.stdout.count("etcd timeline") == 3
     assert "put key-of-failed" in done.stdout
     wait_until_no_process_has("RUSD_CACHE_DIR", str(tmp_path / "cache"))

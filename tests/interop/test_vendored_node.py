@@ -107,7 +107,13 @@ def test_the_end_of_a_test(runner: str, project: Path, installed: dict[str, str]
             "2 passed, 5 total",
         )
     ), output
-    for text in "put key-of-failed", "key-of-hung", "key-of-unmet", "but no call came", "hint no-watch":
+    for text in (
+        "put key-of-failed",
+        "key-of-hung",
+        "key-of-unmet",
+        "but no matching call arrived",
+        "hint no-watch",
+    ):
         assert text in output, output
     assert "put key-of-passed" not in output
     assert runner != "node:test" or "the own hook has run" in output
@@ -125,12 +131,12 @@ def test_hooks_subtests_and_skips_of_node_test(project: Path, installed: dict[st
     for text in (
         "put key-of-hook",
         "put key-of-subtest",
-        "rusd has ended during the test",
+        "rusd exited during the test",
         "pass 2\n",
         "fail 4\n",
     ):
         assert text in output, output
-    assert "no call came" not in output
+    assert "no matching call arrived" not in output
 
 
 def test_jest_keeps_the_server_for_own_hooks_and_ends_each_files_process(project: Path, installed) -> None:

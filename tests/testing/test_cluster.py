@@ -44,7 +44,7 @@ def test_a_killed_leader_is_replaced_and_keeps_its_data_and_port(cluster: Cluste
 
 
 def test_a_member_without_its_data_is_refused(cluster: Cluster) -> None:
-    with pytest.raises(rusd.StartError, match="has already been bootstrapped, but its data are lost"):
+    with pytest.raises(rusd.StartError, match="has already been bootstrapped, but its data is lost"):
         cluster.restart(0, wiped=True)
     put(cluster, 1, b"the others go on")
 
@@ -171,7 +171,7 @@ def test_leadership_moves_where_the_test_says(cluster: Cluster) -> None:
     assert successor == cluster.leader != leader
     assert cluster.move_leader(leader) == cluster.leader == leader
     cluster.kill(successor)
-    with pytest.raises(ValueError, match="no other member that runs and is linked"):
+    with pytest.raises(ValueError, match="must be another running member that is linked"):
         cluster.move_leader(successor)
 
 
@@ -198,7 +198,7 @@ def test_a_member_that_waits_for_a_majority_can_be_killed(cluster: Cluster) -> N
 
 
 def test_wrong_numbers_are_refused_with_the_right_ones(cluster: Cluster) -> None:
-    with pytest.raises(IndexError, match="there is no member 3: the members are 0 to 2"):
+    with pytest.raises(IndexError, match="there is no member 3; the members are 0 to 2"):
         cluster.kill(3)
     with pytest.raises(ValueError, match="at least one member"):
         Cluster(0)
@@ -243,5 +243,5 @@ def test_watches_can_be_compacted_while_a_member_is_cut_off(cluster: Cluster) ->
 def test_mistakes_with_members_are_explained(cluster: Cluster) -> None:
     with pytest.raises(ValueError, match="on the cluster instead"):
         cluster[(cluster.leader + 1) % 3].advance(60)
-    with pytest.raises(TypeError, match="given by its number"):
+    with pytest.raises(TypeError, match="expected a member number"):
         cluster.cut(cluster[0])  # type: ignore[arg-type]

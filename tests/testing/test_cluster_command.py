@@ -91,9 +91,9 @@ def test_a_member_dies_and_sleeps_at_a_crash_point(api: Api) -> None:
 
 
 def test_a_wrong_member_is_told_the_right_ones(api: Api) -> None:
-    assert api("/kill", {"member": 3}) == (400, "there is no member 3: the members are 0 to 2")
-    assert api("/kill", {"number": 0}) == (400, "there is no argument 'number'; there are: member")
-    assert api("/members/x/calls") == (404, "there is no member x; there are: 0, 1, 2")
+    assert api("/kill", {"member": 3}) == (400, "there is no member 3; the members are 0 to 2")
+    assert api("/kill", {"number": 0}) == (400, "there is no argument 'number'; valid arguments: member")
+    assert api("/members/x/calls") == (404, "there is no member x; choose from: 0, 1, 2")
 
 
 @pytest.mark.full
@@ -135,15 +135,15 @@ def test_a_wrong_flag_is_told_what_would_be_right(
 
 def test_a_crash_that_has_not_happened_is_unmet(api: Api) -> None:
     api("/crash-at", {"member": 1, "point": "beforePublishing"})
-    assert api("/unmet")[1] == ["member1 was to crash, but has not reached beforePublishing"]
+    assert api("/unmet")[1] == ["member1 was set to crash, but never reached beforePublishing"]
     api("/clear-faults", {})
     assert api("/unmet")[1] == []
 
 
 def test_a_member_may_be_given_by_its_names_in_python(api: Api) -> None:
     for path, name in ("/kill", "index"), ("/cut", "one"), ("/cut", "index"):
-        assert api(path, {name: 7}) == (400, "there is no member 7: the members are 0 to 2")
-    assert "give only one" in api("/kill", {"index": 0, "member": 0})[1]
+        assert api(path, {name: 7}) == (400, "there is no member 7; the members are 0 to 2")
+    assert "pass only one" in api("/kill", {"index": 0, "member": 0})[1]
     assert "there is no argument 'one'" in api("/kill", {"one": 0})[1]
 
 

@@ -154,6 +154,6 @@ def test_wrong_arguments_and_a_crash_that_never_happens_are_reported() -> None:
         cluster.crash_at(0, "snapshotAfterSend")
         with pytest.raises(TimeoutError, match="snapshotAfterSend"):
             cluster.wait_for_crash(0, timeout=0)
-        with pytest.raises(AssertionError, match="has not reached snapshotAfterSend"):
+        with pytest.raises(AssertionError, match="never reached snapshotAfterSend"):
             cluster.check_faults()
         cluster.clear_faults()

@@ -56,7 +56,7 @@ def test_what_needs_the_server_says_that_it_is_down(etcd):
     with etcd.outage("down"):
         needing = etcd.items, etcd.leases, etcd.compact, etcd.fill_quota, etcd.restart, etcd.lose_leader
         for method in (*needing, etcd.expire_logins):
-            with pytest.raises(RuntimeError, match='dead during the outage "down"'):
+            with pytest.raises(RuntimeError, match='not running during a "down" outage'):
                 method()
     assert etcd.items() == {}
 
@@ -86,7 +86,7 @@ def test_a_restart_in_another_thread_does_not_end_the_outage(etcd):
         for _ in range(8 if len(members) == 1 else 2):
             restarting = pool.submit(etcd.restart)
             with etcd.outage("down"):
-                assert restarting.exception() is None or "dead during" in str(restarting.exception())
+                assert restarting.exception() is None or "not running during" in str(restarting.exception())
                 assert not any(member.is_running for member in members)
             assert etcd.put("k", "v")
 
@@ -102,14 +102,14 @@ def test_the_port_is_kept_and_freed_with_the_server():
 
 def test_it_is_for_all_clients(etcd):
     address = etcd.address_for("a")
-    with pytest.raises(ValueError, match='takes no client; to cut one client off, use "refused"'):
+    with pytest.raises(ValueError, match='takes no client argument; to cut off one client, use "refused"'):
         etcd.outage("down", client="a")
     assert accepts(address)
 
 
 def test_the_proxy_refuses_it():
     with started("proxy") as proxy:
-        with pytest.raises(ValueError, match="the proxy has not started etcd"):
+        with pytest.raises(ValueError, match="the proxy did not start etcd"):
             proxy.outage("down")
         assert accepts(proxy)
 

@@ -66,7 +66,7 @@ def test_an_unknown_setting_is_refused_at_once_and_changes_nothing() -> None:
     with Etcd() as etcd:
         with pytest.raises(TypeError, match="no setting 'max_txn'; similar ones are: max_txn_ops"):
             etcd.configure(max_txn=1, max_request_bytes=1)
-        with pytest.raises(TypeError, match="frozen_time can't be changed; give it to Etcd"):
+        with pytest.raises(TypeError, match="frozen_time can't be changed; pass it to Etcd"):
             etcd.configure(frozen_time=True)
         etcd.restart()
         with Client(etcd.endpoint) as client:

@@ -31,7 +31,7 @@ def test_a_cluster_of_one_grows_and_its_first_member_leaves():
         assert listed(cluster[2].endpoint) == {"member1": cluster[1].url, "member2": cluster[2].url}
         assert (cluster.leader, cluster[2].get("k"), cluster[0].is_running) == (1, b"v", False)
         for method in cluster.kill, cluster.restart, cluster.remove_member:
-            with pytest.raises(IndexError, match="member 0 was removed: the members are 1, 2"):
+            with pytest.raises(IndexError, match="member 0 was removed; the members are 1, 2"):
                 method(0)
 
 
@@ -66,7 +66,7 @@ def test_a_removal_must_leave_a_majority():
         dead, other = (leader + 1) % 3, (leader + 2) % 3
         cluster.kill(dead)
         with pytest.raises(
-            ValueError, match=f"without member {other}, the members that run would be no majority"
+            ValueError, match=f"without member {other}, the running members would not be a majority"
         ):
             cluster.remove_member(other)
         cluster.remove_member(dead)
@@ -102,7 +102,7 @@ def test_a_cut_member_is_cut_from_a_new_one_too_and_a_removed_one_keeps_its_unme
             cluster.move_leader(cut)
         cluster[cut].fail("KV/Put", "no leader")
         cluster.remove_member(cut)
-        with pytest.raises(AssertionError, match="no call came"):
+        with pytest.raises(AssertionError, match="no matching call arrived"):
             cluster.check_faults()
         cluster.clear_faults()
 

@@ -107,13 +107,17 @@ def test_a_request_needs_the_token(rusd, path):
         ("/start", {"flags": ["--election-timeout=soon"]}, "invalid value"),
         ("/start", {"flags": ["--election-timeout=1"]}, "the server can't start: --election-timeout"),
         ("/start", {"flags": ["--election-timeout=1"], "members": 3}, "the server can't start: --election"),
-        ("/start", {"flags": ["--help"]}, "starts no server"),
-        ("/start", {"flags": ["--on-demand"]}, "for the process"),
+        ("/start", {"flags": ["--help"]}, "does not start a server"),
+        ("/start", {"flags": ["--on-demand"]}, "only to the whole process"),
         ("/start", {"flags": ["--ready-file=ready.json"]}, "/start returns the ready file"),
         ("/start", {"flags": "--tls"}, "flags must be of type list"),
         ("/start", {"members": 0}, "--members must be 1 to"),
-        ("/stop", {"server": 0}, "there is no server 0; give the id from /start. These run: none"),
-        ("/put", {}, "there are: POST /start, POST /stop"),
+        (
+            "/stop",
+            {"server": 0},
+            "there is no server 0; pass the id that /start returned. Running servers: none",
+        ),
+        ("/put", {}, "choose from: POST /start, POST /stop"),
     ],
 )
 def test_a_wrong_request_is_told_what_is_right(rusd, path, body, text):
@@ -134,7 +138,7 @@ def test_the_number_of_servers_has_a_limit(rusd):
         assert set(pool.map(lambda each: rusd.api("/stop", {"server": each})[0], ids)) == {200}
     refusals = [answer for status, answer in answers if status != 200]
     assert len(refusals) == 3
-    assert f"runs {MAX_SERVERS} servers, which is its limit; send /stop" in refusals[0]
+    assert f"its limit of {MAX_SERVERS} servers; send /stop" in refusals[0]
     with rusd.server():
         pass
 
@@ -169,7 +173,7 @@ def test_the_process_serves_with_an_unusual_pipe_as_input(kind):
                 pipe.close()
                 assert rusd.process.wait(DEADLINE) in (-signal.SIGTERM, 1)
             else:
-                assert b"the input is already closed" in rusd.process.stderr.readline()
+                assert b"standard input is already closed" in rusd.process.stderr.readline()
 
 
 @pytest.mark.full

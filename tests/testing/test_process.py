@@ -85,14 +85,14 @@ def test_variables_for_other_servers_are_not_passed_on(
         monkeypatch.setenv(name, "set")
     server = shell(tmp_path, 'echo "[$ETCD_DATA_DIR] [$NOTIFY_SOCKET] [$GREETING]"; exit 3')
     server.launch()
-    with pytest.raises(rusd.StartError, match=r"script has ended with status 3:\n\[\] \[\] \[set\]"):
+    with pytest.raises(rusd.StartError, match=r"script exited with status 3:\n\[\] \[\] \[set\]"):
         server.wait_until(lambda: False, PATIENCE)
 
 
 def test_a_server_that_is_not_ready_in_time_is_killed(tmp_path: Path) -> None:
     server = shell(tmp_path, "exec sleep 1000")
     server.launch()
-    with pytest.raises(rusd.StartError, match="script is not ready after 0 s"):
+    with pytest.raises(rusd.StartError, match="script is still not ready after 0 s"):
         server.wait_until(lambda: False, 0)
     assert not server.running
 

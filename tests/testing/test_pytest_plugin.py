@@ -155,7 +155,7 @@ from tests.testing.clients import Client
 def test_whose_restore_fails(etcd_session):
     def fail_once(*_, **__):
         del etcd_session.restore
-        raise TimeoutError("clients still write")
+        raise TimeoutError("clients are still writing")
 
     with Client(etcd_session.endpoint) as client:
         client.put(b"left", b"1")
@@ -217,7 +217,10 @@ def test_failed_before(etcd):
     result = run(project, test, "-rf")
     assert "4 failed, 3 passed" in result.output
     assert (
-        result.output.count('\nKV/Put was to fail with "etcdserver: leader changed", but no call came') == 3
+        result.output.count(
+            '\nKV/Put was to fail with "etcdserver: leader changed", but no matching call arrived'
+        )
+        == 3
     )
     assert "test_failed_before - AssertionError: the reason" in result.output
 
@@ -292,7 +295,9 @@ def test_leader(etcd):
     result = run(project, test, f"--etcd-binary={binary}", "-rs")
     assert "pytest_plugin.py" not in result.output  # skips name the line of the test
     assert "1 failed, 2 passed, 4 skipped" in result.output
-    assert 'KV/Put was to fail with "etcdserver: leader changed", but no call came' in result.output
+    assert (
+        'KV/Put was to fail with "etcdserver: leader changed", but no matching call arrived' in result.output
+    )
     for what in ("etcd_cluster", "frozen_time", "etcd.advance", "etcd.lose_leader"):
         assert f"{what} needs rusd, and --etcd-binary runs a real etcd" in result.output
 

@@ -11,5 +11,5 @@ from tests.support.tools import etcd_binary
 @pytest.mark.full
 def test_an_error_that_no_call_met_is_reported_at_the_end_of_the_block() -> None:
     path = etcd_binary()
-    with pytest.raises(AssertionError, match="but no call came"), RealEtcd(str(path)) as etcd:
+    with pytest.raises(AssertionError, match="but no matching call arrived"), RealEtcd(str(path)) as etcd:
         etcd.fail("KV/Put", "no leader")

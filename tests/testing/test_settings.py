@@ -14,7 +14,7 @@ from rusd.config import FLAGS
 from rusd.testing import Cluster, Etcd, Member, local_config
 from rusd.testing.settings import read_option
 
-WARNING = "the command line would refuse this setting"
+WARNING = "the command line would reject this setting"
 
 
 def has_gateway(etcd: Member) -> bool:
@@ -74,14 +74,14 @@ def test_an_unreadable_size_is_refused_by_the_constructor() -> None:
     ("name", "value", "advice"),
     [
         ("max_request_bytes", "1MB", "use a whole number from 0"),
-        ("watch_progress_notify_interval", "5", "text with a unit"),
+        ("watch_progress_notify_interval", "5", "a string with a unit"),
         ("feature_gates", "LeaseChekpoint=true", "Did you mean LeaseCheckpoint"),
         ("feature_gates", "LeaseCheckpoint", "LeaseCheckpoint=true"),
         ("listen_metrics_urls", "127.0.0.1", "use URLs such as"),
     ],
 )
 def test_unreadable_text_fails_the_start_and_says_what_is_right(name: str, value: Any, advice: str) -> None:
-    with pytest.raises(rusd.StartError, match=f"^{name}=.* can't be read: .*{advice}"), Etcd(**{name: value}):
+    with pytest.raises(rusd.StartError, match=f"^{name}=.* is invalid: .*{advice}"), Etcd(**{name: value}):
         pass
 
 

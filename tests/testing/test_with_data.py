@@ -241,7 +241,7 @@ def test_a_restore_can_repeat_until_nothing_writes(monkeypatch: pytest.MonkeyPat
         writer = threading.Thread(target=write_back_twice)
         writer.start()
         stack.callback(writer.join)
-        with pytest.raises(TimeoutError, match="clients still write after 0 s: a; stop these clients"):
+        with pytest.raises(TimeoutError, match="clients are still writing after 0 s: a; stop those clients"):
             etcd.restore(saved, until_quiet=0.2, timeout=0)
         assert began[1] >= began[0] + 0.2
         writer.join()

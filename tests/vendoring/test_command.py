@@ -127,11 +127,11 @@ def test_a_wheel_at_a_url_is_pinned_by_its_hash(module, tmp_path):
 @pytest.mark.parametrize(
     ("source", "text"),
     [
-        ("rusd", "not a package's name"),
-        ("rusd==0.7.0", "not a package's name"),
+        ("rusd", "not a package name"),
+        ("rusd==0.7.0", "not a package name"),
         ("ftp://example.invalid/rusd.git", "use https://"),
         ("https://example.invalid/rusd-1-py3-none-any.whl?token=SECRET", "download the wheel"),
-        ("https://ann:SECRET/x@example.invalid/rusd.git", "write these as %2F"),
+        ("https://ann:SECRET/x@example.invalid/rusd.git", "escape those as %2F"),
         ("file://ann:SECRET@/nowhere/rusd.git", "git can't read"),
     ],
 )
@@ -158,7 +158,7 @@ def test_an_update_replaces_only_the_files_of_rusd(module, tmp_path):
         ("start.go", "package rusdtest\n", "files that rusd did not write: start.go"),
         ("rusd-1-py3-none-any.whl", "mine", "files that rusd did not write: rusd-1"),
         ("rusd.sh", None, "files that rusd did not write: rusd.sh"),
-        ("util.go", "package util\n", "already has the Go package util"),
+        ("util.go", "package util\n", "already contains the Go package util"),
     ],
 )
 def test_a_file_of_the_user_is_never_overwritten(module, tmp_path, capsys, name, content, text):
@@ -210,7 +210,7 @@ def test_the_folder_implies_the_package_in_java(module, capsys, folder, package)
         assert f"\npackage {package};" in (module / folder / "Etcd.java").read_text()
         assert str(module).encode() not in b"".join(files_in(module / folder).values())
     else:
-        assert "implies no valid Java package" in capsys.readouterr().err
+        assert "does not map to a valid Java package" in capsys.readouterr().err
 
 
 def test_files_that_git_ignores_get_a_warning(module, tmp_path, capsys):

@@ -115,7 +115,7 @@ def test_a_failure_says_what_is_missing(machine):
     next(machine.script.parent.glob("*.whl")).write_text("a pointer of Git LFS")
     assert "is missing or damaged" in message()
     machine.vendor(URL)
-    assert "git is not on the path" in message()
+    assert "git is not on PATH" in message()
     (machine.programs / "python3").unlink()
     assert "uv could neither find nor download Python" in message()
     (machine.programs / "uv").unlink()

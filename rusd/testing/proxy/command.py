@@ -33,12 +33,12 @@ from rusd.testing.proxy.grpc_proxy import Proxy, ProxyControl
 from rusd.testing.remote_backend import RemoteBackend
 
 DESCRIPTION = (
-    "Run a proxy in front of a real etcd. Through an HTTP API, a test can make calls fail, wait or get no"
-    " response. See docs/testing/other-languages.md."
+    "Run a proxy in front of a real etcd. Through an HTTP API, a test can fail calls, delay them or drop "
+    "their responses. See docs/testing/other-languages.md."
 )
 EPILOG = (
-    "The command runs until a signal ends it. The exit status is 1 if the proxy can't start, and 2 for a"
-    " wrong flag."
+    "The command runs until a signal stops it. The exit status is 1 if the proxy can't start, and 2 for an"
+    " invalid flag."
 )
 
 
@@ -101,9 +101,9 @@ async def _serve(
                 control.serve_control, Routes(control.faults, data, commands, target=Target.PROXY)
             )
         except OSError as error:
-            raise StartError(f"cannot listen at --control: {error}") from error
+            raise StartError(f"cannot listen on --control: {error}") from error
         await nursery.start(proxy.serve, listener)
-        log.info("passing calls on to etcd", listen=url, upstream=[str(upstream) for upstream in upstreams])
+        log.info("forwarding calls to etcd", listen=url, upstream=[str(upstream) for upstream in upstreams])
         if options.ready_file:
             content = {"client_urls": [url], "control_url": control.url, "control_token": control.token}
             write_ready_file(options.ready_file, content)
@@ -120,7 +120,9 @@ def _listen_url(text: str) -> Url:
 def _upstream_url(text: str) -> Url:
     url = parse_url(text)
     if url.is_unix or url.has_any_port:
-        raise ValueError(f"--upstream must be like http://127.0.0.1:2379 or https://127.0.0.1:2379: {text}")
+        raise ValueError(
+            f"--upstream must look like http://127.0.0.1:2379 or https://127.0.0.1:2379, not {text}"
+        )
     return url
 
 
@@ -138,52 +140,52 @@ def make_parser() -> Parser:
         action="extend",
         nargs="+",
         required=True,
-        help="address of etcd, such as http://127.0.0.1:2379; "
-        "if you give several, the proxy uses the first one that it can reach",
+        help="etcd's address, such as http://127.0.0.1:2379; "
+        "if you pass several, the proxy uses the first one that it can reach",
     )
     parser.add_argument(
         "--listen",
         metavar="URL",
         required=True,
-        help="address that clients connect to, such as http://127.0.0.1:23790; it can't be https; port 0 "
-        "takes a free one",
+        help="address that clients connect to, such as http://127.0.0.1:23790; https is not supported; "
+        "port 0 picks a free port",
     )
     parser.add_argument(
         "--control",
         metavar="HOST:PORT",
         default="127.0.0.1:0",
-        help="address of the HTTP API for tests (default: a free port of 127.0.0.1, which is logged)",
+        help="address of the HTTP API for tests (default: a free port on 127.0.0.1, which is logged)",
     )
     parser.add_argument(
         "--control-token",
         metavar="TOKEN",
         default="",
-        help="the token that requests to --control must have (default: a random one, which is logged)",
+        help="the token that requests to --control must carry (default: a random token, which is logged)",
     )
     parser.add_argument(
         "--host-whitelist",
         metavar="NAMES",
         action=CommaList,
         default="",
-        help="host names that requests to --control may use besides localhost and IP addresses, with "
-        "commas between them",
+        help="comma-separated host names that requests to --control may use, in addition to localhost and IP "
+        "addresses",
     )
     parser.add_argument(
         "--cacert",
         metavar="FILE",
         default="",
-        help="certificate of the CA that signed etcd's certificate; --cacert, --cert and --key count "
-        "only for an --upstream with https",
+        help="certificate of the CA that signed etcd's certificate; --cacert, --cert and --key apply "
+        "only to an https --upstream",
     )
     parser.add_argument(
-        "--cert", metavar="FILE", default="", help="client certificate that the proxy shows to etcd"
+        "--cert", metavar="FILE", default="", help="client certificate that the proxy presents to etcd"
     )
-    parser.add_argument("--key", metavar="FILE", default="", help="private key of --cert")
+    parser.add_argument("--key", metavar="FILE", default="", help="private key for --cert")
     parser.add_argument(
         "--user",
         metavar="NAME:PASSWORD",
         default="",
-        help="login for commands such as /put and /restore, if etcd has access control",
+        help="login for commands such as /put and /restore, if etcd has access control enabled",
     )
     parser.add_argument(
         "--end-with-parent",
@@ -194,7 +196,7 @@ def make_parser() -> Parser:
         "--ready-file",
         metavar="FILE",
         default="",
-        help="once clients are served, write client_urls, control_url, control_token and pid to this file "
-        "as JSON; it stays after the end; - is the standard output",
+        help="once the proxy is ready, write client_urls, control_url, control_token and pid to this file "
+        "as JSON; the file is not deleted on exit; - means standard output",
     )
     return parser

@@ -158,7 +158,7 @@ class Proxy:
         async with trio.open_nursery() as nursery:
             hooks.begin_serving(nursery)
             await nursery.start(calls.run, name="JSON gateway")
-            nursery.start_soon(self._lease_ends.run, name="ends of leases")
+            nursery.start_soon(self._lease_ends.run, name="lease expiry")
             await nursery.start(server.serve, listener, name=f"clients at {listener.name}")
             task_status.started()
 
@@ -304,7 +304,7 @@ class Proxy:
             try:
                 await finish_by(self._clock, deadline, partial(self._nursery.start, self._hold, url))
             except trio.TooSlowError:
-                problems.append(f"{url}: no answer within {CONNECT_SECONDS:g} s")
+                problems.append(f"{url}: no response within {CONNECT_SECONDS:g} s")
             except OSError as error:
                 problems.append(f"{url}: {error.strerror or error}")
             else:
@@ -348,19 +348,17 @@ class ProxyControl(Commands):
 
     async def advance(self, seconds: float) -> None:
         """Always raise :class:`ValueError`, because another process's clock can't be advanced."""
-        raise ValueError("the time of a real etcd can't be moved; `rusd --control` can do that")
+        raise ValueError("a real etcd's clock can't be advanced; `rusd --control` can do that")
 
     def restart(self) -> None:
         """Always raise :class:`ValueError`, because the proxy has no access to etcd's process."""
-        raise ValueError(
-            "the proxy has not started etcd, so it can't restart it; `rusd --control` can do that"
-        )
+        raise ValueError("the proxy did not start etcd, so it can't restart it; `rusd --control` can do that")
 
     def lose_leader(self, seconds: float) -> None:
         """Always raise :class:`ValueError`, because etcd has no API for this."""
         raise ValueError(
-            "a real etcd can't be told to lose its leader; `rusd --control` can do that. Here, let calls "
-            'fail with "no leader" or "leader changed"'
+            "a real etcd can't be made to lose its leader; `rusd --control` can do that. With the proxy, "
+            'make calls fail with "no leader" or "leader changed"'
         )
 
     async def expire_logins(self, client: str | None = None) -> int:

@@ -35,14 +35,14 @@ class HttpForwarder:
     async def pass_on(self, request: HttpRequest) -> HttpResponse:
         """Forward ``request``, and return etcd's response or an error response that says what failed."""
         if request.wants_websocket:
-            return text_response(501, "the fault proxy has WebSockets only under /v3/")
+            return text_response(501, "the fault proxy supports WebSockets only under /v3/")
         responses: list[HttpResponse] = []
 
         async def answer() -> None:
             responses.append(await self._answer(request))
 
         await wait_any(answer, request.wait_closed)  # because etcd may take a long time to respond
-        return responses[0] if responses else text_response(499, "the client has closed the connection")
+        return responses[0] if responses else text_response(499, "the client closed the connection")
 
     async def _answer(self, request: HttpRequest) -> HttpResponse:
         try:

@@ -48,7 +48,7 @@ class StaleReads:
         Raises :class:`ValueError` unless ``share`` is more than 0 and at most 1.
         """
         if not 0 < share <= 1:
-            raise ValueError(f"share must be more than 0 and at most 1: {share:g}")
+            raise ValueError(f"share must be greater than 0 and at most 1, not {share:g}")
         self._share = share
         self._serializable = serializable
 

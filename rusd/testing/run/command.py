@@ -26,20 +26,20 @@ from rusd.testing.run.signals import Signals, describe_status, exit_as
 from rusd.testing.variables import MAX_MEMBERS, PARTS, PARTS_HELP, add_address_flags, fill, with_addresses
 
 DESCRIPTION = """\
-Start a server in memory, run a command, clean up, and exit with the command's status. For the command, \
-`etcd` and `etcdutl` on the path are rusd's. Processes that the command leaves running are ended too."""
+Start an in-memory server, run a command, clean up, and exit with the command's status. The command finds \
+rusd's `etcd` and `etcdutl` on its PATH. Any processes that it leaves running are terminated."""
 
 EPILOG = f"""\
 Examples:
   rusd run -- go test ./...
   rusd run --port 2379 -- make test               for tests with a fixed address
-  rusd run --env ETCD_ADDR -- npm test            for tests that read a variable of their own
+  rusd run --env ETCD_ADDR -- npm test            for tests that read their own variable
   rusd run --members 3 --tls --auth -- npm test
   rusd run --members 0 -- behave                  for tests that start `etcd` themselves
 
 The command gets these variables:
-  ETCDCTL_ENDPOINTS                               the URLs of the members, with commas between them
-  RUSD_ENDPOINT                                   the same as host:port
+  ETCDCTL_ENDPOINTS                               the members' URLs, separated by commas
+  RUSD_ENDPOINT                                   the same addresses as host:port
   ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY       with --tls
   ETCDCTL_USER                                    with --auth, as user:password
   RUSD_CONTROL_URL, RUSD_CONTROL_TOKEN            for injecting faults, as `rusd cluster --help` describes
@@ -49,7 +49,7 @@ With `--members 0`, it gets only the last two.
 {PARTS_HELP}
   {{etcd}}                   the path of rusd's `etcd`, for tests that start a server themselves
 
-The exit status is the command's, or else 2 for an invalid flag, 125 if the server or --setup fails, \
+The exit status is normally the command's. It is 2 for an invalid flag, 125 if the server or --setup fails, \
 126 if the command can't be run, and 127 if it is not found."""
 
 SHOWN_LINES = 30
@@ -59,16 +59,16 @@ MOMENT_SECONDS = 1.0
 """A command that exits within this time is probably not a test, so ignoring the server causes no warning."""
 
 _UNUSED = (
-    "the command has neither called rusd's server nor started rusd's `etcd`. To point it there, use "
-    "--port 2379 for a fixed address, --env NAME for a variable with the address, or --env 'NAME={etcd}' "
-    "for one with the program."
+    "the command neither called rusd's server nor started rusd's `etcd`. To point it at rusd, use "
+    "--port 2379 for a fixed address, --env NAME to pass the address in a variable, or --env 'NAME={etcd}' "
+    "to pass the path of `etcd`."
 )
 _NOT_STARTED = (
-    "the command has not started rusd's `etcd`. If it takes the program from a variable, use "
+    "the command did not start rusd's `etcd`. If it reads etcd's path from a variable, use "
     "--env 'NAME={etcd}'. If it needs a running server, leave out --members 0."
 )
 _TWO_SERVERS = (
-    "the command has started an `etcd` beside rusd's server. If it is to use only its own, write --members 0."
+    "the command started an `etcd` in addition to rusd's server. To use only that one, pass --members 0."
 )
 
 _TOX = re.compile(r"(?<![\w.-])tox(?![\w./-])")  # also in `python -m tox`, but not in `.tox/py/bin/pytest`
@@ -105,7 +105,7 @@ def _run(job: Job, options: argparse.Namespace, programs: Path) -> int:
         problem = f"programs in {programs.parent.parent} can't be run; set TMPDIR to another folder"
         if not options.members:
             raise RunError(problem)
-        _say(f"`etcd` on the path is not rusd's, because {problem}")
+        _say(f"the `etcd` on PATH is not rusd's, because {problem}")
     of_cluster = job.wait_until_ready()
     for warning in job.warnings:
         _say(warning)
@@ -171,28 +171,28 @@ def _set_up(job: Job, command: str, variables: Mapping[str, str]) -> None:
             job.take_calls(0)
             output.seek(0)
             lines = output.read().decode(errors="replace").splitlines()[-SHOWN_LINES:]
-            raise RunError("\n  ".join([f"--setup has failed with {describe_status(status)}", *lines]))
+            raise RunError("\n  ".join([f"--setup failed with {describe_status(status)}", *lines]))
 
 
 def _show_calls(calls: Sequence[str] | None, status: int) -> None:
-    ending = f"the command has ended with {describe_status(status)}"
+    ending = f"the command ended with {describe_status(status)}"
     if calls is None:
-        _say(f"{ending}. Its calls are unknown, because the server does not answer.")
+        _say(f"{ending}. Its calls are unknown, because the server is not responding.")
     elif calls:
-        _say("\n".join([f"{ending}. Its last calls to etcd, with the seconds since the start:", *calls]))
+        _say("\n".join([f"{ending}. Its last calls to etcd (times in seconds since the start):", *calls]))
     else:
-        _say(f"{ending}, and has made no call to this etcd. To tell it the address, see --port and --env.")
+        _say(f"{ending}, and made no calls to this etcd. To pass it the address, use --port or --env.")
 
 
 def _show_writes(programs: Path) -> None:
     servers = last_writes(programs)
     for folder, writes in servers:
         title = (
-            f"the last writes to the `etcd` that was started in {folder}, with the seconds since its start:"
+            f"the last writes to the `etcd` that was started in {folder} (times in seconds since it started):"
         )
         _say("\n".join([title, *writes]))
     if not servers:
-        _say("the command's own `etcd` had no writes, or was killed, or ran with --control.")
+        _say("the command's own `etcd` received no writes, was killed, or ran with --control.")
 
 
 def _say(message: str) -> None:
@@ -212,12 +212,12 @@ def _parse(parser: Parser, arguments: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(words[:end])
     options.command = list(arguments[end + (words[end : end + 1] == ["--"]) :])
     if not options.command or not options.command[0]:
-        parser.error("give a command, as in `rusd run -- make test`; plain `rusd` starts only a server")
+        parser.error("specify a command, as in `rusd run -- make test`; to start only a server, run `rusd`")
     if not 0 <= options.members <= MAX_MEMBERS:
         parser.error(f"--members must be 0 to {MAX_MEMBERS}, not {options.members}")
     for flag in options.flag:
         if not flag.startswith("-"):
-            parser.error(f"--flag needs a whole flag, as in --flag=--max-txn-ops=1000, not {flag!r}")
+            parser.error(f"--flag needs a complete flag, as in --flag=--max-txn-ops=1000, not {flag!r}")
     for name in () if options.members else _FOR_SERVER:
         if getattr(options, name):
             parser.error(f"--{name.replace('_', '-')} needs a server, but --members 0 starts none")
@@ -232,7 +232,7 @@ def _refuse_flag_of_server(parser: Parser, word: str) -> None:
     name, _, value = word.partition("=")
     if flag := FLAGS.get(name.lstrip("-")):
         whole = word if value or flag.kind.is_boolean else f"{name}=VALUE"
-        parser.error(f"{name} is a flag of the server; write --flag={whole}")
+        parser.error(f"{name} is a server flag; use --flag={whole}")
 
 
 def make_parser() -> Parser:
@@ -255,10 +255,10 @@ def make_parser() -> Parser:
     add(
         "--no-etcdctl-env",
         action="store_true",
-        help="leave out the variables ETCDCTL_*, for a command that gives flags to its own copy of etcdctl",
+        help="don't set the ETCDCTL_* variables, for a command that passes flags to its own copy of etcdctl",
     )
     add("--tls", action="store_true", help="serve https, with generated certificates")
-    add("--auth", action="store_true", help="enable access control, with the user root and a random password")
+    add("--auth", action="store_true", help="enable access control, with a root user and a random password")
     add("--frozen-time", action="store_true", help="freeze the lease clock; a test moves it with /advance")
     add(
         "--setup",
@@ -270,14 +270,14 @@ def make_parser() -> Parser:
         "--flag",
         action="append",
         default=[],
-        help="give every member this flag, as in --flag=--max-txn-ops=1000; flags for data directories "
-        "and peer URLs are refused; can be repeated",
+        help="pass this flag to every member, as in --flag=--max-txn-ops=1000; flags for data directories "
+        "and peer URLs are rejected; can be repeated",
     )
     add(
         "--verbose",
         "-v",
         action="store_true",
         help=f"if the command fails, show its last {SHOWN_LINES} calls to etcd, or the last writes to an "
-        "`etcd` that it has started",
+        "`etcd` that it started",
     )
     return parser

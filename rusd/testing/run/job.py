@@ -209,7 +209,7 @@ class Job:
             self._statuses[pid] = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         status = self._statuses[pid]
         guess = "; the system may be out of memory" if status == -signal.SIGKILL else ""
-        raise RunError(f"the server has died with {describe_status(status)}{guess}")
+        raise RunError(f"the server died with {describe_status(status)}{guess}")
 
 
 def _explain(name: str, path: str | None, error: OSError) -> RunError:
@@ -219,12 +219,12 @@ def _explain(name: str, path: str | None, error: OSError) -> RunError:
         advice = "; make it executable with chmod +x" if is_plain_file else ""
         return RunError(f"{name} can't be run: {error.strerror}{advice}", NOT_EXECUTABLE)
     if path:
-        return RunError(f"{name} can't be run: the interpreter that it names is missing", NOT_EXECUTABLE)
+        return RunError(f"{name} can't be run: its interpreter is missing", NOT_EXECUTABLE)
     advice = ""
     if " " in name or "=" in name:
-        advice = "; for a line of shell, write: rusd run -- sh -c '…'"
+        advice = "; to run a shell command line, use: rusd run -- sh -c '…'"
     elif "/" not in name and os.path.isfile(name):
-        advice = f"; for the file in this folder, write ./{name}"
+        advice = f"; to run the file in this folder, use ./{name}"
     return RunError(f"command not found: {name}{advice}", NOT_FOUND)
 
 

@@ -86,7 +86,7 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, process_tree: P
 
     On a normal exit, ``rusd run`` kills this process first.
     """
-    show_as(["rusd", "run", "(keeper)"])
+    show_as(["rusd", "run", "(supervisor)"])
     parent = os.getppid()
     tempfile.tempdir = str(folder)  # for the certificates
     if options.members:
@@ -110,7 +110,7 @@ def _keep(line: Line, options: argparse.Namespace, folder: Path, process_tree: P
                 line.send(has_woken=has_woken)
             has_woken = False
         elif cluster and (reason := cluster.find_death()):
-            line.send(error=f"the server has died: {reason}")
+            line.send(error=f"the server died: {reason}")
             cluster = None
         elif cluster and "calls" in message:
             lines = _last_calls(cluster, message["calls"], last_number) if options.verbose else []

@@ -68,7 +68,7 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
     public static Etcd connect(Path readyFile) throws IOException {
         var file = new ReadyFile(ReadyFile.cast(Json.read(Files.readString(readyFile))));
         if (file.get("control_url") == null) {
-            throw new IOException("rusd: the server of " + readyFile + " needs the flag --control=127.0.0.1:0");
+            throw new IOException("rusd: the server that wrote " + readyFile + " must be started with --control=127.0.0.1:0");
         }
         return file.get("members") == null ? new Etcd(0, List.of(), file) : new EtcdCluster(0, List.of(), file);
     }
@@ -149,17 +149,17 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
             List<String> unmet = isSkipped || runningTests > 0 ? List.of() : unmet();
             hasFailed |= !unmet.isEmpty();
             if (hasFailed) {
-                System.err.println(test + "timeline of etcd:\n" + shortened(timeline()));
+                System.err.println(test + "etcd timeline:\n" + shortened(timeline()));
             }
             if (!unmet.isEmpty()) {
-                String doubt = isParallel ? " (another test may have planned that, because they ran in parallel)" : "";
+                String doubt = isParallel ? " (another test that ran in parallel may have planned this fault)" : "";
                 throw new AssertionError("rusd: " + String.join("; ", unmet) + doubt);
             }
         } finally {
             if (context.getUniqueId().equals(owner)) {
                 String log = stop();
                 if (hasFailed && !log.isEmpty()) {
-                    System.err.println(test + "log of rusd:\n" + shortened(log));
+                    System.err.println(test + "rusd log:\n" + shortened(log));
                 }
             } else if (runningTests == 0) {
                 clearFaults();
@@ -179,7 +179,7 @@ public class Etcd implements BeforeAllCallback, AfterAllCallback, BeforeEachCall
         }
         try {
             Path saved = Files.writeString(Files.createTempFile("rusd-", ".txt"), text);
-            String note = "(" + omitted + " earlier lines are left out; more lines are in " + saved + ")\n";
+            String note = "(" + omitted + " earlier lines omitted; the full text is in " + saved + ")\n";
             return note + String.join("\n", lines.subList(omitted, lines.size()));
         } catch (IOException error) {
             throw new UncheckedIOException(error);

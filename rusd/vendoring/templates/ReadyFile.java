@@ -79,7 +79,7 @@ record ReadyFile(Map<String, Object> fields) {
         try {
             response = HTTP.send(request.build(), HttpResponse.BodyHandlers.ofString(UTF_8));
         } catch (IOException error) {
-            throw new UncheckedIOException("rusd: " + route + ": the server is stopped or has ended", error);
+            throw new UncheckedIOException("rusd: " + route + ": the server was stopped or has exited", error);
         } catch (InterruptedException error) { // for example by JUnit's @Timeout
             Thread.currentThread().interrupt();
             throw new IllegalStateException("rusd: " + route + " was interrupted", error);

@@ -68,7 +68,7 @@ final class RusdProcess {
         }
         String program = ReadyFile.readAll(script.getInputStream());
         if (script.onExit().join().exitValue() != 0) {
-            throw new IOException("the installer has failed:" + problem);
+            throw new IOException("the installer failed:" + problem);
         }
         return program.substring(0, program.length() - 1);
     }

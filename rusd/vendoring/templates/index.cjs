@@ -61,7 +61,7 @@ class Process {
         reject(new Error(`rusd: cannot run ${program}, which must be rusd 0.6.0 or newer: ${reason}\n${this.log}`));
       };
       child.on('error', (error) => fail(error.message));
-      child.on('close', (status, signal) => fail(`it has ended with ${signal ?? `status ${status}`}`));
+      child.on('close', (status, signal) => fail(`it exited with ${signal ?? `status ${status}`}`));
       child.stderr.on('data', (text) => (this.log = (this.log + text).slice(-10_000)));
       child.stdout.on('data', (text) => {
         output += text;
@@ -92,7 +92,7 @@ class Process {
     try {
       return (await request(own, 'stop', { server })).result?.log;
     } catch (error) {
-      throw error.isUnreachable ? new Error(`rusd has ended during the test\n${this.log}`) : error;
+      throw error.isUnreachable ? new Error(`rusd exited during the test\n${this.log}`) : error;
     } finally {
       if (--this.servers === 0 && this.endsWhenIdle) this.end();
     }
@@ -109,7 +109,7 @@ async function request(file, route, body) {
       agent: false,
     };
     const fail = (cause) => {
-      const error = new Error(`rusd: ${route}: the server is stopped or has ended (${cause.message})`);
+      const error = new Error(`rusd: ${route}: the server was stopped or has exited (${cause.message})`);
       reject(Object.assign(error, { isUnreachable: true }));
     };
     const sending = http.request(`${file.control_url}/${route}`, options, (response) => {
@@ -228,7 +228,7 @@ class Etcd {
   }
 
   async use(t) {
-    if (this.#isInUse) throw new Error('rusd: another test uses this server. Concurrent tests need startEtcd().');
+    if (this.#isInUse) throw new Error('rusd: another test is using this server. Concurrent tests need startEtcd().');
     atEndOfTest(t, (test) => this.#finishUse(test));
     this.#isInUse = true;
     await this.takeHints();
@@ -276,7 +276,7 @@ async function report(etcd, test) {
   for (const [name, text] of Object.entries(await etcd.takeHints())) test.log(`rusd: hint ${name}: ${text}`);
   const unmet = test.isSkipped ? [] : await etcd.unmet();
   test.hasFailed ||= unmet.length > 0;
-  if (test.hasFailed) test.log(`timeline of etcd:\n${shortened(await etcd.timeline())}`);
+  if (test.hasFailed) test.log(`etcd timeline:\n${shortened(await etcd.timeline())}`);
   if (unmet.length > 0) throw new Error(`rusd: ${unmet.join('; ')}`);
 }
 
@@ -286,7 +286,7 @@ function shortened(text) {
   if (lines.length <= MAX_LINES) return lines.join('\n');
   const file = path.join(fs.mkdtempSync(path.join(os.tmpdir(), 'rusd-')), 'lines.txt');
   fs.writeFileSync(file, text);
-  const note = `(${lines.length - MAX_LINES} earlier lines are left out; more lines are in ${file})`;
+  const note = `(${lines.length - MAX_LINES} earlier lines omitted; the full text is in ${file})`;
   return [note, ...lines.slice(-MAX_LINES)].join('\n');
 }
 
@@ -341,8 +341,8 @@ function atEndOfTest(t, finish) {
   } else {
     throw new TypeError(
       "rusd: pass the test's context, as in test('name', async (t) => { await startEtcd(t) }). Jest needs no " +
-        'context, but an import at the top of the file. Use launchEtcd() and close() in beforeAll, in ' +
-        "Jest's concurrent tests, and with other test runners.",
+        'context, but the helper must be imported at the top of the file. Use launchEtcd() and close() in ' +
+        "beforeAll, in Jest's concurrent tests, and with other test runners.",
     );
   }
 }
@@ -396,7 +396,7 @@ async function startForTest(given, launchWith) {
       if (etcd) await report(etcd, test);
     } finally {
       const log = await etcd?.close();
-      if (log && test.hasFailed) test.log(`log of rusd:\n${shortened(log)}`);
+      if (log && test.hasFailed) test.log(`rusd log:\n${shortened(log)}`);
     }
   });
   starting = launchWith(...given);
@@ -410,6 +410,6 @@ exports.startCluster = (...given) => startForTest(given, exports.launchCluster);
 
 exports.connect = (readyFile) => {
   const file = JSON.parse(fs.readFileSync(readyFile, 'utf8'));
-  if (!file.control_url) throw new Error(`rusd: the server of ${readyFile} needs the flag --control=127.0.0.1:0`);
+  if (!file.control_url) throw new Error(`rusd: the server that wrote ${readyFile} must be started with --control=127.0.0.1:0`);
   return file.members ? new Cluster(file) : new Etcd(file);
 };

@@ -74,7 +74,7 @@ run_installer() {
         fi
     done
     if [ -z "$uv" ]; then
-        echo "rusd can't be installed, because neither uv nor Python 3.11 or newer is on the path."
+        echo "rusd can't be installed, because neither uv nor Python 3.11 or newer is on PATH."
         echo "Install one of them. On Debian and Ubuntu, Python also needs the package python3-venv."
         return 1
     fi

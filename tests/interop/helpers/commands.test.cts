@@ -67,9 +67,9 @@ test('a launched server serves one test after the other', async (t) => {
   await (t as any).test('first', async (first: TestContext) => {
     await (await etcd.use(first)).put('k', 'stays');
     await etcd.outage('down');
-    await rejects(etcd.use(first), /another test uses this server/);
+    await rejects(etcd.use(first), /another test is using this server/);
   });
   await (t as any).test('second', async (second: TestContext) => equal(await (await etcd.use(second)).get('k'), 'stays'));
   await etcd.close();
-  await rejects(etcd.get('k'), /the server is stopped/);
+  await rejects(etcd.get('k'), /the server was stopped/);
 });

@@ -110,7 +110,7 @@ def test_an_answer_is_late_or_never_comes(api: Api, client: Client) -> None:
 
 
 def test_reads_are_stale_until_the_faults_are_cleared(api: Api, client: Client) -> None:
-    assert api("/stale-reads", {"share": 10}) == (400, "share must be more than 0 and at most 1: 10")
+    assert api("/stale-reads", {"share": 10}) == (400, "share must be greater than 0 and at most 1, not 10")
     assert api("/stale-reads", {}) == (200, {})
     for value in (b"old", b"new"):
         client.put(b"stale", value)
@@ -222,7 +222,7 @@ def test_strangers_are_refused(api: Api) -> None:
         (["--listen=https://127.0.0.1:0"], "--listen must begin with http:// or unix://"),
         (["--listen=http://127.0.0.1:0", "--control=here"], "--control must be HOST:PORT"),
         (["--listen=http://127.0.0.1:0", "--upstream=127.0.0.1:2379"], "URL scheme must be http"),
-        (["--listen=http://127.0.0.1:0", "--upstream=unix:///run/etcd"], "--upstream must be like http://"),
+        (["--listen=http://127.0.0.1:0", "--upstream=unix:///run/etcd"], "--upstream must look like http://"),
     ],
 )
 def test_wrong_flags_are_told_what_would_be_right(
@@ -255,7 +255,7 @@ def test_a_port_that_is_taken_ends_the_start() -> None:
         flags = ("--upstream=http://127.0.0.1:2379", "--listen=http://127.0.0.1:0", f"--control={taken}")
         done = run("fault-proxy", *flags)
     assert done.returncode == 1
-    assert fatal(done.stderr)["error"].startswith("cannot listen at --control: ")
+    assert fatal(done.stderr)["error"].startswith("cannot listen on --control: ")
 
 
 def test_only_the_first_argument_is_a_subcommand() -> None:

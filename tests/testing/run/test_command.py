@@ -88,7 +88,7 @@ def run(start):
         with start(*words, **options) as process:
             output, errors = process.communicate(text, DEADLINE)
         # On a busy machine, any command may take so long that it is told of the unused server.
-        return process.returncode, output, re.sub("rusd run: the command has (neither|not) .*\n", "", errors)
+        return process.returncode, output, re.sub("rusd run: the command (neither|did not) .*\n", "", errors)
 
     return run
 
@@ -223,10 +223,10 @@ OWN_ETCD = "etcd --wrong 2>/dev/null"
     ("flag", "script", "status", "advice"),
     [
         (f"--setup={HEALTH}", "etcd --version", 0, "rusd run: .* neither called .*--port.*--env.*\n"),
-        (NO_SERVER, "false", 1, "rusd run: .* not started .*\n"),
+        (NO_SERVER, "false", 1, "rusd run: .* did not start .*\n"),
         ("--members=1", HEALTH, 0, ""),
         ("--members=1", OWN_ETCD, 2, ""),
-        ("--members=1", f"{HEALTH}; {OWN_ETCD}", 2, "rusd run: .* write --members 0.\n"),
+        ("--members=1", f"{HEALTH}; {OWN_ETCD}", 2, "rusd run: .* pass --members 0.\n"),
         ("--env=DB", ": bin/tox -e py", 0, ".* neither .*\n.* `pass_env = ETCDCTL_., RUSD_., DB`.\n"),
     ],
     ids=["unused", "not started", "called", "started", "both", "tox"],
@@ -248,10 +248,10 @@ def test_a_command_that_misses_rusd_is_told_so(variables, flag, script, status, 
     ("words", "status", "message"),
     [
         (["no-such-command"], 127, "command not found: no-such-command"),
-        (["make test"], 127, "command not found: make test; for a line of shell, write: .*"),
+        (["make test"], 127, "command not found: make test; to run a shell command line, use: .*"),
         (["./plain"], 126, "./plain can't be run: Permission denied; .* chmod \\+x"),
-        (["./orphan"], 126, "./orphan can't be run: the interpreter that it names is missing"),
-        (["--setup=echo why; exit 3", "echo"], 125, "--setup has failed with exit status 3\n  why"),
+        (["./orphan"], 126, "./orphan can't be run: its interpreter is missing"),
+        (["--setup=echo why; exit 3", "echo"], 125, "--setup failed with exit status 3\n  why"),
     ],
 )
 def test_a_command_that_does_not_start_gets_one_message(run, tmp_path, words, status, message) -> None:
@@ -280,7 +280,7 @@ def test_the_death_of_the_server_is_told_although_the_command_has_failed_first(s
         process.stdin.close()
         eventually(lambda: len(descendants(process.pid)) < len(before), "the end of the command")
         os.kill(keeper, signal.SIGKILL)
-        assert process.stderr.read().startswith("rusd run: the server has died with signal 9")
+        assert process.stderr.read().startswith("rusd run: the server died with signal 9")
         assert process.wait(DEADLINE) == 125
 
 
@@ -290,7 +290,7 @@ def test_the_death_of_the_server_ends_the_command(start) -> None:
         others = descendants(process.pid)
         (keeper,) = (pid for pid in others if os.getpgid(pid) == pid)
         os.kill(keeper, signal.SIGKILL)
-        assert re.fullmatch("rusd run: the server has died with signal 9 .*\n", process.stderr.read())
+        assert re.fullmatch("rusd run: the server died with signal 9 .*\n", process.stderr.read())
         assert process.wait(DEADLINE) == 125
     assert not living(others)
 
@@ -298,14 +298,14 @@ def test_the_death_of_the_server_ends_the_command(start) -> None:
 @pytest.mark.parametrize(
     ("line", "advice"),
     [
-        ("", "give a command"),
+        ("", "specify a command"),
         ("--members 26 true", "--members must be 0 to 25"),
         ("--members 0 --tls true", "--tls needs a server"),
         ("--members 0 --env ADDRESS true", "--env needs a server"),
-        ("--max-txn-ops=5 true", "write --flag=--max-txn-ops=5"),
-        ("--flag max-txn-ops true", "needs a whole flag"),
-        ("--port 70000 true", "a port is a number up to 65535"),
-        ("--env 127.0.0.1:2379 true", "give the name of a variable"),
+        ("--max-txn-ops=5 true", "use --flag=--max-txn-ops=5"),
+        ("--flag max-txn-ops true", "needs a complete flag"),
+        ("--port 70000 true", "expected a port number up to 65535"),
+        ("--env 127.0.0.1:2379 true", "expected a variable name"),
     ],
 )
 def test_a_wrong_flag_is_told_what_would_be_right(line, advice, capsys) -> None:

@@ -68,7 +68,7 @@ impl Drop for Etcd {
     fn drop(&mut self) {
         let unmet = request(&self.ready, "/unmet", None);
         if std::thread::panicking() || unmet != json!([]) {
-            eprintln!("timeline of etcd:\n{}", request_text(&self.ready, "/timeline.txt", None));
+            eprintln!("etcd timeline:\n{}", request_text(&self.ready, "/timeline.txt", None));
         }
         request(&RUSD.ready, "/stop", Some(json!({"server": self.ready["id"]})));
         if !std::thread::panicking() {
