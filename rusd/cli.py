@@ -75,7 +75,7 @@ def main(
             from rusd.early_ports import open_ports
 
             listening = open_ports(argv[1:], os.environ)
-        _show_name_of_command()
+        _set_process_name()
         if _is_command():  # etcd handles these signals even if its parent ignores them
             end_at(signal.SIGTERM, status=GO_STATUS)
             signal.signal(signal.SIGQUIT, _quit)
@@ -190,7 +190,7 @@ def _open_standard_streams() -> None:
         sys.stdout.reconfigure(errors="backslashreplace")  # don't crash mid-report in an ASCII locale
 
 
-def _show_name_of_command() -> None:
+def _set_process_name() -> None:
     """Show the command's name instead of Python's in ``ps``, because scripts look for ``etcd``."""
     command = sys._xoptions.get("rusd_command")  # see scripts/launcher.c
     if not command and os.path.basename(os.path.realpath(sys.argv[0])) in ("rusd", "etcd"):

@@ -350,7 +350,7 @@ def stuck_here():
     libc.kill(os.getpid(), signal.SIGQUIT)
     libc.pthread_mutex_lock(mutex)  # no signal interrupts it
 
-rusd.server.process._release_memory_of_start = stuck_here
+rusd.server.process._release_startup_memory = stuck_here
 rusd.cli.main()
 """
 

@@ -31,13 +31,13 @@ class TaskTree:
         if request.method != "GET":
             return method_not_allowed("GET")
         lines = ["server\n"]
-        for line in _draw([self._nursery_of_server()], ""):
+        for line in _draw([self._server_nursery()], ""):
             lines.append(line)
             if len(lines) % self._lines_per_turn == 0:
                 await trio.lowlevel.checkpoint()
         return HttpResponse(200, [(b"Content-Type", b"text/plain; charset=utf-8")], "".join(lines).encode())
 
-    def _nursery_of_server(self) -> trio.Nursery:
+    def _server_nursery(self) -> trio.Nursery:
         """Return the owner's nursery that contains the current task.  The owner may run several servers."""
         nursery = trio.lowlevel.current_task().parent_nursery
         while nursery is not None and nursery.parent_task is not self._owner:

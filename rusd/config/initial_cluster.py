@@ -56,7 +56,7 @@ def with_default_host(config: Config, host: str) -> Config:
     if not changes:
         return config
     changed = attrs.evolve(config, **changes)
-    return attrs.evolve(changed, initial_cluster=_follow(config, changed))
+    return attrs.evolve(changed, initial_cluster=_updated_initial_cluster(config, changed))
 
 
 def with_ports(config: Config, *, client_ports: Sequence[int], peer_ports: Sequence[int] = ()) -> Config:
@@ -87,7 +87,7 @@ def with_ports(config: Config, *, client_ports: Sequence[int], peer_ports: Seque
     if not changes:
         return config
     changed = attrs.evolve(config, **changes)
-    return attrs.evolve(changed, initial_cluster=_follow(config, changed))
+    return attrs.evolve(changed, initial_cluster=_updated_initial_cluster(config, changed))
 
 
 def listed_members(config: Config) -> Mapping[str, tuple[Url, ...]]:
@@ -147,7 +147,7 @@ def _default(attribute: str) -> tuple[Url, ...]:
     return default
 
 
-def _follow(before: Config, after: Config) -> str:
+def _updated_initial_cluster(before: Config, after: Config) -> str:
     """Return ``initial_cluster``, updated for a change in advertised peer URLs from ``before`` to ``after``.
 
     This member's entry is updated only if the flag was not given explicitly, or if the entry had port 0.

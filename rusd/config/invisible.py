@@ -19,7 +19,7 @@ _NAMES = {
     "\ufeff": "a byte order mark (U+FEFF)",
 }
 
-_BLANK_LETTERS = "\u034f\u115f\u1160\u2800\u3164\ufe0e\ufe0f\uffa0"
+_BLANK_CHARACTERS = "\u034f\u115f\u1160\u2800\u3164\ufe0e\ufe0f\uffa0"
 """Characters that render as blank, although Python considers them printable."""
 
 
@@ -50,6 +50,6 @@ def _text(content: str | bytes) -> str:
 
 
 def _is_invisible(character: str) -> bool:
-    if character in _NAMES or character in _BLANK_LETTERS:
+    if character in _NAMES or character in _BLANK_CHARACTERS:
         return True
     return character not in " \t" and unicodedata.category(character) in ("Cc", "Cf", "Zl", "Zp", "Zs")

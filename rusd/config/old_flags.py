@@ -73,7 +73,7 @@ def replace_old_flags(values: dict[str, Any], notices: list[Notice]) -> None:
             raise refusal(f"both --{old} and --{name} flags are set. Use only --{name}")
         values[name] = values.pop(old)
         notices.append(_replaced(old, f"--{name}"))
-    _turn_flags_into_gates(values, notices)
+    _convert_flags_to_gates(values, notices)
     if "debug" in values:
         if values.pop("debug"):
             values["log-level"] = "debug"  # as in etcd 3.4, it wins over --log-level
@@ -98,7 +98,7 @@ def check_new_member(values: Mapping[str, Any]) -> None:
         raise refusal("v2 discovery is not supported: use --discovery-endpoints and --discovery-token")
 
 
-def _turn_flags_into_gates(values: dict[str, Any], notices: list[Notice]) -> None:
+def _convert_flags_to_gates(values: dict[str, Any], notices: list[Notice]) -> None:
     for name, gate in GATE_FLAGS.items():
         if name not in values:
             continue

@@ -142,7 +142,7 @@ def parse(
     path = given.pop(CONFIG_FILE, "") or environ.get(variable_of(CONFIG_FILE), "")
     if not path:
         values = given | read_variables(environ, given, notices)
-        values |= _other_defaults(environ, values, exists)
+        values |= _read_default_variables(environ, values, exists)
         return _checked(values, given, notices, exists, from_file=False)
     from rusd.config.yaml_file import read_settings, with_likely_cause  # lazy, because importing yaml is slow
 
@@ -313,7 +313,7 @@ def _invalid_variable(variable: str, name: str, text: str, error: ValueError) ->
     return f"{message}; {advice}" if advice else message
 
 
-def _other_defaults(
+def _read_default_variables(
     environ: Mapping[str, str], given: Mapping[str, Any], exists: Callable[[str], bool]
 ) -> dict[str, Any]:
     """Return the values of variables like ``RUSD_DEFAULT_DATA_DIR``, for the flags that are not ``given``.
@@ -373,7 +373,7 @@ def with_present_names(given: Mapping[str, Any], notices: list[Notice]) -> dict[
         if values.get(name) == ():
             values[name] = FLAGS[name].default
     replace_old_flags(values, notices)
-    _warn_of_flags(values, notices)
+    _warn_about_flags(values, notices)
     return values
 
 
@@ -394,7 +394,7 @@ def _merge(given: Mapping[str, Any], notices: list[Notice], *, from_file: bool) 
     return attrs.evolve(config, data_dir=config.directory)
 
 
-def _warn_of_flags(values: Mapping[str, Any], notices: list[Notice]) -> None:
+def _warn_about_flags(values: Mapping[str, Any], notices: list[Notice]) -> None:
     for name in values:
         flag = FLAGS[name]
         if flag.deprecated:

@@ -64,8 +64,8 @@ def load(content: str | bytes, path: str, *, max_depth: int = 100, max_aliased: 
 
 def _explain(error: yaml.MarkedYAMLError, path: str) -> str:
     mark = error.problem_mark
-    place = f"{path}, line {mark.line + 1}, column {mark.column + 1}" if mark else path
-    message = f"{error.problem} in {place}"
+    location = f"{path}, line {mark.line + 1}, column {mark.column + 1}" if mark else path
+    message = f"{error.problem} in {location}"
     if error.context and error.context_mark:
         message += f" ({error.context}, from line {error.context_mark.line + 1})"
     if "cannot start any token" in message or "tab character" in message:

@@ -92,15 +92,15 @@ _ONLY_FLAGS = {
     ),
 }
 
-_PLACES = {
+_SECTION_PATHS = {
     name: f"{section}.{key}" for section, keys in _SECTIONS.items() for key, name in keys.items() if name
 }
 """Maps flags to their dotted ``section.key`` paths in the file."""
 
-_UNREAD = {*_PLACES, "client-crl-file", "peer-crl-file"}
+_IGNORED_BY_ETCD = {*_SECTION_PATHS, "client-crl-file", "peer-crl-file"}
 """Top-level keys that etcd ignores.  rusd honours them for backward compatibility."""
 
-_UNCHECKED = {*_UNREAD, "v2-deprecation"}
+_UNCHECKED = {*_IGNORED_BY_ETCD, "v2-deprecation"}
 """Keys whose values etcd doesn't validate.  rusd uses a valid value, and ignores an invalid one."""
 
 
@@ -109,7 +109,7 @@ def key_in_file(name: str) -> str:
 
     Dots separate the sections, as in ``socket-options.reuse-port``.
     """
-    return _PLACES.get(name, "" if name in _ONLY_FLAGS | _UNREAD else name)
+    return _SECTION_PATHS.get(name, "" if name in _ONLY_FLAGS | _IGNORED_BY_ETCD else name)
 
 
 def read_settings(
@@ -141,7 +141,9 @@ def read_settings(
                 raise
             notices.append(ignored(key, error.message))
     notices += [
-        _misplaced(key) for key in keys.values() if key in _UNREAD and values[key] != FLAGS[key].default
+        _misplaced(key)
+        for key in keys.values()
+        if key in _IGNORED_BY_ETCD and values[key] != FLAGS[key].default
     ]
     if values.get("self-signed-cert-validity") == 0:  # 0 means the default, but only in a file
         del values["self-signed-cert-validity"]
@@ -211,13 +213,13 @@ def _section_entries(
 
 def _unknown(path: str) -> Notice:
     """Return the warning for an unknown key.  If it is a flag's name, suggest the correct key."""
-    use = {"use": _PLACES[path]} if path in _PLACES else {}
+    use = {"use": _SECTION_PATHS[path]} if path in _SECTION_PATHS else {}
     return Notice("warn", "unknown key in configuration file", {"key": path, **use})
 
 
 def _misplaced(key: str) -> Notice:
-    """Return the warning for a key in :data:`_UNREAD`, with an alternative that also works in etcd."""
-    use = _PLACES.get(key, f"--{key} without a configuration file")
+    """Return the warning for a key in :data:`_IGNORED_BY_ETCD`, with an alternative that works in etcd."""
+    use = _SECTION_PATHS.get(key, f"--{key} without a configuration file")
     return Notice("warn", MISPLACED, {"key": key, "use": use})
 
 

@@ -143,7 +143,7 @@ def _look_up(name: str, kind: str, settings: DnsSettings) -> Sequence[Any]:
     for candidate in settings.candidates(name):
         for server in (each for _ in range(settings.attempts) for each in settings.servers):
             try:
-                records = _ask(server, candidate, kind, settings)
+                records = _query(server, candidate, kind, settings)
             except OSError as error:
                 problem = f"name server {server[0]}: {(error.strerror or str(error)).lower()}"
                 continue
@@ -154,7 +154,7 @@ def _look_up(name: str, kind: str, settings: DnsSettings) -> Sequence[Any]:
     raise OSError(problem)
 
 
-def _ask(server: tuple[str, int], name: str, kind: str, settings: DnsSettings) -> Sequence[Any]:
+def _query(server: tuple[str, int], name: str, kind: str, settings: DnsSettings) -> Sequence[Any]:
     """Query one server and return its records.
 
     Raises :class:`OSError` if the next server should be tried.
@@ -163,24 +163,26 @@ def _ask(server: tuple[str, int], name: str, kind: str, settings: DnsSettings) -
 
     question = message.make_query(name, kind, use_edns=0, payload=_UDP_BYTES)
     try:
-        answer = None if settings.tcp_only else _ask_over_udp(server, question, settings.timeout)
-        if answer is None:
-            answer = query.tcp(question, server[0], settings.timeout, server[1])
+        response = None if settings.tcp_only else _query_over_udp(server, question, settings.timeout)
+        if response is None:
+            response = query.tcp(question, server[0], settings.timeout, server[1])
     except exception.Timeout:
         raise OSError("i/o timeout") from None
     except (exception.DNSException, EOFError, ValueError):
         raise OSError("invalid DNS response") from None
-    if answer.rcode() == rcode.NXDOMAIN:
+    if response.rcode() == rcode.NXDOMAIN:
         return ()
-    if answer.rcode() != rcode.NOERROR:
+    if response.rcode() != rcode.NOERROR:
         raise OSError("server misbehaving")
-    if not (answer.answer or answer.flags & (flags.AA | flags.RA) or answer.additional or answer.edns >= 0):
+    if not (
+        response.answer or response.flags & (flags.AA | flags.RA) or response.additional or response.edns >= 0
+    ):
         raise OSError("lame referral")
     wanted = question.question[0].rdclass, question.question[0].rdtype
-    return [record for each in answer.answer if (each.rdclass, each.rdtype) == wanted for record in each]
+    return [record for each in response.answer if (each.rdclass, each.rdtype) == wanted for record in each]
 
 
-def _ask_over_udp(server: tuple[str, int], question: Any, timeout: float) -> Any:
+def _query_over_udp(server: tuple[str, int], question: Any, timeout: float) -> Any:
     """Return the response, or None if it is too large for UDP."""
     from dns import message, query
 

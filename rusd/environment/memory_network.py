@@ -53,7 +53,7 @@ class _Pipe:
         self.held = False  # whether the link is cut
         self._data = bytearray()
         self._arrivals: deque[tuple[float, int]] = deque()  # (arrival time, byte count)
-        self._underway = 0  # bytes at the end of the data that have yet to arrive
+        self._in_flight = 0  # bytes at the end of the data that have yet to arrive
         self.writer_closed = False
         self.reader_closed = False
         self.broken = False
@@ -105,18 +105,18 @@ class _Pipe:
             if self._arrivals:  # bytes don't overtake each other
                 arrival = max(arrival, self._arrivals[-1][0])
             self._arrivals.append((arrival, packet))
-        self._underway += size
+        self._in_flight += size
 
     def _arrived(self) -> int:
         """Return how many bytes can be read."""
         while self._arrivals and self._arrivals[0][0] <= trio.current_time():
-            self._underway -= self._arrivals.popleft()[1]
-        return len(self._data) - self._underway
+            self._in_flight -= self._arrivals.popleft()[1]
+        return len(self._data) - self._in_flight
 
     def _drop(self) -> None:
         self._data.clear()
         self._arrivals.clear()
-        self._underway = 0
+        self._in_flight = 0
 
     def hold(self, *, held: bool) -> None:
         """Cut or restore the link.  Bytes written to a cut link are held until it is restored."""

@@ -317,7 +317,7 @@ class SocketTransport:
             if reuse_port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             # Accepted connections inherit these options, which saves four system calls per connection.
-            _send_at_once(sock)
+            _disable_nagle(sock)
             _keep_alive(sock)
             sock.bind(address)
             sock.listen(self._backlog)
@@ -333,7 +333,7 @@ class SocketTransport:
             raise _bad_host(host, error) from None
         # Trio's stream was only needed to connect, because it tries all addresses of the host.
         sock = socket.socket(fileno=stream.socket.detach())
-        _send_at_once(sock)
+        _disable_nagle(sock)
         return _connected(sock)
 
     async def listen_unix(self, path: str) -> UnixListener:
@@ -453,7 +453,7 @@ def _connected(sock: socket.socket) -> SocketChannel:
     return SocketChannel(sock, peer)
 
 
-def _send_at_once(sock: socket.socket) -> None:
+def _disable_nagle(sock: socket.socket) -> None:
     """Disable Nagle's algorithm, so that small packets are sent without delay."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 

@@ -45,10 +45,10 @@ class LimitedThreads:
 
     def __init__(self, threads: Threads, limit: int) -> None:
         self._threads = threads
-        self._turns = trio.Semaphore(limit)
+        self._slots = trio.Semaphore(limit)
 
     async def run(self, function: Callable[..., T], *arguments: object) -> T:
-        async with self._turns:
+        async with self._slots:
             return await self._threads.run(function, *arguments)
 
 

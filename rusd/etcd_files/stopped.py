@@ -132,7 +132,7 @@ def read_member(
             own = machine.members.get(log.identity.member_id)
             machine.members.load([own] if own and len(founders) == 1 else founders, ())
         if force_new_cluster:
-            _leave_alone(machine, log.identity.member_id, changes, applied)
+            _make_sole_member(machine, log.identity.member_id, changes, applied)
             if not _apply_rest(machine, log, applied):
                 raise RefusedError(_NEEDS_ETCD)
         elif not _is_complete(machine, log, changes, applied):
@@ -186,7 +186,7 @@ def _founders(log: EtcdLog, changes: Sequence[_Change]) -> list[Member]:
     return members if log.identity.member_id in ids and (is_restored or is_alone) else []
 
 
-def _leave_alone(machine: StateMachine, own_id: int, changes: Sequence[_Change], applied: int) -> None:
+def _make_sole_member(machine: StateMachine, own_id: int, changes: Sequence[_Change], applied: int) -> None:
     """Make the member ``own_id`` a voter, and remove all others."""
     members = machine.members
     own = members.get(own_id)
@@ -218,8 +218,8 @@ def _is_complete(machine: StateMachine, log: EtcdLog, changes: Sequence[_Change]
             changed.pop(member.id, None)
         elif index > applied and (kind != _UPDATE_MEMBER or member.id in changed):
             changed[member.id] = set(member.peer_urls)
-    before = _outline(machine)
-    return changed == urls and _apply_rest(machine, log, applied) and _outline(machine) == before
+    before = _fingerprint(machine)
+    return changed == urls and _apply_rest(machine, log, applied) and _fingerprint(machine) == before
 
 
 def _apply_rest(machine: StateMachine, log: EtcdLog, applied: int) -> bool:
@@ -231,7 +231,7 @@ def _apply_rest(machine: StateMachine, log: EtcdLog, applied: int) -> bool:
     return all(_apply(machine, data) for data in requests)
 
 
-def _outline(machine: StateMachine) -> object:
+def _fingerprint(machine: StateMachine) -> object:
     """Return a fingerprint of the state, which changes whenever a request has an effect."""
     store, leases = machine.store, machine.leases
     ttls = {lease: leases.ttl(lease) for lease in leases.ids()}
@@ -268,8 +268,8 @@ def _apply_request(
         root = Identity(ROOT, machine.auth.revision)
         if kind not in _ONCE_LESS_STRICT or identity == root:
             return True
-        before = _outline(machine)
-        return _apply_request(machine, kind, request, root) and _outline(machine) == before
+        before = _fingerprint(machine)
+        return _apply_request(machine, kind, request, root) and _fingerprint(machine) == before
     except STATE_ERRORS:
         return True
     while machine.store.compactions:

@@ -28,7 +28,7 @@ from rusd.store.state import proposal
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-LONGEST_REQUEST = 200
+MAX_REQUEST_CHARACTERS = 200
 """The maximum number of characters to show for each request."""
 
 
@@ -100,13 +100,13 @@ def _describe(entry: Entry) -> str:
     if decoded_entry.identity is not None:
         name = f"{decoded_entry.identity.user}: {name}"
     text = f"{name} {_describe_request(as_message(decoded_entry.request))}".rstrip()
-    return text if len(text) <= LONGEST_REQUEST else text[: LONGEST_REQUEST - 1] + "…"
+    return text if len(text) <= MAX_REQUEST_CHARACTERS else text[: MAX_REQUEST_CHARACTERS - 1] + "…"
 
 
 def _describe_request(request: Message) -> str:
     match request:
         case rpc_pb2.PutRequest(key=key, value=value, lease=lease):
-            shown = f"{_text(key)} = {_text(value[:LONGEST_REQUEST])}"
+            shown = f"{_text(key)} = {_text(value[:MAX_REQUEST_CHARACTERS])}"
             return f"{shown} (lease {lease:x})" if lease else shown
         case rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl):
             return f"{lease:x} for {ttl} s"

@@ -38,7 +38,7 @@ from rusd.api.gateway.clean_paths import CleanPaths
 from rusd.api.gateway.routes import MAX_VALUES, OPEN_BODY_PATHS, VALUE_BYTES
 from rusd.api.metrics.histograms import call_histograms
 from rusd.api.services import Context, HeaderWriter, Limits, Quota, Services
-from rusd.api.services import errors as answers
+from rusd.api.services import errors as api_errors
 from rusd.api.services.access import Access
 from rusd.api.services.remote import Leader
 from rusd.api.services.snapshot_files import SnapshotFiles
@@ -257,10 +257,10 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         ),
     )
     applied_machine: Machine = timed_machine
-    lanes = None
+    serial_queues = None
     if environment.crash_point is not None:
-        lanes = SerialQueues(environment.crash_point, environment.clock)
-        applying = lanes.applying
+        serial_queues = SerialQueues(environment.crash_point, environment.clock)
+        applying = serial_queues.applying
         applied_machine = MachineWithCrashPoints(timed_machine, applying.reach, lambda: applying.is_asleep)
     core = Core(
         member.node,
@@ -280,7 +280,7 @@ def _build_replication(inputs: Inputs) -> ReplicaComponents:
         request_timeout=inputs.request_timeout,
         before_answers=flusher.expect,
         member_urls=lambda: {member.id: member.peer_urls for member in machine.members.all()},
-        lanes=lanes,
+        lanes=serial_queues,
     )
     # A single poller reads from all connections, so that the replica can handle simultaneous messages from
     # clients and peers as one batch.
@@ -413,7 +413,7 @@ def _read_file(path: str) -> bytes:
 def _build_context(inputs: Inputs, replication: ReplicaComponents, observer: ServerObserver) -> Context:
     config, environment, member = inputs.config, inputs.environment, inputs.member
     replica, machine = replication.replica, member.machine
-    call_filter = CallFilter(lambda: replica.leader_id != 0, refusal=answers.LEARNER)
+    call_filter = CallFilter(lambda: replica.leader_id != 0, refusal=api_errors.LEARNER)
     return Context(
         replica=replica,
         machine=machine,

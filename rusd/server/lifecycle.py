@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from etcdpb import rusd_pb2
-from rusd.api.services import errors as answers
+from rusd.api.services import errors as api_errors
 from rusd.api.services.reconfiguration import quorum
 from rusd.base.tasks.timeouts import finish_by
 from rusd.member.replica import ReplicaError
@@ -69,8 +69,8 @@ class Lifecycle:
         await nursery.start(self._replica.run, name="replica")
         await self._serve_peers(nursery)
         self._start_background_tasks(nursery)
-        nursery.start_soon(self._end_if_removed, name="stop if removed")
-        nursery.start_soon(self._end_if_data_lost, name="stop if the data is lost")
+        nursery.start_soon(self._stop_if_removed, name="stop if removed")
+        nursery.start_soon(self._stop_if_data_lost, name="stop if the data is lost")
         await self._replica.wait_for_leader()
         # This needs a leader.  Without one, a member does not know whether its newest entries are committed.
         if "InitialCorruptCheck" in self._config.enabled_features and not self._member.is_new:
@@ -80,12 +80,12 @@ class Lifecycle:
             await version_monitor.update()
         nursery.start_soon(version_monitor.run, name="cluster version")
         # A script may kill the leader as soon as this member is ready, and count on this member's vote.
-        await self._replica.wait_until(self._has_its_place)
+        await self._replica.wait_until(self._is_voter_or_learner)
         await self._components.context.pass_point("beforePublishing")
         await self._publish()
         await self._serve_clients(nursery)
 
-    def _has_its_place(self) -> bool:
+    def _is_voter_or_learner(self) -> bool:
         """Return whether this member is a learner, or has applied the entry that makes it a voter."""
         node, own = self._replica.core.node, self._member.member_id
         applied = node.configuration_at(max(self._replica.applied_index, node.log.base_index))
@@ -135,7 +135,7 @@ class Lifecycle:
             listen_metrics_urls=[str(url) for url in config.listen_metrics_urls],
         )
         if len(self._replica.configuration.members) > 1:
-            nursery.start_soon(self._hurry_first_election, name="speed up the first election")
+            nursery.start_soon(self._speed_up_first_election, name="speed up the first election")
 
     def _start_background_tasks(self, nursery: trio.Nursery) -> None:
         config, background = self._config, self._components.background
@@ -153,13 +153,13 @@ class Lifecycle:
             nursery.start_soon(checker.run, config.corrupt_check_time, name="corruption check")
         if "CompactHashCheck" in config.enabled_features:
             nursery.start_soon(
-                checker.run_of_compactions, config.compact_hash_check_time, name="compaction hash check"
+                checker.run_compaction_checks, config.compact_hash_check_time, name="compaction hash check"
             )
         nursery.start_soon(self._components.services.abandoned_keys.run, name="abandoned lock keys")
         nursery.start_soon(watch.report_progress, name="watch progress")
         nursery.start_soon(watch.pump_rest, name="watchers that are behind")
 
-    async def _hurry_first_election(self) -> None:
+    async def _speed_up_first_election(self) -> None:
         """Shorten the first election timeout as soon as a quorum is connected.
 
         The timeout gives a leader time to make itself heard.  In a new cluster there is no leader, so the
@@ -212,8 +212,8 @@ class Lifecycle:
             "local_member_attributes": f"{{Name:{config.name} ClientURLs:[{' '.join(urls)}]}}",
         }
         timeout = f"{self._request_timeout:g}s"
-        complaint = clock.monotonic() + self._request_timeout
-        problem = answers.TIMEOUT()
+        next_warning = clock.monotonic() + self._request_timeout
+        problem = api_errors.TIMEOUT()
         published = trio.Event()
 
         async def attempt() -> None:
@@ -221,7 +221,7 @@ class Lifecycle:
             try:
                 await self._propose_attributes()
             except ReplicaError as error:
-                problem = answers.from_state(error)
+                problem = api_errors.from_state(error)
             else:
                 published.set()
 
@@ -239,8 +239,8 @@ class Lifecycle:
                 attempts.start_soon(attempt)
                 with contextlib.suppress(trio.TooSlowError):
                     await finish_by(clock, clock.monotonic() + 2 * self._election_timeout, published.wait)
-                if clock.monotonic() >= complaint and not published.is_set():
-                    complaint += self._request_timeout
+                if clock.monotonic() >= next_warning and not published.is_set():
+                    next_warning += self._request_timeout
                     self._log.warn(
                         "failed to publish local member to cluster through raft",
                         **own,
@@ -281,7 +281,7 @@ class Lifecycle:
 
     # -- shutdown -----------------------------------------------------------------------------
 
-    async def _end_if_removed(self) -> None:
+    async def _stop_if_removed(self) -> None:
         """Raise :class:`RemovedError` once this member is removed from the cluster."""
         if not self._member.machine.members.is_removed(self._member.member_id):
             await self._replica.removed.wait()
@@ -292,7 +292,7 @@ class Lifecycle:
         self._log.warn("data-dir used by this member must be removed")
         raise error
 
-    async def _end_if_data_lost(self) -> None:
+    async def _stop_if_data_lost(self) -> None:
         """Raise :class:`StartError` once a peer reports that this member has lost its data."""
         await self._components.replication.lost_data.wait()
         raise StartError(lost_data(self._member.member_id))

@@ -151,10 +151,10 @@ def _advice(url: Url, flag: str, cause: BaseException | None, flags: Mapping[str
     """
     if not (isinstance(cause, OSError) and cause.errno == errno.EADDRINUSE):
         return f"cannot listen on {url}; check {flag}"
-    place = f"the socket {url.host}" if url.is_unix else f"port {url.port}"
+    address = f"the socket {url.host}" if url.is_unix else f"port {url.port}"
     if url.authority in flags:
-        return f"{place} is already in use by {flags[url.authority]}; change {flag}"
-    return f"{place} is in use; stop the program that is using it, or change {flag}"
+        return f"{address} is already in use by {flags[url.authority]}; change {flag}"
+    return f"{address} is in use; stop the program that is using it, or change {flag}"
 
 
 def _check_http_urls(config: Config) -> None:

@@ -102,7 +102,7 @@ def run(
         hooks=hooks or Hooks(),
     )
     log = make_logger(log_outputs, environment.clock, level=config.log_level, format=config.log_format)
-    _log_complaints_of_python(log)
+    _log_python_warnings(log)
     log.info("Running: ", args=command_line, build=build_name())
     for notice in parsed.notices:
         notice.write(log)
@@ -137,7 +137,7 @@ def run(
     _end(received)
 
 
-def _log_complaints_of_python(log: Logger) -> None:
+def _log_python_warnings(log: Logger) -> None:
     """Log Python's warnings and unraisable exceptions, because printing them would break the JSON log."""
     warnings.showwarning = lambda message, category, filename, lineno, *_: log.warn(
         "Python warning", warning=f"{category.__name__}: {message}", place=f"{filename}:{lineno}"
@@ -194,7 +194,7 @@ async def _serve_until_signal(config: Config, environment: Environment, log: Log
                 config.end_with_parent,
                 name="exit with the parent process",
             )
-            _release_memory_of_start()
+            _release_startup_memory()
             helpers.start_soon(import_modules_for_later, name="preload modules")
             helpers.start_soon(watch_descriptors, environment, log, name="count file descriptors")
             first = await anext(signals)
@@ -306,7 +306,7 @@ async def import_modules_for_later(delay: float = 5.0) -> None:
             await trio.to_thread.run_sync(import_module, name)
 
 
-def _release_memory_of_start() -> None:
+def _release_startup_memory() -> None:
     """Exempt all existing objects from garbage collection, and release memory needed only during startup.
 
     That memory consists of the source code that attrs keeps for tracebacks of its generated methods, and

@@ -55,17 +55,19 @@ async def prepare(
             raise StartError(str(error)) from error
     # Certificates are real files, even if the environment's disk is in memory.
     disk = RealDisk(fsync=not (config.unsafe_no_fsync or config.in_memory))
-    maker = _Maker(environment, disk, log, config.self_signed_cert_validity)
+    generator = _CertificateGenerator(environment, disk, log, config.self_signed_cert_validity)
     if config.peer_auto_tls:
         hosts = (*config.listen_peer_urls, *config.initial_advertise_peer_urls)
-        peers = await maker.make(peers, os.path.join(directory, "fixtures", "peer"), hosts, "peer")
+        peers = await generator.make(peers, os.path.join(directory, "fixtures", "peer"), hosts, "peer")
     if config.auto_tls:
         hosts = (*client_urls, *config.advertise_client_urls)
-        clients = await maker.make(clients, os.path.join(directory, "fixtures", "client"), hosts, "client")
-    _warn_of_plain_urls(config.listen_peer_urls, peers, log, "peer")
-    _warn_of_plain_urls(client_urls, clients, log, "client")
-    _warn_of_unused_rules(config, peers, log, "peer")
-    _warn_of_unused_rules(config, clients, log, "client")
+        clients = await generator.make(
+            clients, os.path.join(directory, "fixtures", "client"), hosts, "client"
+        )
+    _warn_about_plain_urls(config.listen_peer_urls, peers, log, "peer")
+    _warn_about_plain_urls(client_urls, clients, log, "client")
+    _warn_about_unused_rules(config, peers, log, "peer")
+    _warn_about_unused_rules(config, clients, log, "client")
     _check_urls(config, client_urls, clients, peers)
 
     # Clients that stall in the handshake must not use up all connection slots.
@@ -157,8 +159,8 @@ def _check_urls(config: Config, client_urls: Sequence[Url], clients: TlsSettings
                 f"TLS key/cert (--cert-file, --key-file) must be provided for client url {url} "
                 "with HTTPS scheme"
             )
-    lacks_http2 = config.cipher_suites and not HTTP2_SUITES & set(config.cipher_suites)
-    if lacks_http2 and any(url.is_tls for url in client_urls):
+    is_missing_http2_suite = config.cipher_suites and not HTTP2_SUITES & set(config.cipher_suites)
+    if is_missing_http2_suite and any(url.is_tls for url in client_urls):
         needed = " or ".join(sorted(HTTP2_SUITES, reverse=True))
         raise StartError(
             "http2: TLSConfig.CipherSuites is missing an HTTP/2-required AES_128_GCM_SHA256 cipher "
@@ -170,7 +172,7 @@ def _check_urls(config: Config, client_urls: Sequence[Url], clients: TlsSettings
         )
 
 
-class _Maker:
+class _CertificateGenerator:
     """Generates self-signed certificates for servers that have none."""
 
     def __init__(self, environment: Environment, disk: RealDisk, log: Logger, years: int) -> None:
@@ -199,7 +201,7 @@ class _Maker:
             raise StartError(f"cannot write a certificate to {folder}: {error}") from error
         if made:
             self._log.warn("automatically generate certificates", folder=folder, years=self._years)
-        elif (end := await self._environment.threads.run(_end_of_validity, cert_file)) and end < now:
+        elif (end := await self._environment.threads.run(_expiry_time, cert_file)) and end < now:
             # As in etcd, the certificate is not replaced, because clients may have pinned it.
             self._log.warn(
                 f"the generated {endpoint} certificate has expired; delete it and restart to get a new one",
@@ -220,7 +222,7 @@ class _Maker:
         )
 
 
-def _end_of_validity(path: str) -> float | None:
+def _expiry_time(path: str) -> float | None:
     """Return a certificate file's expiry time, or None if it is unreadable.  Loading it reports the error."""
     # Imported lazily, because these imports are slow.
     from rusd.base import pem
@@ -233,7 +235,7 @@ def _end_of_validity(path: str) -> float | None:
         return None
 
 
-def _warn_of_unused_rules(config: Config, settings: TlsSettings, log: Logger, kind: str) -> None:
+def _warn_about_unused_rules(config: Config, settings: TlsSettings, log: Logger, kind: str) -> None:
     """Warn about allowlists and CRLs that have no effect, because client certificates are not requested.
 
     This is not an error, because etcd starts with such settings too.
@@ -252,7 +254,7 @@ def _warn_of_unused_rules(config: Config, settings: TlsSettings, log: Logger, ki
             )
 
 
-def _warn_of_plain_urls(urls: Sequence[Url], settings: TlsSettings, log: Logger, kind: str) -> None:
+def _warn_about_plain_urls(urls: Sequence[Url], settings: TlsSettings, log: Logger, kind: str) -> None:
     for url in urls:
         if url.is_tls:
             continue

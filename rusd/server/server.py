@@ -40,7 +40,7 @@ from rusd.server.bootstrap.founding import (
     with_discovered_members,
 )
 from rusd.server.bootstrap.opening import LocalMember, has_member, open_when_unlocked
-from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing, warn_of_proxies
+from rusd.server.bootstrap.peer_calls import peer_environment, peer_timing, warn_about_proxies
 from rusd.server.bootstrap.peer_port import answer_before_founding
 from rusd.server.components import Components, Inputs, build
 from rusd.server.lifecycle import Lifecycle, RemovedError
@@ -195,10 +195,10 @@ async def serve(
         )
         for_peers = peer_environment(config, environment, log)
         queries = HttpPeerQueries(for_peers, security.dialer, peer_timing(config).connect_timeout)
-        check_urls = partial(warn_of_proxies, config, for_peers, security.dialer, log)
+        check_urls = partial(warn_about_proxies, config, for_peers, security.dialer, log)
         member = await _open(config, environment, log, queries, listeners, check_urls=check_urls)
         stack.callback(member.close)
-        if config.initial_cluster_state == "existing" and member.was_interrupted_in_joining:
+        if config.initial_cluster_state == "existing" and member.was_interrupted_while_joining:
             fetched = await fetch_members_again(config, queries, member.cluster_id)
             member = attrs.evolve(member, fetched_members=fetched)
         components = build(Inputs(config, environment, log, member, listeners, queries, security, for_peers))

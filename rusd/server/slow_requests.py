@@ -84,7 +84,7 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
     :class:`~rusd.server.timed_machine.TimedMachine`.
     """
 
-    def report(call: TimedCall, seconds: float, size: int, answer: bytes) -> None:
+    def report(call: TimedCall, seconds: float, size: int, encoded: bytes) -> None:
         logs_all = log.enabled("debug")
         prefix = _prefix_of_read(call.request) if seconds > read_limit else ""
         if not prefix and not logs_all and seconds <= limit:
@@ -93,8 +93,8 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         if isinstance(call.request, Request | Message) and not isinstance(call.request, WideTxn):
             request = as_message(call.request)
         found = None  # decoded only once, because it can be large
-        if answer and isinstance(request, rpc_pb2.RangeRequest):
-            found = rpc_pb2.RangeResponse.FromString(answer)
+        if encoded and isinstance(request, rpc_pb2.RangeRequest):
+            found = rpc_pb2.RangeResponse.FromString(encoded)
         content = "" if request is None else summary(request)
         if prefix:
             log.warn(
@@ -109,7 +109,7 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
         if not logs_all and seconds <= limit:
             return
         # As in etcd, counts are reported only for KV service calls.
-        counts = _counts(request, answer, found)
+        counts = _counts(request, encoded, found)
         request_count, request_size, response_count = counts or (-1, -1, -1)
         start = datetime.fromtimestamp(clock.time() - seconds, UTC)
         fields = {
@@ -119,7 +119,7 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
             "response type": call.path,
             "request count": request_count,
             "request size": request_size,
-            "response count": response_count if answer or not size else -1,
+            "response count": response_count if encoded or not size else -1,
             "response size": size if counts else -1,
             "request content": content if counts else "",
         }
@@ -138,10 +138,10 @@ def log_slow_calls(log: Logger, clock: Clock, *, limit: float, read_limit: float
 def time_calls(histograms: CallSeconds, slow_calls: SlowCalls) -> SlowCalls:
     """Wrap ``slow_calls`` so that it also records the duration of every unary call in ``histograms``."""
 
-    def report(call: TimedCall, seconds: float, size: int, answer: bytes) -> None:
+    def report(call: TimedCall, seconds: float, size: int, encoded: bytes) -> None:
         histograms[call.path, size > 0].observe(seconds)
         if seconds > slow_calls.limit:
-            slow_calls.report(call, seconds, size, answer)
+            slow_calls.report(call, seconds, size, encoded)
 
     return SlowCalls(-1.0, report)
 
@@ -160,11 +160,11 @@ def _count_of_range(found: rpc_pb2.RangeResponse | None) -> str:
 
 
 def _counts(
-    request: object, answer: bytes, found: rpc_pb2.RangeResponse | None
+    request: object, encoded: bytes, found: rpc_pb2.RangeResponse | None
 ) -> tuple[int, int, int] | None:
     """Return the number of requested writes, their size in bytes, and the number of keys in the response.
 
-    ``answer`` is the encoded response.  For a Range, ``found`` is its decoded form, or None if it is empty.
+    ``encoded`` is the encoded response.  For a Range, ``found`` is its decoded form, or None if it is empty.
     """
     match request:
         case rpc_pb2.RangeRequest():
@@ -172,9 +172,9 @@ def _counts(
         case rpc_pb2.PutRequest():
             return 1, request.ByteSize(), 0
         case rpc_pb2.DeleteRangeRequest():
-            return 0, request.ByteSize(), rpc_pb2.DeleteRangeResponse.FromString(answer).deleted
+            return 0, request.ByteSize(), rpc_pb2.DeleteRangeResponse.FromString(encoded).deleted
         case rpc_pb2.TxnRequest():
-            succeeded = parse(rpc_pb2.TxnResponse, answer).succeeded
+            succeeded = parse(rpc_pb2.TxnResponse, encoded).succeeded
             operations = request.success if succeeded else request.failure
             return len(operations), sum(operation.ByteSize() for operation in operations), 0
     return None

@@ -95,7 +95,9 @@ class JsonGateway:
         method = METHODS.get(unquote(request.path))
         if request.wants_websocket:
             offered = (request.header(b"sec-websocket-protocol") or b"").startswith(b"Bearer")
-            return WebSocketResponse(partial(self._converse, request, method), "Bearer" if offered else None)
+            return WebSocketResponse(
+                partial(self._serve_websocket, request, method), "Bearer" if offered else None
+            )
         if method is None:
             return _error_response(_unknown_path())
         if request.method != "POST":
@@ -203,7 +205,9 @@ class JsonGateway:
 
     # -- WebSocket ------------------------------------------------------------------------------
 
-    async def _converse(self, request: HttpRequest, method: Method | None, websocket: WebSocket) -> None:
+    async def _serve_websocket(
+        self, request: HttpRequest, method: Method | None, websocket: WebSocket
+    ) -> None:
         """Serve the WebSocket opened by ``request``, until the call or the client ends it."""
         to_call, messages = trio.open_memory_channel[bytes](0)
         is_stream = method is not None and method.is_stream
@@ -214,7 +218,7 @@ class JsonGateway:
                     raise _unknown_path()
                 options = _call_options(_websocket_headers(request))
                 if is_stream:
-                    await self._converse_in_stream(method, options, request.peer, messages, websocket)
+                    await self._serve_websocket_stream(method, options, request.peer, messages, websocket)
                 else:
                     message = await messages.receive()
                     messages.close()
@@ -225,7 +229,7 @@ class JsonGateway:
                 await websocket.send(_error_text(error, in_stream=is_stream))
             nursery.cancel_scope.cancel()
 
-    async def _converse_in_stream(
+    async def _serve_websocket_stream(
         self,
         method: Method,
         options: _CallOptions,

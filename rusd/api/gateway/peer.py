@@ -124,7 +124,7 @@ class PeerRoutes:
         text = request.path.removeprefix(_PROMOTE)
         number = int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
         if not 0 <= number <= _MAX_ID:
-            return self._of_cluster(text_response(404, f"member {text} not found in cluster"))
+            return self._with_cluster_id(text_response(404, f"member {text} not found in cluster"))
         call = Call(headers=request.headers)  # the token is in "authorization"
         try:
             if self._machine.auth.enabled:
@@ -134,14 +134,14 @@ class PeerRoutes:
         except StatusError as error:
             self._log.warn("failed to promote a member", member_id=f"{number:x}", error=error.message)
             if error.message in _PROMOTION_REFUSALS:
-                return self._of_cluster(text_response(*_PROMOTION_REFUSALS[error.message]))
-            return self._of_cluster(json_response({"message": "Internal Server Error"}, status=500))
+                return self._with_cluster_id(text_response(*_PROMOTION_REFUSALS[error.message]))
+            return self._with_cluster_id(json_response({"message": "Internal Server Error"}, status=500))
         return self._listing(self._machine.members.all())
 
     def _listing(self, members: list[Member]) -> HttpResponse:
-        return self._of_cluster(json_response([_as_json(member) for member in members], newline=True))
+        return self._with_cluster_id(json_response([_as_json(member) for member in members], newline=True))
 
-    def _of_cluster(self, response: HttpResponse) -> HttpResponse:
+    def _with_cluster_id(self, response: HttpResponse) -> HttpResponse:
         """Add the cluster id header to ``response``."""
         headers = [(b"X-Etcd-Cluster-ID", self._cluster_id), *response.headers]
         return HttpResponse(response.status, headers, response.body)
@@ -160,22 +160,24 @@ class PeerRoutes:
             current, result = await self._services.maintenance.history_hash(revision)
         except MvccError as error:
             return text_response(400, errors.from_state(error).message.removeprefix("etcdserver: "))
-        answer = {
+        response = {
             "header": {"revision": current},
             "hash": result.hash,
             "compact_revision": result.compact_revision,
             "hash_revision": result.hash_revision,
         }
         # Like etcd, leave out fields that are 0.
-        return self._of_cluster(json_response({name: value for name, value in answer.items() if value}))
+        return self._with_cluster_id(
+            json_response({name: value for name, value in response.items() if value})
+        )
 
     async def _downgrade_enabled(self, _request: HttpRequest) -> HttpResponse:
         try:
             enabled = await self._services.maintenance.downgrading.is_enabled()
         except StatusError as error:
-            return self._of_cluster(text_response(500, f"failed linearized read: {error.message}"))
+            return self._with_cluster_id(text_response(500, f"failed linearized read: {error.message}"))
         headers = [(b"Content-Type", b"text/plain")]
-        return self._of_cluster(HttpResponse(200, headers, b"true" if enabled else b"false"))
+        return self._with_cluster_id(HttpResponse(200, headers, b"true" if enabled else b"false"))
 
     # -- leases ------------------------------------------------------------------------------
 
@@ -209,11 +211,11 @@ class PeerRoutes:
             found = await self._services.lease.time_to_live_here(asked.LeaseTimeToLiveRequest)
         except StatusError as error:
             return _lease_refusal(error, not_leader=500)
-        answer = rpc_pb2.LeaseTimeToLiveResponse.FromString(found)
-        if answer.TTL == -1 and not answer.grantedTTL:
+        response = rpc_pb2.LeaseTimeToLiveResponse.FromString(found)
+        if response.TTL == -1 and not response.grantedTTL:
             return text_response(404, _LEASE_NOT_FOUND)
-        answer.header.SetInParent()
-        return _protobuf(rusd_pb2.LeaseInternalResponse(LeaseTimeToLiveResponse=answer).SerializeToString())
+        response.header.SetInParent()
+        return _protobuf(rusd_pb2.LeaseInternalResponse(LeaseTimeToLiveResponse=response).SerializeToString())
 
 
 def _lease_refusal(error: StatusError, *, not_leader: int) -> HttpResponse:

@@ -243,13 +243,16 @@ _NOT_HEX = re.compile(r"[^0-9A-Fa-f]")
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]*+)(?:\.[0-9]++)?(?:[eE][-+]?[0-9]++)?(?![-+._0-9A-Za-z])")
 
 
-def has_more_values(body: bytes, most: int) -> bool:
-    """Return whether the JSON text ``body`` has more than about ``most`` values, without parsing it."""
-    if len(body) <= most:
+def has_more_values(body: bytes, max_values: int) -> bool:
+    """Return whether the JSON text ``body`` has more than about ``max_values`` values, without parsing it."""
+    if len(body) <= max_values:
         return False
     text = body.decode("latin-1")
     # Each value follows one of these characters.  Stripping strings is slow, so do it only if necessary.
-    return sum(map(text.count, "{[,")) > most and sum(map(_without_strings(text).count, "{[,")) > most
+    return (
+        sum(map(text.count, "{[,")) > max_values
+        and sum(map(_without_strings(text).count, "{[,")) > max_values
+    )
 
 
 def _is_too_deep(text: str) -> bool:
@@ -423,10 +426,10 @@ def _describe(text: str, error: _MismatchError) -> str:
     if found not in "{[":
         _, end = _reader.raw_decode(text, position)
         found = text[position:end]
-    place = f"(line {text.count(chr(10), 0, position) + 1}:{position - text.rfind(chr(10), 0, position)})"
+    location = f"(line {text.count(chr(10), 0, position) + 1}:{position - text.rfind(chr(10), 0, position)})"
     if error.text:
-        return f"proto: {place}: {error.text.format(token=found)}"
-    return f"proto: syntax error {place}: unexpected token {found}"
+        return f"proto: {location}: {error.text.format(token=found)}"
+    return f"proto: syntax error {location}: unexpected token {found}"
 
 
 def _find(text: str, error: _MismatchError) -> int:
@@ -448,7 +451,7 @@ def _find(text: str, error: _MismatchError) -> int:
     return position
 
 
-_PLACES = {
+_CONTEXTS = {
     "Expecting value": "looking for beginning of value",
     "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
     "Illegal trailing comma before end of object": "looking for beginning of object key string",
@@ -463,24 +466,24 @@ _PLACES = {
 
 def _syntax_error(text: str, error: json.JSONDecodeError) -> str:
     """Translate a Python JSON error into Go's error message."""
-    place = next((place for message, place in _PLACES.items() if error.msg.startswith(message)), None)
+    context = next((context for message, context in _CONTEXTS.items() if error.msg.startswith(message)), None)
     position = error.pos
     if error.msg.startswith("Illegal trailing comma"):  # since Python 3.13; Go names what follows the comma
         position += 1
-    if place == "in string escape code":
+    if context == "in string escape code":
         position += 1
-    elif place != "in string literal":
+    elif context != "in string literal":
         position = _skip_space(text, position)
     if error.msg.startswith("Invalid \\uXXXX") and (bad := _NOT_HEX.search(text, position + 1, position + 5)):
-        position, place = bad.start(), "in \\u hexadecimal character escape"
-    if position >= len(text) or place is None:
+        position, context = bad.start(), "in \\u hexadecimal character escape"
+    if position >= len(text) or context is None:
         return "unexpected EOF"
-    if "{" in place:
-        place = "after array element" if _in_array(text[:position]) else "after object key:value pair"
+    if "{" in context:
+        context = "after array element" if _in_array(text[:position]) else "after object key:value pair"
     # Go shows the first byte of a character, as if it were Latin-1.
     character = chr(text[position].encode(errors="surrogateescape")[0])
     shown = "'\\''" if character == "'" else repr(character)
-    return f"invalid character {shown} {place}"
+    return f"invalid character {shown} {context}"
 
 
 def _in_array(before: str) -> bool:

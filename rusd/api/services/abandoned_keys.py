@@ -52,7 +52,7 @@ ABANDON = "AbandonKey"
 """The peer method for reporting abandoned versions.  Releases before 0.5.0 don't have it."""
 
 _POLL_SECONDS = 0.01
-_CHECKED_AT_ONCE = 100
+_KEYS_PER_CHECKPOINT = 100
 _REPORT = struct.Struct("<QI")  # create revision and number of versions; the versions and the key follow
 
 
@@ -104,11 +104,11 @@ class _Key:
         self.own: list[int] = []  # the versions abandoned by calls on this member
         self.abandoned: set[int] = set()  # the versions abandoned on any member
         self.newest_retry = 0  # the highest of `own` whose claim is a retry
-        self.told: dict[int, int] = {}  # how many of `own` each member has been told about
+        self.reported: dict[int, int] = {}  # how many of `own` each member has been told about
         self.was_first = False  # once a key is first in its queue, it stays first
         self.has_old_member = False  # on an old release, calls can get the lock without writing the key
         self.is_busy = False
-        self.has_news = False  # whether a version was abandoned since the last cleanup attempt began
+        self.has_new_versions = False  # whether a version was abandoned since the last cleanup attempt began
 
     def abandoned_from(self, version: int) -> int:
         """Return the start of the unbroken run of abandoned versions that ends at ``version``."""
@@ -126,17 +126,17 @@ class AbandonedKeys:
 
     def __init__(self, context: Context, *, max_at_once: int = 32) -> None:
         self._context = context
-        self._room = trio.Semaphore(max_at_once)
+        self._slots = trio.Semaphore(max_at_once)
         self._keys: dict[tuple[bytes, int], _Key] = {}
         self._due: dict[_Key, None] = {}  # the keys that need a cleanup attempt, in FIFO order
         self._any_due = Signal()
         self._any_key = Signal()
-        self.under_way = 0
+        self.in_flight = 0
         """The number of in-flight calls, writes and deletions that :meth:`finish` must wait for."""
 
     def peer_methods(self) -> dict[str, Handler]:
         """Return the methods that other members call."""
-        return {ABANDON: self._take_report}
+        return {ABANDON: self._handle_report}
 
     def abandon(self, claim: Claim, *, etcd_would_keep: bool) -> None:
         """Delete the claimed key, unless another call still needs it."""
@@ -150,16 +150,16 @@ class AbandonedKeys:
     def expect(self, write: PendingAnswer) -> None:
         """Make :meth:`finish` wait for a cancelled call's pending ``write``."""
         if not write.settled:
-            self.under_way += 1
+            self.in_flight += 1
             write.on_settled = self._write_settled
 
     def _write_settled(self, _write: PendingAnswer) -> None:
-        self.under_way -= 1
+        self.in_flight -= 1
 
     def _note(self, name: bytes, create_revision: int, versions: list[int]) -> _Key:
         key = self._keys.setdefault((name, create_revision), _Key(name, create_revision))
         key.abandoned.update(versions)
-        key.has_news = True
+        key.has_new_versions = True
         self._make_due(key)
         self._any_key.set()
         return key
@@ -178,11 +178,11 @@ class AbandonedKeys:
             while True:
                 await self._any_due.wait()
                 for key in list(self._due):
-                    await self._room.acquire()
+                    await self._slots.acquire()
                     del self._due[key]
-                    key.is_busy, key.has_news = True, False
-                    self.under_way += 1
-                    nursery.start_soon(self._take_turn, key, name="delete a key")
+                    key.is_busy, key.has_new_versions = True, False
+                    self.in_flight += 1
+                    nursery.start_soon(self._attempt_cleanup, key, name="delete a key")
 
     async def _repeat(self) -> None:
         """Periodically forget the keys that are gone, and requeue the ones that still need cleanup."""
@@ -191,10 +191,10 @@ class AbandonedKeys:
             while self._keys:
                 await rest(self._context.clock, RETRY_SECONDS)
                 for count, key in enumerate(list(self._keys.values()), 1):
-                    if key not in self._due and self._needs_turn(key):
+                    if key not in self._due and self._needs_cleanup(key):
                         self._make_due(key)
                     self._forget_if_gone(key)
-                    if count % _CHECKED_AT_ONCE == 0:
+                    if count % _KEYS_PER_CHECKPOINT == 0:
                         await trio.lowlevel.checkpoint()
 
     async def finish(self, seconds: float) -> None:
@@ -204,24 +204,24 @@ class AbandonedKeys:
                 await trio.sleep(_POLL_SECONDS)
 
     def _has_work(self) -> bool:
-        return bool(self.under_way or self._due) or any(map(self._needs_turn, self._keys.values()))
+        return bool(self.in_flight or self._due) or any(map(self._needs_cleanup, self._keys.values()))
 
-    def _needs_turn(self, key: _Key) -> bool:
+    def _needs_cleanup(self, key: _Key) -> bool:
         record = self._record(key)
         if record is None or not key.own:
             return False
         return bool(self._uninformed(key, record)) or self._deletion(key, record) is not None
 
-    async def _take_turn(self, key: _Key) -> None:
+    async def _attempt_cleanup(self, key: _Key) -> None:
         try:
             await self._clean_up(key)
         except (*errors.REFUSALS, trio.TooSlowError):
             self._context.etcd_bugs.avoided(EtcdBug.LEFTOVER_KEY)  # etcd tries only once
         finally:
             key.is_busy = False
-            self.under_way -= 1
-            self._room.release()
-        if key.has_news:
+            self.in_flight -= 1
+            self._slots.release()
+        if key.has_new_versions:
             self._make_due(key)
         self._forget_if_gone(key)
 
@@ -231,7 +231,7 @@ class AbandonedKeys:
             if members := self._uninformed(key, record):
                 async with trio.open_nursery() as nursery:
                     for member in members:
-                        nursery.start_soon(self._tell, member, key)
+                        nursery.start_soon(self._send_report, member, key)
             deletion = self._deletion(key, record)
             if deletion is None:
                 self._context.etcd_bugs.avoided(EtcdBug.SHARED_KEY)
@@ -291,11 +291,11 @@ class AbandonedKeys:
             member
             for member in context.replica.configuration.members
             if member != context.header.member_id
-            and key.told.get(member) != len(key.own)
+            and key.reported.get(member) != len(key.own)
             and context.remote.active_since(member) is not None
         ]
 
-    async def _tell(self, member: int, key: _Key) -> None:
+    async def _send_report(self, member: int, key: _Key) -> None:
         count = len(key.own)
         report = _REPORT.pack(key.create_revision, count) + struct.pack(f"<{count}Q", *key.own) + key.name
         with suppress(PeerError):  # the next cleanup attempt retries the report
@@ -305,9 +305,9 @@ class AbandonedKeys:
                 if error.code is not Code.UNIMPLEMENTED:
                     return
                 key.has_old_member = True
-            key.told[member] = count
+            key.reported[member] = count
 
-    async def _take_report(self, report: bytes) -> bytes:
+    async def _handle_report(self, report: bytes) -> bytes:
         try:
             create_revision, count = _REPORT.unpack_from(report)
             versions = struct.unpack_from(f"<{count}Q", report, _REPORT.size)

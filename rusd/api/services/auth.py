@@ -145,42 +145,42 @@ class AuthService:
     def user_get(self, call: Call, request: rpc_pb2.AuthUserGetRequest) -> bytes | PendingAnswer:
         """List a user's roles.  Users may always list their own roles."""
 
-        def answer() -> Message:
+        def build_response() -> Message:
             identity = self._access.identify(call)
             if request.name != (identity.user if identity is not None else ""):
                 self._auth.check_admin(identity)
             return rpc_pb2.AuthUserGetResponse(roles=self._auth.roles_of(request.name))
 
-        return self._read(answer)
+        return self._read(build_response)
 
     def user_list(self, call: Call, _request: rpc_pb2.AuthUserListRequest) -> bytes | PendingAnswer:
         """List the names of all users."""
 
-        def answer() -> Message:
+        def build_response() -> Message:
             self._access.require_admin(call)
             return rpc_pb2.AuthUserListResponse(users=self._auth.users())
 
-        return self._read(answer)
+        return self._read(build_response)
 
     def role_get(self, call: Call, request: rpc_pb2.AuthRoleGetRequest) -> bytes | PendingAnswer:
         """List a role's permissions.  Users may always look up their own roles."""
 
-        def answer() -> Message:
+        def build_response() -> Message:
             identity = self._access.identify(call)
             if identity is None or not self._auth.has_role(identity.user, request.role):
                 self._auth.check_admin(identity)
             return rpc_pb2.AuthRoleGetResponse(perm=self._auth.permissions_of(request.role))
 
-        return self._read(answer)
+        return self._read(build_response)
 
     def role_list(self, call: Call, _request: rpc_pb2.AuthRoleListRequest) -> bytes | PendingAnswer:
         """List the names of all roles."""
 
-        def answer() -> Message:
+        def build_response() -> Message:
             self._access.require_admin(call)
             return rpc_pb2.AuthRoleListResponse(roles=self._auth.roles())
 
-        return self._read(answer)
+        return self._read(build_response)
 
     def status(self, call: Call, _request: rpc_pb2.AuthStatusRequest) -> bytes | PendingAnswer:
         """Report whether access control is enabled, and the auth revision.
@@ -188,15 +188,15 @@ class AuthService:
         No login is required, but an invalid token is an error.
         """
 
-        def answer() -> Message:
+        def build_response() -> Message:
             self._access.identify(call)
             return rpc_pb2.AuthStatusResponse(enabled=self._auth.enabled, authRevision=self._auth.revision)
 
-        return self._read(answer)
+        return self._read(build_response)
 
-    def _read(self, answer: Callable[[], Message]) -> bytes | PendingAnswer:
-        """Answer a linearizable read with a header and the message that ``answer`` returns."""
-        return self._context.read(lambda: self._context.header.now() + answer().SerializeToString())
+    def _read(self, build_response: Callable[[], Message]) -> bytes | PendingAnswer:
+        """Answer a linearizable read with a header and the message that ``build_response`` returns."""
+        return self._context.read(lambda: self._context.header.now() + build_response().SerializeToString())
 
     # -- logins ----------------------------------------------------------------------------
 

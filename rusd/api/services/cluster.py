@@ -157,13 +157,13 @@ class ClusterService:
         if not self._context.leader.is_here:
             raise NotLeaderHereError
         try:
-            answer = await self._promote(request)
+            encoded = await self._promote(request)
         except StatusError as error:
             failures = self.failed_promotions
             failures[error.message] = failures.get(error.message, 0) + 1
             raise
         self.promotions += 1
-        return answer
+        return encoded
 
     async def _promote(self, request: rpc_pb2.MemberPromoteRequest) -> bytes:
         context = self._context
@@ -184,8 +184,8 @@ class ClusterService:
         A member that proposed its own removal would never learn that the removal was committed.
         """
         change = rusd_pb2.ConfigurationChange(type=kind, member=member).SerializeToString()
-        answer = await self._context.leader.answer(CHANGE, change, self._change_for_peer, once=True)
-        return rpc_pb2.MemberListResponse.FromString(answer).members
+        encoded = await self._context.leader.answer(CHANGE, change, self._change_for_peer, once=True)
+        return rpc_pb2.MemberListResponse.FromString(encoded).members
 
     async def _change_for_peer(self, payload: bytes) -> bytes:
         """Make a membership change on this member, which must be the leader."""

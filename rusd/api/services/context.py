@@ -203,12 +203,12 @@ class Context:
         self._check_anonymous_size(size, identity)
         if identity is not None and kind != RequestKind.PUT:
             self.check_empty_ranges(kind, request, identity)
-        answer = ReplicaAnswer(self._log, self.replica.core, finish, False)
+        pending = ReplicaAnswer(self._log, self.replica.core, finish, False)
         try:
-            answer.number = self.replica.propose(kind, request, answer.settle_with, identity=identity)
+            pending.number = self.replica.propose(kind, request, pending.settle_with, identity=identity)
         except ReplicaError as error:
             raise errors.from_state(error) from error
-        return answer
+        return pending
 
     async def propose_and_wait(
         self, call: Call, kind: RequestKind, request: AnyRequest, in_log: AnyRequest | None = None

@@ -54,8 +54,8 @@ class ElectionService:
         """Wait until the caller is elected.  It stays leader as long as the returned key exists."""
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
-            async with self._recipes.place(call, request.name, lease) as place:
-                header, leader = await self._campaign(call, request, place)
+            async with self._recipes.queue_entry(call, request.name, lease) as entry:
+                header, leader = await self._campaign(call, request, entry)
         except StatusError as error:
             raise as_unknown(error) from error
         return v3election_pb2.CampaignResponse(header=header, leader=leader).SerializeToString()
@@ -85,10 +85,10 @@ class ElectionService:
         if not request.HasField("leader"):
             raise _missing_leader_key()
         try:
-            answer = await self._resign(call, request.leader)
+            response = await self._resign(call, request.leader)
         except StatusError as error:
             raise as_unknown(error) from error
-        return v3election_pb2.ResignResponse(header=answer.header).SerializeToString()
+        return v3election_pb2.ResignResponse(header=response.header).SerializeToString()
 
     async def observe(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Stream every value published by the current leader and its successors.
@@ -105,31 +105,31 @@ class ElectionService:
     # -- the recipes ------------------------------------------------------------------------
 
     async def _campaign(
-        self, call: Call, request: v3election_pb2.CampaignRequest, place: QueueEntry
+        self, call: Call, request: v3election_pb2.CampaignRequest, entry: QueueEntry
     ) -> tuple[rpc_pb2.ResponseHeader, v3election_pb2.LeaderKey]:
         recipes = self._recipes
-        queued = await recipes.enter(call, place, value=request.value)
-        if await recipes.wait_for_grant(call, place) is None:
+        queued = await recipes.enter(call, entry, value=request.value)
+        if await recipes.wait_for_grant(call, entry) is None:
             recipes.note_lost_place()
             raise StatusError(Code.UNKNOWN, "election: session is expired")
         own = v3election_pb2.LeaderKey(
-            name=request.name, key=place.key, rev=place.revision, lease=place.lease
+            name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
         )
         return queued.header, own
 
     async def _proclaim(
         self, call: Call, leader: v3election_pb2.LeaderKey, value: bytes
     ) -> rpc_pb2.ResponseHeader:
-        answer = await self._recipes.txn(
+        response = await self._recipes.txn(
             call,
             rpc_pb2.TxnRequest(
                 compare=[if_create_revision(leader.key, leader.rev)],
                 success=[put_op(leader.key, value, leader.lease)],
             ),
         )
-        if not answer.succeeded:
+        if not response.succeeded:
             raise _not_leader()
-        return answer.header
+        return response.header
 
     async def _resign(self, call: Call, leader: v3election_pb2.LeaderKey) -> rpc_pb2.TxnResponse:
         return await self._recipes.txn(

@@ -45,6 +45,6 @@ class HealthService:
     async def watch(self, _call: Call, requests: Requests, responses: Responses) -> None:
         """Stream the serving status of one service.  It never changes, so only one message is sent."""
         request = await requests.receive()
-        answer = _SERVICE_UNKNOWN if request.service else _SERVING
-        await responses.send(answer.SerializeToString())
+        response = _SERVICE_UNKNOWN if request.service else _SERVING
+        await responses.send(response.SerializeToString())
         await trio.sleep_forever()

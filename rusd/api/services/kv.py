@@ -166,7 +166,7 @@ class KVService:
         steps = self._read_txn_steps(request, TimeBudget(self._sizes.large_records, self._sizes))
         result = start(steps)
         if isinstance(result, TxnResult):
-            return self._txn_answer(result, call.is_congested)
+            return self._encode_txn(result, call.is_congested)
         # Discard these steps and let the long response start over, because the call may be cancelled before
         # it runs.  Steps that are never resumed would pin their revision forever.
         steps.close()
@@ -276,17 +276,17 @@ class KVService:
         if (refused := self._context.check_quota(put_cost(request))) is not None:
             return refused
         validate.check_put(request)
-        return self._context.propose(call, _PUT, request, self._put_answer)
+        return self._context.propose(call, _PUT, request, self._encode_put)
 
-    def _put_answer(self, put: PutResult) -> bytes:
+    def _encode_put(self, put: PutResult) -> bytes:
         return put_response(self._header.at(put.revision), put)
 
     def delete_range(self, call: Call, request: DeleteRangeRequest) -> PendingAnswer:
         """Delete a range of keys."""
         validate.check_delete_range(request)
-        return self._context.propose(call, RequestKind.DELETE_RANGE, request, self._delete_answer)
+        return self._context.propose(call, RequestKind.DELETE_RANGE, request, self._encode_delete)
 
-    def _delete_answer(self, deleted: DeleteResult) -> Answer:
+    def _encode_delete(self, deleted: DeleteResult) -> Answer:
         header = self._header.at(deleted.revision)
         if large(deleted, self._sizes):
             return self._context.long_answer(lambda budget: long_delete_response(header, deleted, budget))
@@ -307,27 +307,27 @@ class KVService:
         if has_open_delete and finish(needs_guards_steps(context, request, ENDLESS)):
             return LongAnswer(partial(self._send_guarded_txn, call, request))
         if not read_only(request):
-            return context.propose(call, _TXN, request, self._txn_answer)
+            return context.propose(call, _TXN, request, self._encode_txn)
         return self._read(request, partial(self._read_txn, call, request))
 
-    def _read(self, request: TxnRequest, answer: Callable[[], Answer]) -> Answer | PendingAnswer:
+    def _read(self, request: TxnRequest, build_response: Callable[[], Answer]) -> Answer | PendingAnswer:
         """Serve a read-only transaction.  It is linearizable unless all its ranges are serializable."""
         if not request.success and not request.failure:
             self._context.etcd_bugs.avoided(EtcdBug.STALE_COMPARISON)
         elif is_serializable(request):
-            return self._context.answer(answer)
-        return self._context.read(answer)
+            return self._context.answer(build_response)
+        return self._context.read(build_response)
 
-    def _txn_answer(self, txn: TxnResult, in_parts: bool = False) -> Answer:
+    def _encode_txn(self, txn: TxnResult, in_parts: bool = False) -> Answer:
         header = self._header.at(txn.revision)
         if (txn.weight and large(txn, self._sizes)) or in_parts:
             return self._context.long_answer(lambda budget: long_txn_response(header, txn, budget))
         return txn_response(header, txn)
 
     async def _send_guarded_txn(self, call: Call, request: TxnRequest, out: AnswerParts) -> None:
-        answer = self._txn_answer(await run_guarded(self._context, call, request), in_parts=True)
-        assert isinstance(answer, LongAnswer)
-        await answer.send(out)
+        response = self._encode_txn(await run_guarded(self._context, call, request), in_parts=True)
+        assert isinstance(response, LongAnswer)
+        await response.send(out)
 
     # -- transactions with thousands of operations -------------------------------------
 
@@ -337,9 +337,9 @@ class KVService:
             outcome = await self._context.work.run(self._wide_txn_steps(call, wide, budget), budget)
         except DecodeError as error:
             raise errors.UNDECODABLE() from error
-        answer = await settled(outcome)
-        assert isinstance(answer, LongAnswer)
-        await answer.send(out)
+        response = await settled(outcome)
+        assert isinstance(response, LongAnswer)
+        await response.send(out)
 
     def _wide_txn_steps(self, call: Call, wide: WideTxn, budget: TimeBudget) -> Steps[Answer | PendingAnswer]:
         """Incremental version of :meth:`txn`."""
@@ -363,7 +363,7 @@ class KVService:
             for piece in pieces(request):
                 context.check_empty_ranges(RequestKind.TXN, piece, identity)
                 yield
-        return context.propose(call, _TXN, wide, partial(self._txn_answer, in_parts=True))
+        return context.propose(call, _TXN, wide, partial(self._encode_txn, in_parts=True))
 
     def _read_wide_steps(self, call: Call, wide: WideTxn, budget: TimeBudget) -> Steps[LongMessage]:
         request = yield from wide.decode_steps(budget)
@@ -449,10 +449,10 @@ class _RangeChunks:
         """Send a chunk.  Only the last one has a header, ``total`` and ``more``."""
         header = b"" if total is None else self._header.at(self._revision)
         result = RangeResult(records, total or 0, more, self._revision, self._keys_only)
-        answer = range_response(header, result)
+        response = range_response(header, result)
         self.sent += len(records)
-        if len(answer) < self._target_bytes // 2:
+        if len(response) < self._target_bytes // 2:
             self.size = min(self.size * 2, MAX_CHUNK_KEYS)
-        elif len(answer) > self._target_bytes * 2:
+        elif len(response) > self._target_bytes * 2:
             self.size = max(1, self.size // 2)
-        await self._responses.send(length_delimited(_RANGE_STREAM_RESPONSE, answer))
+        await self._responses.send(length_delimited(_RANGE_STREAM_RESPONSE, response))

@@ -86,7 +86,7 @@ class LeaseService:
             decode_renewal,
             self.keep_alive,
             open_ended=True,
-            shortcut=Shortcut(self._context.access.verify_nowait, self._answer_nowait),
+            shortcut=Shortcut(self._context.access.verify_nowait, self._respond_nowait),
         )
         registry.inline(service + "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, self.time_to_live)
         registry.inline(service + "LeaseLeases", rpc_pb2.LeaseLeasesRequest, self.leases)
@@ -107,9 +107,9 @@ class LeaseService:
         request.TTL = max(request.TTL, self._minimum_ttl)
         while request.ID == 0:
             request.ID = context.random.getrandbits(64) & _MAX_ID
-        return context.propose(call, RequestKind.LEASE_GRANT, request, self._grant_answer)
+        return context.propose(call, RequestKind.LEASE_GRANT, request, self._encode_grant)
 
-    def _grant_answer(self, result: object) -> bytes:
+    def _encode_grant(self, result: object) -> bytes:
         granted = cast("GrantResult", result)
         response = rpc_pb2.LeaseGrantResponse(ID=granted.lease_id, TTL=granted.ttl)
         return self._context.header.now() + response.SerializeToString()
@@ -124,10 +124,10 @@ class LeaseService:
     async def keep_alive(self, call: Call, requests: Requests, responses: Responses) -> None:
         """Renew leases.  Each request is answered with the lease's TTL, or 0 if there is no such lease."""
         header = self._context.header
-        answer_at_once = partial(self._send_at_once, call, responses)
+        try_to_respond = partial(self._send_nowait, call, responses)
         while True:
             try:
-                lease_id = (await requests.receive_rest(answer_at_once)).lease_id
+                lease_id = (await requests.receive_rest(try_to_respond)).lease_id
             except EndOfRequests:
                 return
             # If the lease is revoked concurrently, the response must not report a revision after the
@@ -157,20 +157,20 @@ class LeaseService:
             self._check_renewal(call, lease_id)
         return await self.renew(lease_id)
 
-    def _send_at_once(self, call: Call, responses: Responses, request: Renewal) -> bool:
+    def _send_nowait(self, call: Call, responses: Responses, request: Renewal) -> bool:
         """Try to renew a lease and send the response without waiting.  Return True on success."""
-        answer = self._answer_nowait(call, request) if responses.writable else None
-        if answer is None:
+        encoded = self._respond_nowait(call, request) if responses.writable else None
+        if encoded is None:
             return False
-        responses.send_nowait(answer)
+        responses.send_nowait(encoded)
         return True
 
-    def _answer_nowait(self, call: Call, request: Renewal) -> bytes | None:
+    def _respond_nowait(self, call: Call, request: Renewal) -> bytes | None:
         """Renew a lease and return the response, or return None if that would require waiting."""
         lease_id = request.lease_id
         if self._auth.enabled and not self._may_renew(call, lease_id):
             return None
-        ttl = self._renew_at_once(lease_id)
+        ttl = self._renew_nowait(lease_id)
         if ttl is None:
             return None
         return self._context.header.now() + _renewed(lease_id, ttl)
@@ -190,7 +190,7 @@ class LeaseService:
         except AuthError as error:
             raise errors.from_state(error) from error
 
-    def _renew_at_once(self, lease_id: int) -> int | None:
+    def _renew_nowait(self, lease_id: int) -> int | None:
         """Renew a lease and return its TTL, or None in the rare case that this would require waiting."""
         context = self._context
         lessor = context.lessor
@@ -233,8 +233,8 @@ class LeaseService:
         request = rpc_pb2.LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         if auth_version:
             request += _AUTH_VERSION + auth_version.to_bytes(8, "little")
-        answer = await leader.answer(RENEW, request, self._renew_for_peer)
-        return rpc_pb2.LeaseKeepAliveResponse.FromString(answer).TTL
+        encoded = await leader.answer(RENEW, request, self._renew_for_peer)
+        return rpc_pb2.LeaseKeepAliveResponse.FromString(encoded).TTL
 
     async def _renew_for_peer(self, payload: bytes) -> bytes:
         await self._context.pass_point("beforeServeHTTPLeaseRenew")
@@ -334,13 +334,13 @@ class LeaseService:
         if sleep:
             await self._sleep(sleep)
         payload = request.SerializeToString()
-        answer = await self._context.leader.answer(TIME_TO_LIVE, payload, self._time_to_live_of)
+        encoded = await self._context.leader.answer(TIME_TO_LIVE, payload, self._time_to_live_of)
         self._auth.check_unchanged(since)
         if since:  # the leader may know of keys that this member doesn't
-            keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(answer).keys
+            keys = rpc_pb2.LeaseTimeToLiveResponse.FromString(encoded).keys
             budget = TimeBudget(0, self._context.work.sizes)
             await self._context.work.run(self._check_steps(keys, identity, since, budget), budget)
-        return self._context.header.now() + answer
+        return self._context.header.now() + encoded
 
     async def _time_to_live_for_peer(self, payload: bytes) -> bytes:
         await self._context.pass_point("beforeLookupWhenForwardLeaseTimeToLive")
@@ -362,8 +362,8 @@ class LeaseService:
             await context.replica.wait_linearizable()
         except errors.REFUSALS as error:
             raise errors.from_state(error) from error
-        answer = self._time_to_live(request, b"")
-        return answer if isinstance(answer, bytes) else await collect(answer)
+        encoded = self._time_to_live(request, b"")
+        return encoded if isinstance(encoded, bytes) else await collect(encoded)
 
     def _check_steps(
         self, keys: Sequence[bytes], identity: Identity | None, since: int, budget: TimeBudget
@@ -402,14 +402,14 @@ class LeaseService:
             with_keys = False
         except NotPrimaryError as error:
             raise errors.LEADER_CHANGED() from error
-        answer = header + response.SerializeToString()
+        encoded = header + response.SerializeToString()
         if not with_keys:
-            return answer
+            return encoded
         if context.machine.leases.key_count(request.ID) > context.work.sizes.large_records:
             return context.long_answer(
-                lambda budget: self._with_keys(answer, request.ID, identity, since, budget)
+                lambda budget: self._with_keys(encoded, request.ID, identity, since, budget)
             )
-        return answer + b"".join(map(_key_field, self._attached(request.ID)))
+        return encoded + b"".join(map(_key_field, self._attached(request.ID)))
 
     def _attached(self, lease_id: int) -> list[bytes]:
         """Return the keys attached to a lease."""
@@ -419,9 +419,9 @@ class LeaseService:
         return [record.key for record in records if record is not None and record.lease == lease_id]
 
     def _with_keys(
-        self, answer: bytes, lease_id: int, identity: Identity | None, since: int, budget: TimeBudget
+        self, encoded: bytes, lease_id: int, identity: Identity | None, since: int, budget: TimeBudget
     ) -> Steps[LongMessage]:
-        """Append a large lease's keys to ``answer``, in steps.
+        """Append a large lease's keys to ``encoded``, in steps.
 
         As in etcd, concurrent changes may or may not be visible.
         """
@@ -433,7 +433,7 @@ class LeaseService:
         if since:
             yield from self._check_steps(keys, identity, since, budget)
         message = LongMessage()
-        message.add(answer)
+        message.add(encoded)
         for start in range(0, len(keys), budget.page):
             records = map(store.get, keys[start : start + budget.page])
             message.add(

@@ -22,29 +22,29 @@ class LockService:
         """Wait until the caller acquires the lock, which is held as long as the returned key exists."""
         try:
             lease = await self._recipes.lease_or_new(call, request.lease)
-            async with self._recipes.place(call, request.name, lease) as place:
-                header = await self._acquire(call, place)
+            async with self._recipes.queue_entry(call, request.name, lease) as entry:
+                header = await self._acquire(call, entry)
         except StatusError as error:
             raise as_unknown(error) from error
-        return v3lock_pb2.LockResponse(header=header, key=place.key).SerializeToString()
+        return v3lock_pb2.LockResponse(header=header, key=entry.key).SerializeToString()
 
     async def unlock(self, call: Call, request: v3lock_pb2.UnlockRequest) -> bytes:
         """Delete the key that :meth:`lock` returned.  It is not an error if the key is already gone."""
         try:
-            answer = await self._recipes.delete(call, request.key)
+            response = await self._recipes.delete(call, request.key)
         except StatusError as error:
             raise as_unknown(error) from error
-        return v3lock_pb2.UnlockResponse(header=answer.header).SerializeToString()
+        return v3lock_pb2.UnlockResponse(header=response.header).SerializeToString()
 
-    async def _acquire(self, call: Call, place: QueueEntry) -> rpc_pb2.ResponseHeader:
+    async def _acquire(self, call: Call, entry: QueueEntry) -> rpc_pb2.ResponseHeader:
         recipes = self._recipes
         # Count the keys instead of searching for the oldest, which would make every member read the whole
         # queue.  Counting is quick only before the put.
-        count = rpc_pb2.RequestOp(request_range=count_request(place.prefix))
-        queued = await recipes.enter(call, place, count)
+        count = rpc_pb2.RequestOp(request_range=count_request(entry.prefix))
+        queued = await recipes.enter(call, entry, count)
         if not queued.responses[0].response_range.count:
             return queued.header
-        header = await recipes.wait_for_grant(call, place)
+        header = await recipes.wait_for_grant(call, entry)
         if header is None:
             raise StatusError(Code.UNKNOWN, "mutex: session is expired")
         return header

@@ -82,17 +82,17 @@ class MaintenanceService:
         access.require_admin(call)
         if access.catching_up.is_needed(call.path):
             return context.answer_later(partial(self._change_alarm, call, request))
-        return context.propose(call, RequestKind.ALARM, request, self._alarm_answer)
+        return context.propose(call, RequestKind.ALARM, request, self._encode_alarms)
 
     def _list_alarms(self, call: Call, result: object) -> bytes:
         self._context.access.require_user(call)  # again, because this member may have lagged
-        return self._alarm_answer(result)
+        return self._encode_alarms(result)
 
     async def _change_alarm(self, call: Call, request: rpc_pb2.AlarmRequest) -> bytes:
         await self._context.confirm_admin(call)
-        return self._alarm_answer(await self._context.propose_and_wait(call, RequestKind.ALARM, request))
+        return self._encode_alarms(await self._context.propose_and_wait(call, RequestKind.ALARM, request))
 
-    def _alarm_answer(self, result: object) -> bytes:
+    def _encode_alarms(self, result: object) -> bytes:
         alarms = [
             rpc_pb2.AlarmMember(memberID=member, alarm=cast("rpc_pb2.AlarmType", alarm))
             for member, alarm in cast("AlarmResult", result).alarms
@@ -199,12 +199,12 @@ class MaintenanceService:
             raise errors.BAD_TRANSFEREE()
         begun = clock.monotonic()
         timeout = context.request_timeout if call.deadline is None else call.deadline - begun
-        parties = {
+        fields = {
             "local_member_id": f"{old:x}",
             "current_leader_member_id": f"{old:x}",
             "transferee_member_id": f"{target:x}",
         }
-        log.info("leadership transfer starting", **parties)
+        log.info("leadership transfer starting", **fields)
         try:
             await replica.leadership.transfer(target, timeout)
         except errors.REFUSALS as error:

@@ -28,7 +28,7 @@ _Change = rusd_pb2.ConfigurationChange
 RETRY_SECONDS = 0.02
 """How often a blocked membership change checks whether it can proceed."""
 
-PATIENCE_SECONDS = 1.0
+VOTER_WAIT_SECONDS = 1.0
 """How long a change waits for a voter that is connected, but has not confirmed the previous change."""
 
 
@@ -61,7 +61,7 @@ class MemberChanges:
 
     async def make(self, change: rusd_pb2.ConfigurationChange) -> Sequence[Member]:
         """Add, promote or remove a member, and return the new member list."""
-        async with self._alone():
+        async with self._exclusive():
             # Check first, so that a refused change doesn't alter who votes.
             self._machine.check_configuration(change.SerializeToString())
             await self._admit_those_due()
@@ -80,17 +80,17 @@ class MemberChanges:
 
     async def admit(self) -> None:
         """Give a vote to any waiting members that are now eligible."""
-        async with self._alone():
+        async with self._exclusive():
             await self._admit_those_due()
 
     @asynccontextmanager
-    async def _alone(self) -> AsyncIterator[None]:
+    async def _exclusive(self) -> AsyncIterator[None]:
         """Wait until the previous change is complete, because Raft allows only one at a time."""
         deadline = self._clock.monotonic() + self._request_timeout
         while self._replica.is_leader and (self._is_busy or not self._may_propose()):
             if self._clock.monotonic() >= deadline:
                 raise errors.TIMEOUT()
-            await self._rest()
+            await self._pause()
         if not self._replica.is_leader:
             raise NotLeaderHereError
         self._is_busy = True
@@ -117,21 +117,21 @@ class MemberChanges:
 
         If this member is transferring leadership, the next leader admits them.
         """
-        deadline = self._clock.monotonic() + PATIENCE_SECONDS
+        deadline = self._clock.monotonic() + VOTER_WAIT_SECONDS
         await self._admit_those_due()
         while not self.votes().every_majority_can_elect and self._clock.monotonic() < deadline:
-            if self._may_propose() and not self._expects_answers():
+            if self._may_propose() and not self._is_waiting_for_voters():
                 return
-            await self._rest()
+            await self._pause()
             await self._admit_those_due()
 
     async def _prepare_removal(self, leaving: int) -> None:
         votes = self.votes()
         if not votes.waiting and not votes.unstarted:
             return
-        deadline = self._clock.monotonic() + PATIENCE_SECONDS
-        while self._expects_answers() and self._clock.monotonic() < deadline:
-            await self._rest()
+        deadline = self._clock.monotonic() + VOTER_WAIT_SECONDS
+        while self._is_waiting_for_voters() and self._clock.monotonic() < deadline:
+            await self._pause()
         while member := self.votes().to_withdraw_before_removing(leaving):
             urls = self._machine.members.require(member).peer_urls
             waiting = rusd_pb2.Member(id=member, peer_urls=urls, is_learner=True)
@@ -172,11 +172,11 @@ class MemberChanges:
         has_answered = progress is not None and (progress.active or progress.was_active)
         return has_answered and self._remote.active_since(member) is not None
 
-    def _expects_answers(self) -> bool:
+    def _is_waiting_for_voters(self) -> bool:
         """Return whether any connected voter has yet to catch up.  Commits wait only for a majority."""
         votes = self.votes()
         return any(map(self._is_connected, votes.voting - votes.present))
 
-    async def _rest(self) -> None:
+    async def _pause(self) -> None:
         await rest(self._clock, RETRY_SECONDS)
         await trio.lowlevel.checkpoint()

@@ -96,7 +96,7 @@ def txn_cost(request: TxnRequest) -> int:
 
 def txn_cost_steps(request: TxnRequest, budget: TimeBudget) -> Steps[int]:
     """Incremental version of :func:`txn_cost`."""
-    most = 0
+    max_cost = 0
     for branch in (request.success, request.failure):
         cost = 0
         for op in branch:
@@ -106,8 +106,8 @@ def txn_cost_steps(request: TxnRequest, budget: TimeBudget) -> Steps[int]:
                 cost += yield from txn_cost_steps(op, budget)
             if budget.spend(1):
                 yield
-        most = max(most, cost)
-    return most
+        max_cost = max(max_cost, cost)
+    return max_cost
 
 
 def _pages(size: int) -> int:

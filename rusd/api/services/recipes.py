@@ -93,9 +93,9 @@ class _Queue:
         for index in reversed(
             range(bisect_left(records, create_revision, key=attrgetter("create_revision")))
         ):
-            present = store.get(records[index].key)
-            if present is not None and present.create_revision < create_revision:
-                return present.key
+            current = store.get(records[index].key)
+            if current is not None and current.create_revision < create_revision:
+                return current.key
             del records[index]
             budget.left -= 2
             if budget.left <= 0:
@@ -157,9 +157,9 @@ class Recipes:
         if lease:
             return lease
         request = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_TTL_SECONDS)
-        async with self._turn_to_enter():
-            answer = await wait_for_answer(self._leases.grant(call, request))
-        lease = rpc_pb2.LeaseGrantResponse.FromString(answer).ID
+        async with self._entry_slot():
+            response = await wait_for_answer(self._leases.grant(call, request))
+        lease = rpc_pb2.LeaseGrantResponse.FromString(response).ID
         if (on_grant := ON_GRANT.get()) is not None:
             on_grant(lease)
         return lease
@@ -171,28 +171,28 @@ class Recipes:
         return await self.range(call, first_request(prefix))
 
     @asynccontextmanager
-    async def place(self, call: Call, name: bytes, lease: int) -> AsyncIterator[QueueEntry]:
+    async def queue_entry(self, call: Call, name: bytes, lease: int) -> AsyncIterator[QueueEntry]:
         """Yield a queue entry for ``call``.  If the body fails, abandon it so the next call can proceed."""
         context, abandoned = self._context, self._abandoned
-        place = QueueEntry(name, lease, Claimant(abandoned, context.machine.store.current_revision))
-        abandoned.under_way += 1
+        entry = QueueEntry(name, lease, Claimant(abandoned, context.machine.store.current_revision))
+        abandoned.in_flight += 1
         try:
-            yield place
+            yield entry
             # Even a call that won must leave the queue if its response can no longer be sent.
             await trio.lowlevel.checkpoint_if_cancelled()
             if call.deadline is not None and context.clock.monotonic() >= call.deadline:
                 raise deadline_exceeded()
-            self._granted.append(place.revision)
+            self._granted.append(entry.revision)
         except BaseException as error:
             # etcd deletes the key with the caller's token.
             is_denied = isinstance(error, StatusError) and error.code in _ACCESS_ERRORS
-            place.claimant.give_up(etcd_would_keep=is_denied)
+            entry.claimant.give_up(etcd_would_keep=is_denied)
             raise
         finally:
-            abandoned.under_way -= 1
+            abandoned.in_flight -= 1
 
     async def enter(
-        self, call: Call, place: QueueEntry, *before: rpc_pb2.RequestOp, value: bytes | None = None
+        self, call: Call, entry: QueueEntry, *before: rpc_pb2.RequestOp, value: bytes | None = None
     ) -> rpc_pb2.TxnResponse:
         """Add the entry's key to its queue, or share the key if it already exists.
 
@@ -200,65 +200,65 @@ class Recipes:
         operations first.  If ``value`` is None, an existing key keeps its value.
         """
         request = rpc_pb2.TxnRequest(
-            compare=[if_create_revision(place.key, 0)],
-            success=[*before, put_op(place.key, value or b"", place.lease)],
-            failure=[*before, get_op(place.key)],
+            compare=[if_create_revision(entry.key, 0)],
+            success=[*before, put_op(entry.key, value or b"", entry.lease)],
+            failure=[*before, get_op(entry.key)],
         )
-        async with self._turn_to_enter():
+        async with self._entry_slot():
             while True:
-                answer = await self._claim(call, place, request)
-                if answer.succeeded:
-                    place.revision = answer.header.revision
-                    return answer
-                if await self._share(call, place, answer.responses[-1].response_range.kvs[0], value):
-                    return answer
+                response = await self._claim(call, entry, request)
+                if response.succeeded:
+                    entry.revision = response.header.revision
+                    return response
+                if await self._share(call, entry, response.responses[-1].response_range.kvs[0], value):
+                    return response
 
     async def _share(
-        self, call: Call, place: QueueEntry, found: kv_pb2.KeyValue, value: bytes | None
+        self, call: Call, entry: QueueEntry, found: kv_pb2.KeyValue, value: bytes | None
     ) -> bool:
         """Claim the key ``found``, which another call created.  Return False if it has been deleted since."""
-        place.revision = found.create_revision
+        entry.revision = found.create_revision
         if value is not None and value != found.value:
-            put = rpc_pb2.PutRequest(key=place.key, value=value, lease=place.lease, prev_kv=True)
-        elif place.revision in self._granted:
+            put = rpc_pb2.PutRequest(key=entry.key, value=value, lease=entry.lease, prev_kv=True)
+        elif entry.revision in self._granted:
             return True  # the holder's claim keeps the key, so a repeated call adds no revision, as in etcd
         else:
-            put = rpc_pb2.PutRequest(key=place.key, ignore_value=True, ignore_lease=True, prev_kv=True)
+            put = rpc_pb2.PutRequest(key=entry.key, ignore_value=True, ignore_lease=True, prev_kv=True)
         request = rpc_pb2.TxnRequest(
-            compare=[if_create_revision(place.key, place.revision)],
+            compare=[if_create_revision(entry.key, entry.revision)],
             success=[rpc_pb2.RequestOp(request_put=put)],
         )
-        return (await self._claim(call, place, request)).succeeded
+        return (await self._claim(call, entry, request)).succeeded
 
-    async def _claim(self, call: Call, place: QueueEntry, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
+    async def _claim(self, call: Call, entry: QueueEntry, request: rpc_pb2.TxnRequest) -> rpc_pb2.TxnResponse:
         """Call KV/Txn to write the key.  The claimant gets the result even if the call has ended by then."""
         txn = decode_txn(request.SerializeToString())
         outcome = self._kv.txn(call, txn)
         assert isinstance(outcome, PendingAnswer)
-        self._context.replica.core.also_call(txn, place.claimant.applied)
+        self._context.replica.core.also_call(txn, entry.claimant.applied)
         try:
             return rpc_pb2.TxnResponse.FromString(await wait_for_answer(outcome))
         finally:
             self._abandoned.expect(outcome)
 
-    async def wait_for_grant(self, call: Call, place: QueueEntry) -> rpc_pb2.ResponseHeader | None:
-        """Wait until ``place`` is first in its queue.  Return None if its key was deleted in the meantime."""
+    async def wait_for_grant(self, call: Call, entry: QueueEntry) -> rpc_pb2.ResponseHeader | None:
+        """Wait until ``entry`` is first in its queue.  Return None if its key was deleted in the meantime."""
         while True:
-            await self.wait_until_first(call, place.prefix, place.revision)
-            own = await self.range(call, rpc_pb2.RangeRequest(key=place.key))
+            await self.wait_until_first(call, entry.prefix, entry.revision)
+            own = await self.range(call, rpc_pb2.RangeRequest(key=entry.key))
             if not own.kvs:
                 return None
-            if own.kvs[0].create_revision == place.revision:
+            if own.kvs[0].create_revision == entry.revision:
                 return own.header
             self.note_lost_place()  # another call has recreated the key at the back
-            await self._share(call, place, own.kvs[0], None)
+            await self._share(call, entry, own.kvs[0], None)
 
     def note_lost_place(self) -> None:
         """Warn that etcd would have let this call succeed even though its key was deleted."""
         self._context.etcd_bugs.avoided(EtcdBug.LOST_PLACE)
 
     @asynccontextmanager
-    async def _turn_to_enter(self) -> AsyncIterator[None]:
+    async def _entry_slot(self) -> AsyncIterator[None]:
         """Wait for one of the ``max_entering`` slots, as long as other calls are making progress.
 
         Without a quorum, the waiting calls time out together rather than one after another.
@@ -287,8 +287,8 @@ class Recipes:
                     pin.release()
             if older is None:
                 return
-            present = context.machine.store.get(older)
-            if present is None or present.create_revision >= create_revision:
+            current = context.machine.store.get(older)
+            if current is None or current.create_revision >= create_revision:
                 continue
             # Wait for the newest of the older keys.  Others may still be there when it is deleted.
             async with self.follow(call, older, b"", 0) as events:
@@ -331,15 +331,15 @@ class Followed:
         """Wait for the next event.  Raises :class:`~rusd.rpc.grpc.StatusError` if it was compacted."""
         await trio.lowlevel.checkpoint()
         while not self._events:
-            answers = self._stream.pull(_PULL_BYTES)
-            if not answers and not self._stream.has_output:
+            payloads = self._stream.pull(_PULL_BYTES)
+            if not payloads and not self._stream.has_output:
                 if self._on_wait is not None:
                     self._on_wait(True)
                 await self._sleeper.sleep()
                 continue
             await trio.lowlevel.checkpoint()
-            for answer in answers:
-                whole = answer if isinstance(answer, bytes) else b"".join(answer)
+            for payload in payloads:
+                whole = payload if isinstance(payload, bytes) else b"".join(payload)
                 response = rpc_pb2.WatchResponse.FromString(whole)
                 if response.canceled:
                     raise StatusError(Code.UNKNOWN, "etcdserver: mvcc: required revision has been compacted")
@@ -400,5 +400,5 @@ def get_op(key: bytes) -> rpc_pb2.RequestOp:
 
 async def wait_for_answer(outcome: bytes | PendingAnswer | LongAnswer) -> bytes:
     """Wait for an inline handler's response, and return it in one piece."""
-    answer = await settled(outcome)
-    return await collect(answer) if isinstance(answer, LongAnswer) else answer
+    result = await settled(outcome)
+    return await collect(result) if isinstance(result, LongAnswer) else result

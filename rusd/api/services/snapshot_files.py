@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 BLOB_BYTES = 32 * 1024
 """The number of file bytes sent per message, as in etcd."""
 
-_SLICES_PER_TURN = 4
+_SLICES_PER_ITERATION = 4
 """How many slices of the file are produced per event loop iteration.
 
 A slice takes less than a millisecond, while a busy server's other work takes several per iteration.  With
@@ -65,7 +65,7 @@ class SnapshotFiles:
         self._context = context
         self._threads = threads or WorkerThreads()
         self._max_files = max_files
-        self._places = trio.Semaphore(max_files)
+        self._slots = trio.Semaphore(max_files)
         self._patience_seconds = patience_seconds
         self.seconds = Histogram(doubling(0.01, 17))
         """How long it took to send each snapshot."""
@@ -81,15 +81,15 @@ class SnapshotFiles:
         with contextlib.ExitStack() as held:
             try:
                 deadline = clock.monotonic() + self._patience_seconds
-                await finish_by(clock, deadline, partial(self._take_place, held))
+                await finish_by(clock, deadline, partial(self._acquire_slot, held))
             except trio.TooSlowError:
                 text = f"etcdserver: {self._max_files} snapshots are already being sent; try again later"
                 raise StatusError(Code.RESOURCE_EXHAUSTED, text) from None
             await self._send_file(responses, check)
 
-    async def _take_place(self, held: contextlib.ExitStack) -> None:
-        await self._places.acquire()
-        held.callback(self._places.release)
+    async def _acquire_slot(self, held: contextlib.ExitStack) -> None:
+        await self._slots.acquire()
+        held.callback(self._slots.release)
 
     async def _send_file(self, responses: Responses, check: Callable[[], None]) -> None:
         context = self._context
@@ -117,10 +117,10 @@ class SnapshotFiles:
                 garbage.callback(work.discard, contents.history)
                 garbage.callback(work.discard, contents.leases)
                 await work.run(
-                    contents.collect_steps(state, budget), budget, slices_per_turn=_SLICES_PER_TURN
+                    contents.collect_steps(state, budget), budget, slices_per_turn=_SLICES_PER_ITERATION
                 )
             meta_pages, size = await work.run(
-                contents.measure_steps(budget), budget, slices_per_turn=_SLICES_PER_TURN
+                contents.measure_steps(budget), budget, slices_per_turn=_SLICES_PER_ITERATION
             )
             about = {"total_bytes": size, "storage_version": version}
             context.log.info("sending database snapshot to client", **about)
@@ -162,7 +162,7 @@ class SnapshotFiles:
                 if is_written:
                     return True
                 async with work.turn():
-                    budget.left = _SLICES_PER_TURN * budget.sizes.turn_records
+                    budget.left = _SLICES_PER_ITERATION * budget.sizes.turn_records
                     is_written = next(steps, True) is True
                 if is_written and writer.finish() != meta_pages:
                     raise AssertionError("the snapshot differs from its dry run")

@@ -45,16 +45,16 @@ HISTORY_MICROSECONDS: Final = 2_000
 REQUEST_MICROSECONDS: Final = 50
 """The estimated time to handle one request."""
 
-AT_ONCE_MICROSECONDS: Final = 2_000
+READ_CALLBACK_MICROSECONDS: Final = 2_000
 """The time budget for handling requests in read callbacks.
 
 Once it is used up, requests are left to their streams' tasks, so that the event loop can run other work.
 """
 
-CLOSED_AT_ONCE: Final = 200
+CLOSED_PER_SLICE: Final = 200
 """How many of a closed stream's watchers are removed per time slice, which takes up to 2 ms."""
 
-FREED_AT_ONCE_BYTES: Final = 4 << 20
+FREED_PER_SLICE_BYTES: Final = 4 << 20
 """How much memory is returned to the system per time slice, which takes up to 2 ms."""
 
 MAX_BYTES_WITHOUT_EVENTS: Final = 1024
@@ -65,7 +65,7 @@ OVER_BUDGET: Final = (
     "watches, or raise the limit"
 )
 
-TICKED_AT_ONCE: Final = 250
+TICKED_PER_SLICE: Final = 250
 """How many streams are asked for a progress report per time slice, which takes about a millisecond."""
 
 
@@ -85,7 +85,7 @@ class OpenStream:
         self._auth = context.machine.auth
         self._pull_bytes = context.work.sizes.pull_bytes
         self._slice_steps: int = context.work.sizes.catch_up_steps
-        self._turn_microseconds = 80 if call.is_local else 5  # includes the task that the slice wakes
+        self._slice_microseconds = 80 if call.is_local else 5  # includes the task that the slice wakes
         self._uncongested = Signal()
         self._reading = trio.CancelScope()
         self._failure: StatusError | None = None
@@ -128,26 +128,26 @@ class OpenStream:
     async def _read_requests(self, requests: Requests) -> None:
         while True:
             try:
-                request = await requests.receive_rest(self._take_at_once)
+                request = await requests.receive_rest(self._try_in_read_callback)
             except EndOfRequests:
                 return
             has_caught_up = self._checks.must_catch_up(request) and await self._checks.catch_up()
             if self._failure is not None:  # for example, the stream was evicted while this task waited
                 return
-            self._service.spent_at_once = 0
-            self._carry_out(request, has_caught_up)
+            self._service.spent_in_callbacks = 0
+            self._handle_request(request, has_caught_up)
             self._service.pump()
             while self.stream.congested:  # the client sends requests faster than it reads the responses
                 await self._uncongested.wait()
 
-    def _take_at_once(self, request: rpc_pb2.WatchRequest) -> bool:
+    def _try_in_read_callback(self, request: rpc_pb2.WatchRequest) -> bool:
         """Handle a request in the connection's read callback, or return False to leave it to the task.
 
         Go clients wait for each "created" response before they send the next request.  Avoiding the task
         switch saves a fifth of the CPU time for such a watch (benchmark "past-watchers").
         """
         service = self._service
-        if service.spent_at_once >= AT_ONCE_MICROSECONDS:
+        if service.spent_in_callbacks >= READ_CALLBACK_MICROSECONDS:
             return False
         if self._failure is not None or self.stream.congested:
             return False
@@ -155,8 +155,8 @@ class OpenStream:
             return False
         if self._auth.is_prepared and self._checks.must_catch_up(request):
             return False
-        self._carry_out(request)
-        service.spent_at_once += REQUEST_MICROSECONDS + service.pump()
+        self._handle_request(request)
+        service.spent_in_callbacks += REQUEST_MICROSECONDS + service.pump()
         return True
 
     def take_turn(self) -> int:
@@ -176,16 +176,16 @@ class OpenStream:
         if self._failure is not None or not self._responses.writable:
             stream.has_stalled = True
             return 1  # the stream is queued again when it becomes writable
-        lane = self._serial_queue
-        if lane is not None and lane.is_asleep:
+        serial_queue = self._serial_queue
+        if serial_queue is not None and serial_queue.is_asleep:
             return 1  # or when it wakes
         try:
             if self._checks.is_behind:
                 self._checks.check_again()
             room = self._service.backlog_room + self._backlog_bytes
             messages = stream.pull(self._pull_bytes, room, self._responses.may_batch)
-            if lane is not None:
-                lane.do(self._send_steps(messages))
+            if serial_queue is not None:
+                serial_queue.do(self._send_steps(messages))
             elif messages:
                 self._responses.send_many_nowait(messages)
             if stream.history_steps or self._backlog_bytes:
@@ -201,7 +201,7 @@ class OpenStream:
         if not stream.congested:
             self._uncongested.set()
         history = HISTORY_MICROSECONDS * stream.history_steps // self._slice_steps
-        return self._turn_microseconds + 2 * len(messages) + history
+        return self._slice_microseconds + 2 * len(messages) + history
 
     def _keep_pieces(self, messages: Sequence[Payload]) -> None:
         for message in messages:
@@ -216,10 +216,10 @@ class OpenStream:
         order, the last one would release them all together, which takes 12 ms for 100 MB.
         """
         freed = 0
-        while self._pieces and freed < FREED_AT_ONCE_BYTES:
+        while self._pieces and freed < FREED_PER_SLICE_BYTES:
             freed += len(self._pieces.pop())
         self._queue_up()
-        return HISTORY_MICROSECONDS * freed // FREED_AT_ONCE_BYTES
+        return HISTORY_MICROSECONDS * freed // FREED_PER_SLICE_BYTES
 
     def _hold_backlog(self, size: int) -> None:
         self._service.backlog_room += self._backlog_bytes - size
@@ -241,7 +241,7 @@ class OpenStream:
             self._close_some()
 
     def _close_some(self) -> None:
-        if not self.stream.close_some(CLOSED_AT_ONCE) or self._pieces:
+        if not self.stream.close_some(CLOSED_PER_SLICE) or self._pieces:
             self._queue_up()
             self._service.any_queued.set()
 
@@ -275,7 +275,7 @@ class OpenStream:
         self._failure = StatusError(Code.UNKNOWN, f"unexpected error in watch stream: {type(error).__name__}")
         self._reading.cancel()
 
-    def _carry_out(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:
+    def _handle_request(self, request: rpc_pb2.WatchRequest, has_caught_up: bool = False) -> None:
         share = self._share
         assert share is not None
         match request.WhichOneof("request_union"):
@@ -332,7 +332,7 @@ class WatchService:
         self.queue: deque[OpenStream] = deque()  # the streams waiting for a time slice
         self.any_queued = Signal()
         self._rest_is_due = False  # the queue will be served in the next event loop iteration
-        self.spent_at_once = 0  # microseconds spent on requests since one was last left to a task
+        self.spent_in_callbacks = 0  # microseconds spent on requests since one was last left to a task
 
     def register(self, registry: Registry) -> None:
         """Add the service's methods to ``registry``."""
@@ -381,6 +381,6 @@ class WatchService:
         clock = self.context.clock
         while True:
             await clock.sleep_until(self._ticks.next_time(clock.monotonic()))
-            for client in self._ticks.take_due(clock.monotonic(), TICKED_AT_ONCE):
+            for client in self._ticks.take_due(clock.monotonic(), TICKED_PER_SLICE):
                 client.tick_progress()
             self.pump()

@@ -108,7 +108,7 @@ class WatchChecks:
                 self._login = (identity.user, self._password_of(identity.user))
         self._waiting.append(watch_id)
         if not self._confirming:
-            self._ask()
+            self._request_confirmation()
 
     def check_again(self) -> None:
         """If permissions have changed, cancel the unconfirmed watches that would be refused now."""
@@ -154,18 +154,18 @@ class WatchChecks:
             return str(error)
         return None
 
-    def _ask(self) -> None:
+    def _request_confirmation(self) -> None:
         """Start a linearizable read that will confirm all watches created so far."""
         running = self._stream.watchers
         self._confirming = [each for each in (*self._confirming, *self._waiting) if each in running]
         self._waiting = []
         self.is_behind = bool(self._confirming)
         with suppress(ReplicaError):  # the server is stopping
-            if self.is_behind and self._access.replica.read_index(self._answered):
-                self._answered(None, None)
+            if self.is_behind and self._access.replica.read_index(self._confirmation_done):
+                self._confirmation_done(None, None)
 
-    def _answered(self, _result: object, error: Exception | None) -> None:
+    def _confirmation_done(self, _result: object, error: Exception | None) -> None:
         if error is None:
             self.check_again()
             self._confirming = []
-        self._ask()
+        self._request_confirmation()

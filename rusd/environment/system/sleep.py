@@ -33,7 +33,7 @@ def look_at_threads() -> Hashable | None:
         return round(time.process_time() - time.thread_time(), 3)
     own = str(threading.get_native_id())
     try:
-        return _look([f"/proc/self/task/{each}" for each in os.listdir("/proc/self/task") if each != own])
+        return _sample([f"/proc/self/task/{each}" for each in os.listdir("/proc/self/task") if each != own])
     except OSError:  # a thread has just ended
         return None
 
@@ -41,7 +41,7 @@ def look_at_threads() -> Hashable | None:
 def look_at_thread(thread: int) -> Hashable | None:
     """Sample the CPU time of one of this process's threads.  Return None if it is awake, or () if unknown."""
     try:
-        return _look([f"/proc/self/task/{thread}"])
+        return _sample([f"/proc/self/task/{thread}"])
     except OSError:
         return ()
 
@@ -56,7 +56,7 @@ def look_at_processes(leader: int) -> Hashable | None:
             else None
         )
     try:
-        return _look(_threads_under(leader))
+        return _sample(_threads_under(leader))
     except OSError:  # a process has just ended
         return None
 
@@ -72,7 +72,9 @@ def processor_seconds(leader: int) -> float:
 def is_awake(process: int) -> bool:
     """Return whether any thread of ``process`` is known to be awake.  Child processes don't count."""
     try:
-        return _look([f"/proc/{process}/task/{each}" for each in os.listdir(f"/proc/{process}/task")]) is None
+        return (
+            _sample([f"/proc/{process}/task/{each}" for each in os.listdir(f"/proc/{process}/task")]) is None
+        )
     except OSError:
         return False
 
@@ -83,8 +85,8 @@ def look_at_children(thread: int) -> Hashable | None:
         children = _read(f"/proc/self/task/{thread}/children").split()
     except OSError:
         return ()
-    looks = tuple(look_at_processes(int(child)) for child in children)
-    return None if None in looks else looks
+    samples = tuple(look_at_processes(int(child)) for child in children)
+    return None if None in samples else samples
 
 
 def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
@@ -101,12 +103,12 @@ def timed_sleep(process: int, thread: int | None = None) -> Hashable | None:
             paths = [f"/proc/{process}/task/{thread}"]
         else:
             paths = [path for path in _threads_under(process) if path.split("/")[2] == path.split("/")[4]]
-        return _look([path for path in paths if b"nanosleep" in _read(f"{path}/wchan")]) or None
+        return _sample([path for path in paths if b"nanosleep" in _read(f"{path}/wchan")]) or None
     except OSError:
         return None
 
 
-def _look(threads: Iterable[str]) -> tuple[bytes, ...] | None:
+def _sample(threads: Iterable[str]) -> tuple[bytes, ...] | None:
     times = []
     for path in threads:
         if _after_name(_read(f"{path}/stat"))[:1] not in _ASLEEP:

@@ -43,13 +43,13 @@ def examine(database: Database) -> Status:
             checksum = google_crc32c.extend(checksum, b"".join([key + value for key, value in entries]))
             if name == b"key" and entries:
                 revision = int.from_bytes(entries[-1][0][:_REVISION_BYTES], "big")
-                _follow(keys, entries)
+                _apply_changes(keys, entries)
     meta = dict(database.buckets[b"meta"]) if b"meta" in database.buckets else {}
     version = meta.get(b"storageVersion", b"").decode(errors="replace")
     return Status(checksum, revision, len(keys), database.size, version)
 
 
-def _follow(keys: set[bytes], entries: list[tuple[bytes, bytes]]) -> None:
+def _apply_changes(keys: set[bytes], entries: list[tuple[bytes, bytes]]) -> None:
     """Apply the changes in ``entries`` to the set of existing ``keys``."""
     for revision, value in entries:
         try:

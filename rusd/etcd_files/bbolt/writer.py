@@ -27,7 +27,7 @@ from rusd.etcd_files.bbolt.pages import (
 _META_PAGES: Final = 2
 _HEADER_BYTES: Final[int] = PAGE_HEADER.size
 
-_FEWEST_CHILDREN: Final = 2
+_MIN_CHILDREN: Final = 2
 """bbolt panics when it deletes keys below a branch page with a single child."""
 
 
@@ -246,8 +246,8 @@ class _Level:
         if self._size <= room and len(self.children) < MAX_ELEMENTS:
             self._fitting = len(self.children)
             return None
-        count = max(self._fitting, _FEWEST_CHILDREN)
-        if len(self.children) < count + _FEWEST_CHILDREN:
+        count = max(self._fitting, _MIN_CHILDREN)
+        if len(self.children) < count + _MIN_CHILDREN:
             return None
         full, self.children = self.children[:count], self.children[count:]
         self._size = sum(ELEMENT_BYTES + len(key) for key, _ in self.children)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from rusd.member.replica import Replica
 
 SAMPLES_PER_INTERVAL = 10
-LONGEST_INTERVAL_SECONDS = 3600.0
+MAX_INTERVAL_SECONDS = 3600.0
 """The maximum time between periodic compactions.  Each still keeps a full retention period of history."""
 
 REVISION_INTERVAL_SECONDS = 300.0
@@ -58,7 +58,7 @@ class PeriodicSchedule:
     mode = "periodic"
 
     def __init__(self, period: float, now: float) -> None:
-        self._compaction_interval = min(period, LONGEST_INTERVAL_SECONDS)
+        self._compaction_interval = min(period, MAX_INTERVAL_SECONDS)
         self.interval = self._compaction_interval / SAMPLES_PER_INTERVAL
         self._samples: deque[int] = deque(maxlen=int(period / self.interval + 1e-6) + 1)
         self._next = now + period

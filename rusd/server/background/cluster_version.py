@@ -115,7 +115,7 @@ class VersionMonitor:
     async def run(self) -> None:
         """Check the members' versions periodically and after elections.  Runs until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._remind, name="cluster version timer")
+            nursery.start_soon(self._run_timer, name="cluster version timer")
             if self._downgrade_interval:
                 nursery.start_soon(self._end_downgrades, name="downgrade check")
             while True:
@@ -123,7 +123,7 @@ class VersionMonitor:
                 if self._replica.is_leader:
                     await self.update()
 
-    async def _remind(self) -> None:
+    async def _run_timer(self) -> None:
         while True:
             await self._clock.sleep_until(self._clock.monotonic() + INTERVAL_SECONDS)
             self._due.set()

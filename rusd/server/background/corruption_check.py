@@ -39,10 +39,10 @@ class InconsistentError(Exception):
 
 @frozen
 class PeerHash:
-    """A member's response to a hash request.  On failure, ``answer`` is ``None`` and ``problem`` says why."""
+    """The result of a hash request.  On failure, ``response`` is ``None`` and ``problem`` says why."""
 
     member: int
-    answer: rpc_pb2.HashKVResponse | None
+    response: rpc_pb2.HashKVResponse | None
     problem: str = ""
 
 
@@ -75,7 +75,7 @@ class CorruptionChecker:
                 except ReplicaError as error:
                     self._log.warn("failed to check hash KV", error=error)
 
-    async def run_of_compactions(self, interval: float) -> None:
+    async def run_compaction_checks(self, interval: float) -> None:
         """Compare compaction hashes every ``interval`` seconds while this member is the leader.
 
         Runs until cancelled.
@@ -97,14 +97,14 @@ class CorruptionChecker:
         own = await self._own_hash()
         mismatches = 0
         for peer in await self._peer_hashes(own):
-            if peer.answer is None:
+            if peer.response is None:
                 self._log.warn(
                     "cannot fetch hash from remote peer",
                     remote_peer_id=f"{peer.member:x}",
                     error=peer.problem,
                 )
-            elif peer.answer.hash != own.hash:
-                comparable = peer.answer.compact_revision == own.compact_revision
+            elif peer.response.hash != own.hash:
+                comparable = peer.response.compact_revision == own.compact_revision
                 mismatches += comparable
                 what = "hash" if comparable else "compact revision"
                 self._log.warn(
@@ -114,8 +114,8 @@ class CorruptionChecker:
                     local_member_compact_revision=own.compact_revision,
                     local_member_hash=own.hash,
                     remote_peer_id=f"{peer.member:x}",
-                    remote_peer_compact_revision=peer.answer.compact_revision,
-                    remote_peer_hash=peer.answer.hash,
+                    remote_peer_compact_revision=peer.response.compact_revision,
+                    remote_peer_hash=peer.response.hash,
                 )
         if mismatches:
             raise InconsistentError(f"{self._own_id:x} found data inconsistency with peers")
@@ -145,24 +145,24 @@ class CorruptionChecker:
             self._log.warn("found hash mismatch", revision=revision, hash_1=first.hash, hash_2=second.hash)
             culprit = self._own_id
         for peer in peers:
-            if peer.answer is None:
+            if peer.response is None:
                 continue
-            problem = _problem_with(peer.answer, first, second, revision)
+            problem = _problem_with(peer.response, first, second, revision)
             if problem:
                 self._log.warn(
                     problem,
                     follower_peer_id=f"{peer.member:x}",
                     leader_revision=revision,
-                    follower_revision=peer.answer.header.revision,
+                    follower_revision=peer.response.header.revision,
                     leader_compact_revision=second.compact_revision,
-                    follower_compact_revision=peer.answer.compact_revision,
+                    follower_compact_revision=peer.response.compact_revision,
                     leader_hash=first.hash,
-                    follower_hash=peer.answer.hash,
+                    follower_hash=peer.response.hash,
                 )
                 culprit = peer.member if culprit is None else culprit
         if culprit is not None:
             self._raise_alarm(culprit)
-        checked = sum(peer.answer is not None for peer in peers)
+        checked = sum(peer.response is not None for peer in peers)
         self._log.info("finished peer corruption check", number_of_peers_checked=checked)
 
     # -- compactions --------------------------------------------------------------------------
@@ -181,11 +181,11 @@ class CorruptionChecker:
                 break
             checked += 1
             peers = await self._peer_hashes(own)
-            if peers and self._judge(own, peers):
+            if peers and self._compare_hashes(own, peers):
                 break
         self._log.info("finished compaction hash check", number_of_hashes_checked=checked)
 
-    def _judge(self, own: HashKv, peers: Sequence[PeerHash]) -> bool:
+    def _compare_hashes(self, own: HashKv, peers: Sequence[PeerHash]) -> bool:
         """Compare the members' hashes for one compaction, and return whether the result is conclusive.
 
         It is inconclusive if the hashes match but a member had to be skipped.  The caller then tries an older
@@ -194,13 +194,13 @@ class CorruptionChecker:
         by_hash: dict[int, list[int]] = {own.hash: [self._own_id]}
         compared = 0
         for peer in peers:
-            answer = peer.answer
-            if answer is None or answer.compact_revision != own.compact_revision:
-                reason = "no response" if answer is None else "it has a different compact revision"
+            response = peer.response
+            if response is None or response.compact_revision != own.compact_revision:
+                reason = "no response" if response is None else "it has a different compact revision"
                 self._log.warn("Skipped peer's hash", peer_id=f"{peer.member:x}", reason=reason)
                 continue
             compared += 1
-            by_hash.setdefault(answer.hash, []).append(peer.member)
+            by_hash.setdefault(response.hash, []).append(peer.member)
         if len(by_hash) == 1:
             return self._note_agreement(own, compared, len(peers))
         majority = [hash_ for hash_, members in by_hash.items() if len(members) >= quorum(len(peers) + 1)]
@@ -248,20 +248,20 @@ class CorruptionChecker:
 
     async def _peer_hashes(self, own: HashKv) -> list[PeerHash]:
         others = [member.id for member in self._machine.members.all() if member.id != self._own_id]
-        return await gather(partial(self._ask, other, own) for other in others)
+        return await gather(partial(self._fetch_hash, other, own) for other in others)
 
-    async def _ask(self, member: int, own: HashKv, method: str = HASH_KV) -> PeerHash:
+    async def _fetch_hash(self, member: int, own: HashKv, method: str = HASH_KV) -> PeerHash:
         """Ask ``member`` for its hash at the same revision as ``own``."""
         request = rpc_pb2.HashKVRequest(revision=own.hash_revision).SerializeToString()
         try:
             encoded = await self._remote.call(member, method, request, self._request_timeout)
-            answer = rpc_pb2.HashKVResponse.FromString(encoded)
-            if answer.hash == own.other_hash:  # an older release with the same history
-                answer.hash = own.hash
-            return PeerHash(member, answer)
+            response = rpc_pb2.HashKVResponse.FromString(encoded)
+            if response.hash == own.other_hash:  # an older release with the same history
+                response.hash = own.hash
+            return PeerHash(member, response)
         except StatusError as error:
             if error.code is Code.FAILED_PRECONDITION and method == HASH_KV:
-                return await self._ask(member, own, ANY_HASH_KV)
+                return await self._fetch_hash(member, own, ANY_HASH_KV)
             problem = error.message
         except (PeerError, DecodeError) as error:
             problem = str(error)
@@ -281,16 +281,18 @@ class CorruptionChecker:
             self._log.error("failed to raise a CORRUPT alarm", member_id=f"{member:x}", error=error)
 
 
-def _problem_with(answer: rpc_pb2.HashKVResponse, first: HashKv, second: HashKv, revision: int) -> str | None:
+def _problem_with(
+    response: rpc_pb2.HashKVResponse, first: HashKv, second: HashKv, revision: int
+) -> str | None:
     """Return why a follower's response is inconsistent with the leader's history, or None if it isn't.
 
     ``first`` and ``second`` are the leader's hashes, computed before and after the follower's.  ``revision``
     is the leader's current revision.
     """
-    if answer.header.revision > revision:
+    if response.header.revision > revision:
         return "revision from follower must be less than or equal to leader's"
-    if answer.compact_revision > second.compact_revision:
+    if response.compact_revision > second.compact_revision:
         return "compact revision from follower must be less than or equal to leader's"
-    if answer.compact_revision == first.compact_revision and answer.hash != first.hash:
+    if response.compact_revision == first.compact_revision and response.hash != first.hash:
         return "same compact revision then hashes must match"
     return None

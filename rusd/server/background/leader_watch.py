@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from rusd.environment import Clock
     from rusd.member.replica import Replica
 
-PATIENCE_ELECTIONS = 3
+MAX_LEADERLESS_TIMEOUTS = 3
 """How many election timeouts to wait for a leader before aborting the calls that require one.
 
 It is more than one because reopening the calls is expensive.  etcd uses the same value.
@@ -37,5 +37,5 @@ class LeaderWatch:
         while True:
             await self._clock.sleep_until(self._clock.monotonic() + self._election_timeout)
             without = 0 if self._replica.leader_id else without + 1
-            if without >= PATIENCE_ELECTIONS:
+            if without >= MAX_LEADERLESS_TIMEOUTS:
                 self._end_calls()

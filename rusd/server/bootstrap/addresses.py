@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from rusd.base.logs import Logger
     from rusd.environment import Clock, Resolver
 
-PATIENCE_SECONDS = 30.0
+LOOKUP_TIMEOUT_SECONDS = 30.0
 RETRY_SECONDS = 1.0
 """How long to keep retrying a failed host lookup, and the delay between attempts."""
 
 
-class _UnknownError(Exception):
+class _UnresolvedError(Exception):
     """A URL can't be resolved.  The message includes the URL and the reason."""
 
 
@@ -44,7 +44,7 @@ def is_same_host(one: Collection[str], other: Collection[str]) -> bool:
 class Addresses:
     """Compares URLs during server startup, resolving their hosts if necessary.
 
-    All lookups together take at most :data:`PATIENCE_SECONDS`.  Successful lookups are cached.
+    All lookups together take at most :data:`LOOKUP_TIMEOUT_SECONDS`.  Successful lookups are cached.
     """
 
     def __init__(self, resolver: Resolver, clock: Clock, log: Logger) -> None:
@@ -63,19 +63,19 @@ class Addresses:
             return ""
         try:
             resolved = zip(await self._resolved(first), await self._resolved(second), strict=True)
-        except _UnknownError as error:
+        except _UnresolvedError as error:
             return str(error)
         differences = [f'resolved urls: "{mine}" != "{yours}"' for mine, yours in resolved if mine != yours]
         return differences[0] if differences and not await self._have_same_hosts(first, second) else ""
 
     async def _have_same_hosts(self, first: Sequence[str], second: Sequence[str]) -> bool:
         """Return whether each URL has a match in the other list, considering all of each host's addresses."""
-        ours = [await self._places(parse_url(text)) for text in first]
-        theirs = [await self._places(parse_url(text)) for text in second]
+        ours = [await self._with_each_address(parse_url(text)) for text in first]
+        theirs = [await self._with_each_address(parse_url(text)) for text in second]
         matches = [[is_same_host(mine, yours) for yours in theirs] for mine in ours]
         return all(map(any, matches)) and all(map(any, zip(*matches, strict=True)))
 
-    async def _places(self, url: Url) -> Sequence[str]:
+    async def _with_each_address(self, url: Url) -> Sequence[str]:
         """Return a copy of ``url`` for each address that its host resolves to."""
         if url.host in self._known and not url.is_unix:
             with contextlib.suppress(OSError):
@@ -90,7 +90,7 @@ class Addresses:
         try:
             url = parse_url(text)
         except ValueError as error:  # MemberUpdate accepts any text
-            raise _UnknownError(f'failed to resolve "{text}" ({error})') from None
+            raise _UnresolvedError(f'failed to resolve "{text}" ({error})') from None
         if url.is_unix or url.host == "localhost":
             return text
         if url.host not in self._known:
@@ -101,7 +101,7 @@ class Addresses:
     async def _look_up(self, url: Url) -> str:
         fields = {"url": str(url), "host": url.authority}
         if self._deadline is None:
-            self._deadline = self._clock.monotonic() + PATIENCE_SECONDS
+            self._deadline = self._clock.monotonic() + LOOKUP_TIMEOUT_SECONDS
         while True:
             try:
                 address = await self._resolver.address(url.host)
@@ -114,7 +114,7 @@ class Addresses:
             self._log.warn("failed to resolve URL Host", **fields, retry_interval="1s", error=problem)
             now = self._clock.monotonic()
             if now + RETRY_SECONDS >= self._deadline:
-                raise _UnknownError(f'failed to resolve "{url}" (lookup {url.host}: {problem})')
+                raise _UnresolvedError(f'failed to resolve "{url}" (lookup {url.host}: {problem})')
             await self._clock.sleep_until(now + RETRY_SECONDS)
 
 

@@ -53,7 +53,7 @@ _DATABASE = "db"
 _BLOCK_BYTES = 1 << 20
 
 
-class _Kept(NamedTuple):
+class _Backup(NamedTuple):
     """The backup directories for etcd's files.  ``number`` is their name suffix: "", ".2", ".3", …"""
 
     number: str
@@ -78,7 +78,7 @@ class Conversion:
         self._snapshots = f"{self._member}/snap"
         self._logs = wal_directory or f"{self._member}/wal"
         # Files can't be renamed across file systems.
-        self._keeps_log_apart = bool(wal_directory) or self._are_on_two_disks(self._member, self._logs)
+        self._has_separate_log = bool(wal_directory) or self._are_on_two_disks(self._member, self._logs)
 
     def run(self, *, force_new_cluster: bool = False) -> None:
         """Convert the directory, or complete an interrupted conversion.
@@ -88,43 +88,43 @@ class Conversion:
         """
         busy = "another process is using it; stop that process first"
         try:
-            kept = self._choose_kept()
+            backup = self._choose_backup()
             # Hold the locks throughout, because another rusd may be converting the same directory.
-            with locked(self._disk, self._files_to_lock(kept)):
+            with locked(self._disk, self._files_to_lock(backup)):
                 if self._has_own_log() and not self._is_marked():
                     return
-                if kept != self._choose_kept():
+                if backup != self._choose_backup():
                     raise self._refusal(busy)
                 if not self._has_own_log():
-                    self._convert(kept, force_new_cluster=force_new_cluster)
+                    self._convert(backup, force_new_cluster=force_new_cluster)
                 self._remove_marks()
-                kept = self._without_duplicate(kept)
+                backup = self._without_duplicate(backup)
         except BlockingIOError as error:
             raise self._refusal(busy) from error
         except (RefusedError, DatabaseError) as error:
             raise self._refusal(str(error)) from error
-        way_back = ["etcd", f"--data-dir={kept.path}"]
-        if self._keeps_log_apart:
-            way_back.append(f"--wal-dir={kept.logs}")
+        etcd_command = ["etcd", f"--data-dir={backup.path}"]
+        if self._has_separate_log:
+            etcd_command.append(f"--wal-dir={backup.logs}")
         self._log.warn(
             "converted etcd's data directory",
             data_dir=self._path,
-            etcd_files=kept.path,
+            etcd_files=backup.path,
             back_to_etcd_if_single=shlex.join(["rusdutl", "migrate", *self._own_flags(), "--output-dir=NEW"]),
-            back_to_etcd_without_later_writes=shlex.join(way_back),
+            back_to_etcd_without_later_writes=shlex.join(etcd_command),
         )
 
-    def _convert(self, kept: _Kept, *, force_new_cluster: bool) -> None:
+    def _convert(self, backup: _Backup, *, force_new_cluster: bool) -> None:
         disk = self._disk
         if self._is_marked():
             self._log.info("undoing an interrupted conversion", data_dir=self._path)
-            self._undo(kept)
+            self._undo(backup)
         if not disk.exists(f"{self._snapshots}/{_DATABASE}"):
             raise MissingLogError(
                 f"{self._logs}: the log of this member is missing; put it back, or pass its directory as "
                 "--wal-dir"
             )
-        if any(self._is_of_rusd(f"{self._logs}/{name}") for name in log_files(disk, self._logs)):
+        if any(self._is_rusd_file(f"{self._logs}/{name}") for name in log_files(disk, self._logs)):
             raise RefusedError(
                 f"it also contains rusd's files; empty {self._snapshots} and {self._logs} before you copy "
                 "etcd's files there"
@@ -137,41 +137,41 @@ class Conversion:
         if member.has_v2_keys:
             self._log.warn(V2_WARNING)
         try:
-            self._put_aside(kept)
+            self._move_to_backup(backup)
             continue_member(self._path, member, wal_directory=self._wal_directory or None, disk=disk)
         except (OSError, StorageError):
             # For example, the disk is full.  If the rollback fails too, it is retried at the next startup.
             with contextlib.suppress(OSError, RefusedError):
                 if self._is_marked() and not self._has_own_log():
-                    self._undo(kept)
+                    self._undo(backup)
             raise
         # Free the keys before they are reloaded.  The machine is in a reference cycle, so it is freed late.
         member.machine.store = Store()
 
-    def _put_aside(self, kept: _Kept) -> None:
+    def _move_to_backup(self, backup: _Backup) -> None:
         disk = self._disk
-        for directory in (kept.snapshots, kept.logs):
+        for directory in (backup.snapshots, backup.logs):
             make_durably(disk, directory)
         if isinstance(disk, RealDisk):
-            self._keep_owners(kept)
+            self._copy_owners(backup)
         for directory in (self._logs, self._snapshots):
             if not conversion_mark(disk, directory):
-                with contextlib.closing(disk.open(f"{directory}/{kept.mark}", create=True)) as mark:
+                with contextlib.closing(disk.open(f"{directory}/{backup.mark}", create=True)) as mark:
                     mark.sync()
             disk.sync_directory(directory)
         # Move the oldest files first, so that the remaining log always has the newest entries.
         for name in log_files(disk, self._logs):
-            self._move(name, self._logs, kept.logs)
+            self._move(name, self._logs, backup.logs)
         for name in sorted(self._names(self._snapshots), key=_DATABASE.__eq__):
-            self._move(name, self._snapshots, kept.snapshots)
+            self._move(name, self._snapshots, backup.snapshots)
 
-    def _keep_owners(self, kept: _Kept) -> None:
+    def _copy_owners(self, backup: _Backup) -> None:
         """Copy the original directories' owner and mode to the backup, so that etcd's user can use it."""
         models = {
-            kept.path: self._member,
-            posixpath.dirname(kept.snapshots): self._member,
-            kept.snapshots: self._snapshots,
-            kept.logs: self._logs,
+            backup.path: self._member,
+            posixpath.dirname(backup.snapshots): self._member,
+            backup.snapshots: self._snapshots,
+            backup.logs: self._logs,
         }
         if any(map(os.path.islink, models)):  # root must not give away a symlink's target
             return
@@ -183,23 +183,23 @@ class Conversion:
             with contextlib.suppress(OSError):
                 os.chmod(directory, stat.S_IMODE(status.st_mode) | stat.S_IRWXU)
 
-    def _undo(self, kept: _Kept) -> None:
+    def _undo(self, backup: _Backup) -> None:
         """Move etcd's files back, in reverse order."""
         disk = self._disk
-        names = self._names(kept.snapshots)
+        names = self._names(backup.snapshots)
         if _DATABASE in names:  # then all of etcd's files have moved, and these are rusd's
             if disk.exists(f"{self._snapshots}/{_DATABASE}") and log_files(disk, self._logs):
                 raise RefusedError(
                     "different etcd files were put there during a conversion; to use them, delete "
-                    f"{self._logs}/{kept.mark}"
+                    f"{self._logs}/{backup.mark}"
                 )
             for name in self._names(self._snapshots):
                 disk.remove(f"{self._snapshots}/{name}")
             disk.sync_directory(self._snapshots)
         for name in sorted(names, key=_DATABASE.__ne__):
-            self._move(name, kept.snapshots, self._snapshots)
-        for name in reversed(log_files(disk, kept.logs)):
-            self._move(name, kept.logs, self._logs)
+            self._move(name, backup.snapshots, self._snapshots)
+        for name in reversed(log_files(disk, backup.logs)):
+            self._move(name, backup.logs, self._logs)
         self._remove_marks()
 
     def _move(self, name: str, source: str, target: str) -> None:
@@ -218,46 +218,53 @@ class Conversion:
                 self._disk.remove(f"{directory}/{name}")
                 self._disk.sync_directory(directory)
 
-    def _all_kept(self) -> Iterator[_Kept]:
+    def _all_backups(self) -> Iterator[_Backup]:
         """Yield the backup locations ``before-rusd``, ``before-rusd.2``, and so on, forever."""
         for number in itertools.chain([""], (f".{count}" for count in itertools.count(2))):
-            yield self._kept(number)
+            yield self._backup(number)
 
-    def _kept(self, number: str) -> _Kept:
+    def _backup(self, number: str) -> _Backup:
         name = KEPT_DIRECTORY + number
         path = f"{self._member}/{name}"
-        logs = posixpath.join(self._logs, name) if self._keeps_log_apart else f"{path}/member/wal"
-        return _Kept(number, path, f"{path}/member/snap", logs)
+        logs = posixpath.join(self._logs, name) if self._has_separate_log else f"{path}/member/wal"
+        return _Backup(number, path, f"{path}/member/snap", logs)
 
-    def _choose_kept(self) -> _Kept:
+    def _choose_backup(self) -> _Backup:
         """Return the backup location of an interrupted conversion, falling back to the first empty one."""
         if mark := conversion_mark(self._disk, self._logs):
-            return self._kept(posixpath.splitext(mark.removesuffix(".wal"))[1])
-        return next(kept for kept in self._all_kept() if not self._files(kept))
+            return self._backup(posixpath.splitext(mark.removesuffix(".wal"))[1])
+        return next(backup for backup in self._all_backups() if not self._files(backup))
 
-    def _without_duplicate(self, kept: _Kept) -> _Kept:
-        """Delete the backup ``kept`` if an identical earlier one exists.  Return the backup that remains."""
-        files = self._files(kept)
+    def _without_duplicate(self, backup: _Backup) -> _Backup:
+        """Delete ``backup`` if an identical earlier one exists.  Return the backup that remains."""
+        files = self._files(backup)
         with contextlib.suppress(OSError):  # for example, an earlier one belongs to another user
-            for earlier in self._all_kept():
-                if earlier == kept or not (others := self._files(earlier)):
+            for earlier in self._all_backups():
+                if earlier == backup or not (others := self._files(earlier)):
                     break
                 if list(others) == list(files) and all(map(self._are_equal, files.values(), others.values())):
-                    self._delete(kept)
+                    self._delete(backup)
                     return earlier
-        return kept
+        return backup
 
-    def _delete(self, kept: _Kept) -> None:
+    def _delete(self, backup: _Backup) -> None:
         with contextlib.suppress(OSError):
-            for path in self._files(kept).values():
+            for path in self._files(backup).values():
                 self._disk.remove(path)
             if isinstance(self._disk, RealDisk):
-                for directory in (kept.logs, kept.snapshots, posixpath.dirname(kept.snapshots), kept.path):
+                for directory in (
+                    backup.logs,
+                    backup.snapshots,
+                    posixpath.dirname(backup.snapshots),
+                    backup.path,
+                ):
                     os.rmdir(directory)
 
-    def _files(self, kept: _Kept) -> dict[str, str]:
-        """Return the paths of the files in ``kept``, by name."""
-        return {name: f"{each}/{name}" for each in (kept.snapshots, kept.logs) for name in self._names(each)}
+    def _files(self, backup: _Backup) -> dict[str, str]:
+        """Return the paths of the files in ``backup``, by name."""
+        return {
+            name: f"{each}/{name}" for each in (backup.snapshots, backup.logs) for name in self._names(each)
+        }
 
     def _are_equal(self, first: str, second: str) -> bool:
         disk = self._disk
@@ -267,11 +274,11 @@ class Conversion:
                 for offset in range(0, one.size(), _BLOCK_BYTES)
             )
 
-    def _files_to_lock(self, kept: _Kept) -> list[str]:
+    def _files_to_lock(self, backup: _Backup) -> list[str]:
         """Return etcd's files, wherever an interrupted conversion has left them."""
         disk = self._disk
-        databases = (f"{directory}/{_DATABASE}" for directory in (self._snapshots, kept.snapshots))
-        logs = (f"{each}/{name}" for each in (self._logs, kept.logs) for name in log_files(disk, each))
+        databases = (f"{directory}/{_DATABASE}" for directory in (self._snapshots, backup.snapshots))
+        logs = (f"{each}/{name}" for each in (self._logs, backup.logs) for name in log_files(disk, each))
         return [*filter(disk.exists, databases), *logs]
 
     @contextlib.contextmanager
@@ -287,7 +294,7 @@ class Conversion:
     def _has_own_log(self) -> bool:
         return self._disk.exists(self._logs) and is_own_log(self._disk, self._logs)
 
-    def _is_of_rusd(self, path: str) -> bool:
+    def _is_rusd_file(self, path: str) -> bool:
         with contextlib.closing(self._disk.open(path)) as file:
             return file.read_at(0, len(MAGIC_NAME)) == MAGIC_NAME
 

@@ -74,11 +74,11 @@ class Session:
         async with self._client.stream("/etcdserverpb.Watch/Watch", metadata) as stream:
             await stream.send(rpc_pb2.WatchRequest(create_request=watch).SerializeToString())
             while (payload := await stream.receive()) is not None:
-                answer = rpc_pb2.WatchResponse.FromString(payload)
-                if answer.events or answer.compact_revision:
+                response = rpc_pb2.WatchResponse.FromString(payload)
+                if response.events or response.compact_revision:
                     return
-                if answer.canceled:
-                    raise UnavailableError(answer.cancel_reason)
+                if response.canceled:
+                    raise UnavailableError(response.cancel_reason)
         raise UnavailableError("the discovery service closed the watch")
 
     async def _call(self, method: str, request: bytes) -> bytes:
@@ -169,7 +169,7 @@ class DiscoveryClient:
             return config.discovery_auth_token
         request = rpc_pb2.AuthenticateRequest(name=user, password=password).SerializeToString()
         try:
-            answer = await client.unary(
+            response = await client.unary(
                 "/etcdserverpb.Auth/Authenticate", request, timeout=config.discovery_request_timeout
             )
         except StatusError as error:
@@ -180,7 +180,7 @@ class DiscoveryClient:
                     error.message, "check --discovery-user and --discovery-password"
                 ) from None
             raise
-        return rpc_pb2.AuthenticateResponse.FromString(answer).token
+        return rpc_pb2.AuthenticateResponse.FromString(response).token
 
 
 def _address(endpoint: str, wants_tls: bool) -> PeerAddress:

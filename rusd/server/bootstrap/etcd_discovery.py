@@ -123,9 +123,9 @@ class _Registration:
     async def _members(self, session: Session, size: int) -> tuple[Sequence[str], int]:
         """Return the values of the first ``size`` members to register, and the current revision."""
         self._failure = _NO_MEMBERS
-        answer = await session.get(self._members_key, is_prefix=True)
+        response = await session.get(self._members_key, is_prefix=True)
         members: dict[str, str] = {}
-        for pair in sorted(answer.kvs, key=lambda pair: pair.create_revision):
+        for pair in sorted(response.kvs, key=lambda pair: pair.create_revision):
             key, value = (text.decode(errors="replace").strip() for text in (pair.key, pair.value))
             is_valid = "=" in value
             if is_valid and len(members) < size:
@@ -144,7 +144,7 @@ class _Registration:
                 "discovery: cluster is full",
                 "use a new token for a new cluster, or 'etcdctl member add' to grow this one",
             )
-        return list(members.values()), answer.header.revision
+        return list(members.values()), response.header.revision
 
 
 def _as_initial_cluster(members: Sequence[str]) -> str:

@@ -113,8 +113,8 @@ async def begin(config: Config, queries: PeerQueries, addresses: Addresses, log:
     if difference:
         raise mismatch(config, own_urls, difference)
     new_member = found(config)
-    answers = await _ask_for_members(config, queries)
-    _refuse_if_started(new_member.identity.member_id, answers)
+    responses = await _ask_for_members(config, queries)
+    _refuse_if_started(new_member.identity.member_id, responses)
     return new_member
 
 
@@ -178,9 +178,9 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
     # The URLs that this member advertises don't matter, because the cluster has known its URLs since it
     # was added.
     check_unique(listed_members(config))
-    answers = await _ask_for_members(config, queries)
-    cluster, members, own = await _choose_answer(
-        config, await _newest_first(answers, queries), addresses, log
+    responses = await _ask_for_members(config, queries)
+    cluster, members, own = await _choose_response(
+        config, await _newest_first(responses, queries), addresses, log
     )
     if not await _is_compatible(own, members, queries, log):
         raise failed_start("incompatible with current running cluster")
@@ -192,21 +192,23 @@ async def _join(config: Config, queries: PeerQueries, addresses: Addresses, log:
 async def fetch_members_again(config: Config, queries: PeerQueries, cluster: int) -> Sequence[Member]:
     """Fetch the member list after a restart interrupted joining.  It is empty if no peer responds."""
     try:
-        answers = [each for each in await _ask_for_members(config, queries) if each.cluster_id == cluster]
+        responses = [each for each in await _ask_for_members(config, queries) if each.cluster_id == cluster]
     except ValueError:  # a restart otherwise ignores --initial-cluster, so it may be invalid
         return ()
-    return next((each.members for each in await _newest_first(answers, queries) if each.members), ())
+    return next((each.members for each in await _newest_first(responses, queries) if each.members), ())
 
 
-async def _newest_first(answers: Sequence[_Answer], queries: PeerQueries) -> Sequence[_Answer]:
+async def _newest_first(
+    responses: Sequence[_MembersResponse], queries: PeerQueries
+) -> Sequence[_MembersResponse]:
     """Sort the responses by how many removed members they still list, fewest first.
 
     A stale list can match the flags if it includes a removed member with this member's URLs.  This member
     would then adopt an id that the others reject.
     """
-    listing = [answer for answer in answers if answer.members]
-    if len({answer.ids for answer in listing}) < 2:
-        return answers
+    listing = [response for response in responses if response.members]
+    if len({response.ids for response in listing}) < 2:
+        return responses
 
     async def ask(url: str) -> Sequence[int]:
         try:
@@ -215,35 +217,37 @@ async def _newest_first(answers: Sequence[_Answer], queries: PeerQueries) -> Seq
             return ()
 
     removed = {member for ids in await gather(partial(ask, each.url) for each in listing) for member in ids}
-    return sorted(answers, key=lambda answer: len(answer.ids & removed))
+    return sorted(responses, key=lambda response: len(response.ids & removed))
 
 
-async def _choose_answer(
-    config: Config, answers: Sequence[_Answer], addresses: Addresses, log: Logger
+async def _choose_response(
+    config: Config, responses: Sequence[_MembersResponse], addresses: Addresses, log: Logger
 ) -> tuple[int, Sequence[Member], Member]:
     """Return the cluster id, the member list and this member, from the first response that matches the flags.
 
     etcd simply uses the first response, but a lagging peer has a stale list, and a joining peer has none.
     """
     errors: list[UsageError] = []
-    for answer in answers:
-        members = _by_id(answer.members)
-        if answer.problem is not None:
-            log.warn("failed to get cluster response", address=f"{answer.url}/members", error=answer.problem)
+    for response in responses:
+        members = _by_id(response.members)
+        if response.problem is not None:
+            log.warn(
+                "failed to get cluster response", address=f"{response.url}/members", error=response.problem
+            )
         elif members:
             try:
                 own = await _find_own(config, members, addresses)
-                _refuse_if_started(own.id, answers)
+                _refuse_if_started(own.id, responses)
             except ValueError as error:
-                cluster = _in_go(answer.cluster_id, members)
+                cluster = _format_like_go(response.cluster_id, members)
                 errors.append(failed_start(f"error validating peerURLs {cluster}: {error}"))
             except UsageError as error:
                 errors.append(error)
             else:
-                return answer.cluster_id, members, own
+                return response.cluster_id, members, own
     if errors:
         raise errors[0]
-    if any(answer.problem is None for answer in answers):
+    if any(response.problem is None for response in responses):
         raise failed_start(f"{_NO_INFO}: failed to get raft cluster member(s) from the given URLs")
     raise failed_start(f"{_NO_INFO}: could not retrieve cluster information from the given URLs")
 
@@ -335,7 +339,7 @@ async def _cluster_version(member: Member, queries: PeerQueries) -> str | None:
 
 
 @frozen
-class _Answer:
+class _MembersResponse:
     """The member list returned by the peer at ``url``.  ``problem`` is set if the request failed."""
 
     url: str
@@ -348,28 +352,28 @@ class _Answer:
         return frozenset(member.id for member in self.members)
 
 
-async def _ask_for_members(config: Config, queries: PeerQueries) -> Sequence[_Answer]:
+async def _ask_for_members(config: Config, queries: PeerQueries) -> Sequence[_MembersResponse]:
     """Fetch the member list from all other members in ``--initial-cluster``, concurrently."""
 
-    async def ask(url: str) -> _Answer:
+    async def ask(url: str) -> _MembersResponse:
         try:
-            return _Answer(url, *await queries.fetch_members(url, QUERY_TIMEOUT_SECONDS))
+            return _MembersResponse(url, *await queries.fetch_members(url, QUERY_TIMEOUT_SECONDS))
         except PeerError as error:
-            return _Answer(url, problem=error)
+            return _MembersResponse(url, problem=error)
 
     members = parse_initial_cluster(config.initial_cluster)
     urls = sorted(str(url) for name, urls in members.items() if name != config.name for url in urls)
     return await gather(partial(ask, url) for url in urls)
 
 
-def _refuse_if_started(own: int, answers: Sequence[_Answer]) -> None:
+def _refuse_if_started(own: int, responses: Sequence[_MembersResponse]) -> None:
     """Raise an error if a peer reports that member ``own`` has run before.
 
     In that case the member has lost its data, and could vote for a leader that is missing entries the member
     had acknowledged.  A member that was added but never started is fine.  It has no client URLs yet, because
     members publish those at startup.
     """
-    members = [member for answer in answers for member in answer.members]
+    members = [member for response in responses for member in response.members]
     if any(member.id == own and member.client_urls for member in members):
         raise failed_start(lost_data(own))
 
@@ -389,7 +393,7 @@ def _by_id(members: Iterable[Member]) -> Sequence[Member]:
     return sorted(members, key=lambda member: member.id)
 
 
-def _in_go(cluster: int, members: Sequence[Member]) -> str:
+def _format_like_go(cluster: int, members: Sequence[Member]) -> str:
     """Format a cluster as it appears in etcd's error message."""
     shown = " ".join(
         f"&{{ID:{member.id:x} RaftAttributes:{{PeerURLs:[{' '.join(member.peer_urls)}] "

@@ -71,7 +71,7 @@ class LocalMember:
     fetched_members: Sequence[Member] = ()
 
     @property
-    def was_interrupted_in_joining(self) -> bool:
+    def was_interrupted_while_joining(self) -> bool:
         """Whether this member restarted before it received the log entry that adds it to the cluster."""
         is_named = self.member_id in self.node.configuration.members
         return not (self.is_new or is_named or self.machine.members.is_removed(self.member_id))
@@ -85,7 +85,7 @@ class LocalMember:
 def has_member(config: Config, environment: Environment) -> bool:
     """Return whether the configured data directory already contains a member."""
     disk, logs = environment.disk, _logs(config)
-    return (disk.exists(logs) and bool(segment_names(disk, logs))) or _is_of_etcd(config, disk)
+    return (disk.exists(logs) and bool(segment_names(disk, logs))) or _has_etcd_files(config, disk)
 
 
 async def open_when_unlocked(
@@ -126,7 +126,7 @@ def open_member(
     Raises :class:`~rusd.member.storage.StorageError`, :class:`~rusd.config.UsageError` and :class:`OSError`.
     """
     disk = environment.disk
-    if _is_of_etcd(config, disk):
+    if _has_etcd_files(config, disk):
         from rusd.server.bootstrap.conversion import Conversion
 
         conversion = Conversion(disk, _directory(config), config.wal_dir, log)
@@ -175,7 +175,7 @@ def _logs(config: Config) -> str:
     return config.wal_dir or posixpath.join(_directory(config), "member", "wal")
 
 
-def _is_of_etcd(config: Config, disk: Disk) -> bool:
+def _has_etcd_files(config: Config, disk: Disk) -> bool:
     """Return whether the data directory contains etcd files that have not been fully converted."""
     snapshots, logs = posixpath.join(_directory(config), "member", "snap"), _logs(config)
     if conversion_mark(disk, logs):

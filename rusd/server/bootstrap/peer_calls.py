@@ -54,7 +54,7 @@ def peer_environment(config: Config, environment: Environment, log: Logger) -> E
     return environment
 
 
-async def warn_of_proxies(
+async def warn_about_proxies(
     config: Config, environment: Environment, dialer: TlsDialer | None, log: Logger
 ) -> None:
     """Warn about each URL in ``--initial-cluster`` that supports only HTTP/1.  Runs while a member joins.

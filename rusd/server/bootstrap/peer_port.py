@@ -54,10 +54,10 @@ async def _accept(listener: Listener, clock: Clock, limit: trio.Semaphore, nurse
             limit.release()
             await clock.sleep_until(clock.monotonic() + _ACCEPT_RETRY_SECONDS)
         else:
-            nursery.start_soon(_answer, channel, clock, limit)
+            nursery.start_soon(_serve_connection, channel, clock, limit)
 
 
-async def _answer(channel: Channel, clock: Clock, limit: trio.Semaphore) -> None:
+async def _serve_connection(channel: Channel, clock: Clock, limit: trio.Semaphore) -> None:
     try:
         with contextlib.suppress(OSError, trio.ClosedResourceError, trio.TooSlowError):
             await finish_by(clock, clock.monotonic() + REQUEST_SECONDS, lambda: _respond(channel))

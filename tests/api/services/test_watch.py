@@ -463,15 +463,15 @@ async def test_a_burst_of_requests_is_answered_in_order_and_takes_several_passes
 async def test_each_progress_request_of_a_burst_has_its_own_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     passes = 0
     carried_out: list[int] = []
-    original = OpenStream._carry_out
+    original = OpenStream._handle_request
 
-    def carry_out(client: OpenStream, *arguments: Any) -> None:
+    def handle_request(client: OpenStream, *arguments: Any) -> None:
         carried_out.append(passes)
         original(client, *arguments)
 
     async with running() as etcd, etcd.open("Watch/Watch") as stream, trio.open_nursery() as nursery:
         await watch(stream)
-        monkeypatch.setattr(OpenStream, "_carry_out", carry_out)
+        monkeypatch.setattr(OpenStream, "_handle_request", handle_request)
         for _ in range(20):
             nursery.start_soon(stream.send, PROGRESS)
         while len(carried_out) < 20:
