@@ -259,9 +259,9 @@ def first_failure(program: Program, runs: Iterable[Run]) -> str:
     """Return the first run that fails and its promise, or an empty string."""
     for number, seed in runs:  # not with grader.search, which the grader of commit 4e9f0d8 lacks
         stage = STAGES[number - 1]
-        broken = grader.play(program, stage, seed).broken
-        if broken and (Topic.FIGURE_8 in stage.topics or not broken.is_figure_8):
-            return f"stage {number}, run {seed}: {broken.promise.name}"
+        violation = grader.play(program, stage, seed).broken  # older graders have only the old names
+        if violation and (Topic.FIGURE_8 in stage.topics or not violation.is_figure_8):
+            return f"stage {number}, run {seed}: {violation.promise.name}"
     return ""
 
 

@@ -30,13 +30,13 @@ from rusd.teaching.course.interface import (
 )
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 from rusd.teaching.course.membership import Members, MembershipChecker, is_majority
-from rusd.teaching.course.promises import COMMITMENT, PROTOCOL, SAVE_FIRST, UP_TO_DATE, Broken
+from rusd.teaching.course.rules import COMMITMENT, PROTOCOL, SAVE_FIRST, UP_TO_DATE, Violation
 from rusd.teaching.course.wording import describe, label, name, position
 
 Disk = Mapping[str, Any]
 """The contents of a disk.  Each save creates a new object, so an existing one never changes."""
 
-_FAR = 1_000_000  # a term or an index that no run reaches
+_UNREACHABLE = 1_000_000  # a term or an index that no run reaches
 
 
 class Audit(Enum):
@@ -98,7 +98,7 @@ class _CopyHost:
 class Auditor:
     """Collects the promises made during one call into the learner's code, and checks them when it returns.
 
-    ``create`` is the learner's class.  ``lines`` returns the current stack trace of the learner's code.
+    ``create`` is the learner's class.  ``stack_trace`` returns the current stack trace of the learner's code.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class Auditor:
         program: Code,
         create: Callable[[int, list[int], Host], Any],
         membership: MembershipChecker,
-        lines: Callable[[], list[str]],
+        stack_trace: Callable[[], list[str]],
         *,
         audit: Audit,
         size: int,
@@ -114,7 +114,7 @@ class Auditor:
         self._program = program
         self._create = create
         self._membership = membership
-        self._lines = lines
+        self._stack_trace = stack_trace
         self._audited = audit.servers(size)
         self._sees_saves = audit.sees_saves
         self.waiting: list[tuple[Callable[[], None], list[str]]] = []  # each check, with its stack trace
@@ -123,14 +123,16 @@ class Auditor:
         self._votes: dict[tuple[int, int], int] = {}  # the candidate, by voter and term
         self._candidates: dict[tuple[int, int], tuple[int, int]] = {}  # the last entry, by server and term
         self._last_votes: dict[int, tuple[int, int]] = {}  # term and candidate, by voter
-        self._confirmed: dict[int, _Request] = {}  # by follower: the longest log of the latest term
+        self._acknowledged: dict[int, _Request] = {}  # by follower: the longest log of the latest term
         self._followed: set[tuple[int, int, type]] = set()  # server, term and kind of each confirmation
         self._commit_terms: dict[tuple[int, int], int] = {}  # when each entry was committed, at the latest
-        self._confirmations: dict[int, dict[tuple[int, int], int]] = defaultdict(dict)  # the term, by entry
+        self._acknowledgements: dict[int, dict[tuple[int, int], int]] = defaultdict(
+            dict
+        )  # the term, by entry
         self._leaders_logs: dict[tuple[int, int], int] = {}  # an entry's term, by leader's term and index
         self._lowest: dict[int, int] = {}  # by receiver: the lowest index at which a request ended
         self._means_match = False  # whether matchIndex was seen to be no higher than stage 2 says
-        self._counts_on: bool | None = None  # whether the first matchIndex above 0 was higher than that
+        self._overshoots: bool | None = None  # whether the first matchIndex above 0 was higher than that
         # For each server: a disk, and an entry that is known to be on it.
         self._kept: dict[int, tuple[Disk, tuple[int, int]]] = {}
 
@@ -166,22 +168,22 @@ class Auditor:
             if message.voteGranted:
                 self._compare_logs(server, receiver, message.term)
                 if message.term > 1 and (server, message.term) not in self._votes:
-                    self._note(self._keeps_term, server, disk, message.term, receiver, "votes for")
+                    self._queue(self._check_term, server, disk, message.term, receiver, "votes for")
                 self._voted(server, disk, message.term, receiver)
         elif request := self._claim(server, receiver, message):
-            self._confirmations[server][request.last] = request.term
-            before = self._confirmed.get(server, request)
+            self._acknowledgements[server][request.last] = request.term
+            before = self._acknowledged.get(server, request)
             if (request.term, request.last) >= (before.term, before.last):
-                self._confirmed[server] = request
+                self._acknowledged[server] = request
             if self._kept.get(server, (None, None))[1] != request.last:  # each heartbeat confirms it again
-                self._note(self._keeps_entry, server, disk, request)
+                self._queue(self._check_entry, server, disk, request)
             if (followed := (server, request.term, request.reply)) not in self._followed:
                 self._followed.add(followed)
                 if candidate := self._votes.get((server, request.term)):  # following must not undo the vote
-                    self._note(self._keeps_vote, server, disk, request.term, candidate)
+                    self._queue(self._check_vote, server, disk, request.term, candidate)
                 elif request.term > 1:
-                    self._note(
-                        self._keeps_term,
+                    self._queue(
+                        self._check_term,
                         server,
                         disk,
                         request.term,
@@ -196,37 +198,37 @@ class Auditor:
         """
         kept = [
             last
-            for last, then in self._confirmations[voter].items()
+            for last, then in self._acknowledgements[voter].items()
             if self._is_safe(last, then) and then < term
         ]
-        if (request := self._confirmed.get(voter)) and request.term == self._requests[voter].term < term:
+        if (request := self._acknowledged.get(voter)) and request.term == self._requests[voter].term < term:
             kept.append(request.last)
         if kept and (theirs := self._candidates.get((candidate, term), max(kept))) < max(kept):
             text = f"{name(voter)} votes for {name(candidate)}, whose log ends at {position(*theirs)}"
-            raise Broken(
+            raise Violation(
                 UP_TO_DATE, f"{text}, although {name(voter)} has stored the entry {position(*max(kept))}"
             )
 
     def _is_safe(self, last: tuple[int, int], term: int) -> bool:
         """Return whether an entry was committed by this term, so that no later leader can replace it."""
-        return self._commit_terms.get(last, _FAR) <= term
+        return self._commit_terms.get(last, _UNREACHABLE) <= term
 
     def _claim(self, server: int, receiver: int, message: object) -> _Request | None:
         """Return the log position that a reply acknowledges, even if it is beyond the latest request."""
         request = self._requests.get(server)
         if request is None or not isinstance(message, AppendEntriesReply | InstallSnapshotReply):
             return None
-        claim = request if _confirms(message, receiver, request) else None
+        claim = request if _acknowledges(message, receiver, request) else None
         index = message.matchIndex
         if not isinstance(message, AppendEntriesReply) or type(index) is not int or not message.success:
             return claim
         if (receiver, message.term) != (request.leader, request.term):
             return None
         self._means_match |= index <= self._lowest[server]
-        if self._counts_on is None and index > 0:
-            self._counts_on = index > request.last[1]
+        if self._overshoots is None and index > 0:
+            self._overshoots = index > request.last[1]
         term = self._leaders_logs.get((request.term, index))
-        if self._means_match and not self._counts_on and term and index > request.last[1]:
+        if self._means_match and not self._overshoots and term and index > request.last[1]:
             return request._replace(last=(term, index), reply=AppendEntriesReply)
         return claim
 
@@ -237,15 +239,15 @@ class Auditor:
         """
         if not self._sees_saves or server not in self._audited:
             return
-        vote, request = self._last_votes.get(server), self._confirmed.get(server)
+        vote, request = self._last_votes.get(server), self._acknowledged.get(server)
         # With an entry of the vote's term, the copy would refuse any rival anyway.
         if vote and not (request and request.last[0] >= vote[0]):
-            self._note(self._keeps_vote, server, disk, *vote)
-        confirmed = self._confirmations[server].items()
-        if safe := [last for last, term in confirmed if self._is_safe(last, term)]:
-            self._note(self._keeps_committed, server, disk, max(safe))
+            self._queue(self._check_vote, server, disk, *vote)
+        acknowledged = self._acknowledgements[server].items()
+        if safe := [last for last, term in acknowledged if self._is_safe(last, term)]:
+            self._queue(self._check_committed, server, disk, max(safe))
         if request and request.term == self._requests[server].term:
-            self._note(self._keeps_entry, server, disk, request, "acknowledged")
+            self._queue(self._check_entry, server, disk, request, "acknowledged")
 
     def committed(
         self, server: int, entry: Entry, disks: Mapping[int, Disk], *, term: int, is_figure_8: bool
@@ -254,20 +256,22 @@ class Auditor:
         if not is_figure_8:
             self._commit_terms[entry.term, entry.index] = term
             if self._sees_saves and self._votes.get((server, entry.term)) == server:
-                self._note(self._counts_own_copy, server, disks[server], (entry.term, entry.index))
+                self._queue(self._record_own_copy, server, disks[server], (entry.term, entry.index))
         check = partial(
-            self._is_durable, server, entry, disks, self._membership.for_commit(entry), is_figure_8
+            self._check_durable, server, entry, disks, self._membership.for_commit(entry), is_figure_8
         )
-        self.waiting.append((check, self._lines()))
+        self.waiting.append((check, self._stack_trace()))
 
     def check(self) -> int:
-        """Run the queued checks and return their cost, measured in calls.  Raises :class:`Broken`."""
+        """Run the queued checks and return their cost, measured in calls.  Raises :class:`Violation`."""
         waiting, self.waiting, self._work = self.waiting, [], 0
-        for check, lines in reversed(waiting):  # a disk with the last entry needs no copy for the others
+        for check, stack_trace in reversed(
+            waiting
+        ):  # a disk with the last entry needs no copy for the others
             try:
                 check()
-            except Broken as broken:
-                broken.trace = broken.trace or lines
+            except Violation as violation:
+                violation.stack_trace = violation.stack_trace or stack_trace
                 raise
         return self._work
 
@@ -275,64 +279,69 @@ class Auditor:
         if (server, term) not in self._votes:
             self._votes[server, term] = candidate
             self._last_votes[server] = term, candidate
-            self._note(self._keeps_vote, server, disk, term, candidate)
+            self._queue(self._check_vote, server, disk, term, candidate)
 
-    def _note(self, check: Callable[..., None], server: int, *arguments: Any) -> None:
+    def _queue(self, check: Callable[..., None], server: int, *arguments: Any) -> None:
         if server in self._audited:
-            self.waiting.append((partial(check, server, *arguments), self._lines()))
+            self.waiting.append((partial(check, server, *arguments), self._stack_trace()))
 
     # -- the promises ------------------------------------------------------------------------
 
-    def _keeps_vote(self, server: int, disk: Disk, term: int, candidate: int) -> None:
+    def _check_vote(self, server: int, disk: Disk, term: int, candidate: int) -> None:
         rival = self._other(server, candidate)
         # This is the best log that a candidate can have, because it has no entry of its own term yet.
-        request = RequestVote(term, rival, _FAR if term > 1 else 0, term - 1)
+        request = RequestVote(term, rival, _UNREACHABLE if term > 1 else 0, term - 1)
         if self._accepts(server, disk, rival, request):
             act = "acts as the leader of" if candidate == server else f"voted for {name(candidate)} in"
             text = f"{name(server)} {act} term {term}, but a copy started from its disk"
-            raise Broken(SAVE_FIRST, f"{text} votes for {name(rival)} in the same term")
+            raise Violation(SAVE_FIRST, f"{text} votes for {name(rival)} in the same term")
 
-    def _keeps_term(self, server: int, disk: Disk, term: int, receiver: int, act: str) -> None:
+    def _check_term(self, server: int, disk: Disk, term: int, receiver: int, act: str) -> None:
         old = self._other(server, receiver)
         if self._accepts(server, disk, old, AppendEntries(term - 1, old, 0, 0, [], 0)):
             text = f"{name(server)} {act} {name(receiver)} in term {term}, but a copy started from"
-            raise Broken(SAVE_FIRST, f"{text} its disk accepts an AppendEntries from term {term - 1}")
+            raise Violation(SAVE_FIRST, f"{text} its disk accepts an AppendEntries from term {term - 1}")
 
-    def _keeps_entry(self, server: int, disk: Disk, request: _Request, act: str = "acknowledges") -> None:
-        if self._lacks(server, disk, request.last):
+    def _check_entry(self, server: int, disk: Disk, request: _Request, act: str = "acknowledges") -> None:
+        if self._is_missing(server, disk, request.last):
             what = "the snapshot" if request.reply is InstallSnapshotReply else "the entries"
             text = f"{name(server)} {act} {what} up to {position(*request.last)} from {name(request.leader)}"
-            raise Broken(SAVE_FIRST, f"{text}, but {_got(self._vote_request(server, request.last))}")
+            raise Violation(
+                SAVE_FIRST, f"{text}, but {_describe_wrong_vote(self._vote_request(server, request.last))}"
+            )
 
-    def _counts_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
+    def _record_own_copy(self, leader: int, disk: Disk, last: tuple[int, int]) -> None:
         """If a leader has saved an entry that it committed, require it to keep that entry from now on."""
         request = self._vote_request(leader, last)
         sent = self._ask(leader, disk, request.candidateId, request)
         # Only an explicit rejection shows that the entry is saved.  A missing reply proves nothing.
         if any(isinstance(reply, RequestVoteReply) and not reply.voteGranted for _, reply in sent):
-            self._confirmations[leader][last] = last[0]
+            self._acknowledgements[leader][last] = last[0]
 
-    def _keeps_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
-        if self._lacks(server, disk, last):
+    def _check_committed(self, server: int, disk: Disk, last: tuple[int, int]) -> None:
+        if self._is_missing(server, disk, last):
             text = f"{name(server)} saved the entry {position(*last)}, which is committed"
-            raise Broken(SAVE_FIRST, f"{text}, but after this save {_got(self._vote_request(server, last))}")
+            raise Violation(
+                SAVE_FIRST,
+                f"{text}, but after this save {_describe_wrong_vote(self._vote_request(server, last))}",
+            )
 
-    def _is_durable(
+    def _check_durable(
         self, server: int, entry: Entry, disks: Mapping[int, Disk], choices: list[Members], is_figure_8: bool
     ) -> None:
         keeping: set[int] = set()
         last = entry.term, entry.index
         # Start with the servers known to have the entry, so that fewer copies need to be started.
         for each in sorted(disks, key=lambda each: not self._is_kept(each, disks[each], last)):
-            if not self._lacks(each, disks[each], last):
+            if not self._is_missing(each, disks[each], last):
                 keeping.add(each)
                 if any(is_majority(keeping, members) for members in choices):
                     return
-        lacking = choices[0] - keeping
+        missing = choices[0] - keeping
         text = f"{name(server)} applies {label(entry)} as entry {entry.index}, but it is not on a majority"
-        raise Broken(
+        raise Violation(
             COMMITMENT,
-            f"{text} of the disks. A copy started from the disk of {' or '.join(map(name, sorted(lacking)))}"
+            f"{text} of the disks. A copy started from the disk of {' or '.join(map(name, sorted(missing)))}"
             " votes for a candidate whose log ends before this entry",
             entry=entry,
             is_figure_8=is_figure_8,
@@ -344,7 +353,7 @@ class Auditor:
         known, kept = self._kept.get(server, (None, last))
         return known is disk and kept >= last
 
-    def _lacks(self, server: int, disk: Disk, last: tuple[int, int]) -> bool:
+    def _is_missing(self, server: int, disk: Disk, last: tuple[int, int]) -> bool:
         """Return whether a copy of the server votes for a candidate whose log ends just before ``last``."""
         if self._is_kept(server, disk, last):
             return False
@@ -356,7 +365,7 @@ class Auditor:
 
     def _vote_request(self, server: int, last: tuple[int, int]) -> RequestVote:
         term, index = last
-        return RequestVote(_FAR, self._other(server), index - 1, term if index > 1 else 0)
+        return RequestVote(_UNREACHABLE, self._other(server), index - 1, term if index > 1 else 0)
 
     def _other(self, *servers: int) -> int:
         return next(each for each in (1, 2, 3) if each not in servers)
@@ -378,14 +387,14 @@ class Auditor:
             if not host.sent:  # a server may reply in its next tick
                 call(methodcaller("on_tick"), raft)
         except ProtocolError as error:
-            raise Broken(PROTOCOL, f"on a copy of {name(server)}, {error}", error.trace) from error
+            raise Violation(PROTOCOL, f"on a copy of {name(server)}, {error}", error.stack_trace) from error
         except CodeError:
-            self._work += self._program.turns // 50
+            self._work += self._program.iterations // 50
             return []
         return host.sent
 
 
-def _got(request: RequestVote) -> str:
+def _describe_wrong_vote(request: RequestVote) -> str:
     """Describe a vote wrongly granted by a server's copy, and list the possible causes."""
     return (
         "a copy started from its disk votes for a candidate whose log ends before that entry. The copy"
@@ -394,7 +403,7 @@ def _got(request: RequestVote) -> str:
     )
 
 
-def _confirms(message: object, receiver: int, request: _Request) -> bool:
+def _acknowledges(message: object, receiver: int, request: _Request) -> bool:
     """Return whether ``message`` acknowledges everything in ``request``."""
     return (
         isinstance(message, request.reply)

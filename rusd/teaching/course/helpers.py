@@ -28,13 +28,13 @@ from rusd.teaching.course.stages import Seed, Stage
 _MAX_HELPERS = 3  # a container may see all cores of its host
 _RUNS = range(20, 1_000_000)  # fewer are not worth a process, and more take too much memory
 _FREE, _TAKEN, _PASSED = range(3)
-_ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _END_SECONDS = 2
 _REPORT_CHARACTERS = 900  # so that a report is one atomic write to the pipe that the helpers share
 
 
 @contextmanager
-def helped(
+def start_helpers(
     program: Code, stages: Sequence[Stage], seeds: Mapping[int, Sequence[Seed]], helpers: int | None = None
 ) -> Iterator[Callable[[Stage], Iterator[Seed]]]:
     """Start the helpers, and provide a function that yields a stage's seeds that no helper has passed yet.
@@ -51,14 +51,14 @@ def helped(
         marks = {number: stack.enter_context(mmap.mmap(-1, len(each))) for number, each in seeds.items()}
         failures = stack.enter_context(closing(_Failures()))
 
-        def left(stage: Stage) -> Iterator[Seed]:
+        def remaining(stage: Stage) -> Iterator[Seed]:
             own = marks[stage.number]
             yield from (seed for at, seed in enumerate(seeds[stage.number]) if own[at] != _PASSED)
             failures.passed.append(stage)
             failures.check()
 
         with _forked(partial(_help, program, stages, seeds, marks, failures, parent=os.getpid()), helpers):
-            yield left
+            yield remaining
         failures.check()  # a helper may have been slower than the main process
 
 
@@ -72,7 +72,7 @@ class _Failures:
 
     def report(self, case: grader.Case) -> None:
         """Send a failure from a helper to the main process."""
-        self._writer.send((case.stage.number, case.seed, str(case.broken)[:_REPORT_CHARACTERS]))
+        self._writer.send((case.stage.number, case.seed, str(case.violation)[:_REPORT_CHARACTERS]))
 
     def check(self) -> None:
         """Raise :class:`FlakyError` if a helper has reported a failure in a stage that has passed."""
@@ -94,7 +94,7 @@ def _forked(work: Callable[[], None], count: int) -> Iterator[None]:
     fork = multiprocessing.get_context("fork")
     started = []
     try:
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING)  # until a helper has its handlers
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, _STOP_SIGNALS)  # until a helper has its handlers
         try:
             for _ in range(count):
                 process = fork.Process(target=work)
@@ -125,7 +125,7 @@ def _help(
     parent: int,
 ) -> None:
     def end(*_: object) -> NoReturn:
-        for number in (*_ENDING, signal.SIGALRM):
+        for number in (*_STOP_SIGNALS, signal.SIGALRM):
             signal.signal(number, signal.SIG_IGN)
         program.close()
         os._exit(0)
@@ -136,9 +136,9 @@ def _help(
 
     program.forked()
     try:
-        for number in _ENDING:
+        for number in _STOP_SIGNALS:
             signal.signal(number, end)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, _ENDING)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
         signal.signal(signal.SIGALRM, end_if_orphaned)
         signal.setitimer(signal.ITIMER_REAL, _END_SECONDS, _END_SECONDS)
         os.nice(10)
@@ -156,3 +156,6 @@ def _help(
                     own[at] = _PASSED
     finally:
         end()
+
+
+helped = start_helpers  # its name in earlier releases

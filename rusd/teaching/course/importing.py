@@ -16,7 +16,7 @@ from types import CodeType, ModuleType
 from typing import Any
 
 
-class Beside:
+class SiblingImporter:
     """The modules and packages in the same folder as ``path``.
 
     They are registered in ``sys.modules``, where dataclasses and pickle look for them: the file as ``main``,
@@ -100,3 +100,6 @@ def _import_installed(name: str, fromlist: Sequence[str] | None) -> ModuleType:
         return __import__(name, fromlist=fromlist)
     finally:
         sys.path = path
+
+
+Beside = SiblingImporter  # its name in earlier releases

@@ -27,7 +27,7 @@ _ROLES = {
 
 
 @attrs.frozen
-class Look:
+class ServerState:
     """A server's state.  Fields that weren't found are None.  ``log`` starts after index ``base``."""
 
     role: str | None
@@ -40,17 +40,17 @@ class Look:
     matchIndex: dict[int, int] | None
 
 
-def look(raft: object) -> Look:
+def state_of(raft: object) -> ServerState:
     """Return the state found in a Raft's attributes, including those of learner-defined objects it holds."""
     own = getattr(raft, "__dict__", {})
     values: dict[str, Any] = {}
     for part in own.values():
         if type(part).__module__.startswith(MODULE) and not isinstance(part, Enum):
             values |= getattr(part, "__dict__", {})
-    return look_at(values | own)
+    return state_in(values | own)
 
 
-def look_at(values: Mapping[str, Any]) -> Look:
+def state_in(values: Mapping[str, Any]) -> ServerState:
     """Return the state found in a mapping of names to values, such as a disk's contents."""
     named = {_plain(name): value for name, value in values.items()}
     snapshot = named.get("snapshot")
@@ -60,7 +60,7 @@ def look_at(values: Mapping[str, Any]) -> Look:
         log = _entries(named.get("entries"))
     if log and log[0].index <= base:  # a placeholder, or entries that the snapshot has too
         log = [entry for entry in log if entry.index > base]
-    return Look(
+    return ServerState(
         _role(named.get("role")) or _role(named.get("state")),
         _number(named.get("currentterm", named.get("term"))),
         _number(named.get("votedfor")),
@@ -102,3 +102,8 @@ def _by_server(value: object) -> dict[int, int] | None:
     if not isinstance(value, dict):
         return None
     return {server: index for server, index in value.items() if _number(server) and isinstance(index, int)}
+
+
+Look = ServerState  # its name in earlier releases
+look = state_of  # its name in earlier releases
+look_at = state_in  # its name in earlier releases

@@ -18,17 +18,17 @@ from types import CodeType, FrameType, ModuleType
 from typing import Any, NoReturn, TypeVar
 
 from rusd.base.printable import printable
-from rusd.teaching.course.importing import Beside
+from rusd.teaching.course.importing import SiblingImporter
 from rusd.teaching.course.interface import Host
 from rusd.teaching.course.wording import without_addresses
 
 T = TypeVar("T")
 
-MAX_TURNS = 1_000_000
+MAX_ITERATIONS = 1_000_000
 MODULE = "learners_raft"
-_TURN = "__rusd_turn__"
+_COUNTER = "__rusd_count__"
 _SHOWN_FRAMES = 6
-_REFUSED = {
+_FORBIDDEN_IMPORTS = {
     "has no threads: each method must do its work and return": (
         "_thread asyncio concurrent multiprocessing subprocess threading trio"
     ),
@@ -41,12 +41,12 @@ _REFUSED = {
 class CodeError(Exception):
     """Raised when the learner's code fails to load, raises an exception, or doesn't terminate.
 
-    ``trace`` lists the stack frames in the learner's file, innermost last.
+    ``stack_trace`` lists the stack frames in the learner's file, innermost last.
     """
 
-    def __init__(self, text: str, trace: Sequence[str] = ()) -> None:
+    def __init__(self, text: str, stack_trace: Sequence[str] = ()) -> None:
         super().__init__(printable(text))
-        self.trace = [printable(line) for line in trace]
+        self.stack_trace = [printable(line) for line in stack_trace]
 
 
 class ProtocolError(CodeError):
@@ -57,10 +57,10 @@ class Code(ABC):
     """A learner's Raft implementation, in any language.  Messages refer to it as ``path``."""
 
     path: str
-    turns: int
+    iterations: int
     """The duration of the latest call, in loop iterations."""
     takes_many_ticks = False
-    """Whether servers have ``on_ticks(most)``, which runs up to ``most`` ticks and returns how many ran."""
+    """Whether servers have ``on_ticks(max_ticks)``, which runs several ticks and returns how many ran."""
     is_slow = False
     """Whether a call hit a wall-clock or output limit, in which case runs should not be repeated."""
     can_be_forked = True
@@ -74,7 +74,7 @@ class Code(ABC):
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call the learner's code.  Raises :class:`CodeError`."""
 
-    def trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
+    def stack_trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
         """Format the ``frames`` that are in the learner's code.  The default is the current stack."""
         return []
 
@@ -82,7 +82,7 @@ class Code(ABC):
         """Return a server's saved state, with entries and snapshots decoded into objects."""
         return disk
 
-    def impatient(self) -> Code:
+    def with_lower_limit(self) -> Code:
         """Return this code with a lower limit on loop iterations per call, if iterations are counted."""
         return self
 
@@ -96,13 +96,14 @@ class Code(ABC):
         """Kill the code's process, if it has one."""
 
 
-class _Endless(BaseException):
+class _InfiniteLoop(BaseException):
     """Aborts an infinite loop.  The learner's ``except Exception`` doesn't catch it."""
 
 
 class Program(Code):
-    """A learner's Python file and its sibling modules.  Each call is limited to ``max_turns`` loop
-    iterations.
+    """A learner's Python file and its sibling modules.
+
+    Each call is limited to ``max_iterations`` loop iterations.
 
     If ``for_debugger`` is true, the code is compiled unmodified and under its real path, so breakpoints work.
     Otherwise they don't, because searching for a failure runs the code thousands of times.
@@ -111,26 +112,26 @@ class Program(Code):
     """
 
     def __init__(
-        self, path: str, source: str, *, max_turns: int = MAX_TURNS, for_debugger: bool = False
+        self, path: str, source: str, *, max_iterations: int = MAX_ITERATIONS, for_debugger: bool = False
     ) -> None:
         self.path = path
         self.source = source
         self.for_debugger = for_debugger
-        self.turns = 0  # of the latest call
-        self._max_turns = max_turns
+        self.iterations = 0  # of the latest call
+        self._max_iterations = max_iterations
         # The stack depth and trace of each loop that is still running after the limit, by file and line.
         self._loops: dict[tuple[str, int], tuple[int, list[str]]] = {}
         self._files: dict[str, tuple[str, list[str]]] = {}  # path and lines, by the name in the compiled code
         self._code = self._compile(path, source)
-        self._beside = Beside(path, MODULE, lambda path: self._compile(path, _read(path)))
+        self._siblings = SiblingImporter(path, MODULE, lambda path: self._compile(path, _read(path)))
 
     @classmethod
     def read(cls, path: str) -> Program:
         """Load a program from a file.  Raises :class:`CodeError`, possibly chained from an ``OSError``."""
         return cls(path, _read(path))
 
-    def impatient(self) -> Program:
-        return Program(self.path, self.source, max_turns=MAX_TURNS // 50)
+    def with_lower_limit(self) -> Program:
+        return Program(self.path, self.source, max_iterations=MAX_ITERATIONS // 50)
 
     def _compile(self, path: str, source: str) -> CodeType:
         filename = path if self.for_debugger else f"<{path}>"
@@ -138,20 +139,20 @@ class Program(Code):
         try:
             tree = ast.parse(source, filename)
             if not self.for_debugger:
-                _count_turns(tree)
+                _instrument_loops(tree)
             return compile(tree, filename, "exec", dont_inherit=True)
         except (SyntaxError, ValueError) as error:  # the latter for a null byte
             line = getattr(error, "lineno", None) or 1
             text = f"{path}:{line}: {type(error).__name__}: {getattr(error, 'msg', error)}"
-            raise CodeError(text, [self._place(filename, line, "<module>")]) from None
+            raise CodeError(text, [self._format_frame(filename, line, "<module>")]) from None
 
     def load(self, seed: int | str) -> type[Any]:
         """Execute the file in a fresh module, and return its ``Raft`` class.  Raises :class:`CodeError`."""
-        importer = _importer(_seeded_random(seed), self._beside)
-        own = {_TURN: self._turn, "__import__": importer, "input": _no_input}
+        importer = _importer(_seeded_random(seed), self._siblings)
+        own = {_COUNTER: self._count_iteration, "__import__": importer, "input": _no_input}
         if not self.for_debugger:
             own["breakpoint"] = lambda *_, **__: None
-        module = self._beside.begin(vars(builtins) | own)
+        module = self._siblings.begin(vars(builtins) | own)
         self.call(exec, self._code, vars(module))
         found = vars(module).get("Raft")
         if not isinstance(found, type):
@@ -161,51 +162,53 @@ class Program(Code):
         return found
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        self.turns = 0
+        self.iterations = 0
         try:
             result = function(*arguments)
         except KeyboardInterrupt:
             raise
         except BaseException as error:
-            raise (self._endless() if self._loops else self._raised(error)) from error
+            raise (self._loop_error() if self._loops else self._raised(error)) from error
         if self._loops:
-            raise self._endless()
+            raise self._loop_error()
         return result
 
-    def trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
+    def stack_trace(self, frames: Iterable[tuple[FrameType, int]] | None = None) -> list[str]:
         if frames is None:
             frames = reversed(list(traceback.walk_stack(sys._getframe())))
         own = [(line, frame.f_code) for frame, line in frames if frame.f_code.co_filename in self._files]
-        return [self._place(code.co_filename, line, code.co_name) for line, code in own[-_SHOWN_FRAMES:]]
+        return [
+            self._format_frame(code.co_filename, line, code.co_name) for line, code in own[-_SHOWN_FRAMES:]
+        ]
 
-    def _place(self, filename: str, line: int, function: str) -> str:
+    def _format_frame(self, filename: str, line: int, function: str) -> str:
         path, lines = self._files[filename]
         code = lines[line - 1].strip() if 0 < line <= len(lines) else ""
         return printable(f"{path}:{line}, in {function}: {code}")
 
     def _raised(self, error: BaseException) -> CodeError:
-        trace = self.trace(traceback.walk_tb(error.__traceback__))
+        stack_trace = self.stack_trace(traceback.walk_tb(error.__traceback__))
         if isinstance(error, CodeError):  # a module that the file imports can't be compiled
-            return CodeError(str(error), trace + error.trace)
-        place = trace[-1].partition(", in ")[0] if trace else self.path
+            return CodeError(str(error), stack_trace + error.stack_trace)
+        location = stack_trace[-1].partition(", in ")[0] if stack_trace else self.path
         said = traceback.TracebackException(type(error), error, None).format_exception_only()
         text = " ".join("".join(said).split()).removeprefix(f"{MODULE}.")
-        return CodeError(f"{place}: {without_addresses(text)}", trace)
+        return CodeError(f"{location}: {without_addresses(text)}", stack_trace)
 
-    def _turn(self) -> bool:
-        self.turns += 1
-        if self.turns > self._max_turns:
+    def _count_iteration(self) -> bool:
+        self.iterations += 1
+        if self.iterations > self._max_iterations:
             # The loop that hits the limit may be a short one inside the infinite one, so keep running
             # briefly.
             frame = sys._getframe(1)
             loop = frame.f_code.co_filename, frame.f_lineno
             if loop not in self._loops:
-                self._loops[loop] = len(list(traceback.walk_stack(frame))), self.trace()
-            if self.turns > self._max_turns * 1.1:
-                raise _Endless
+                self._loops[loop] = len(list(traceback.walk_stack(frame))), self.stack_trace()
+            if self.iterations > self._max_iterations * 1.1:
+                raise _InfiniteLoop
         return True
 
-    def _endless(self) -> CodeError:
+    def _loop_error(self) -> CodeError:
         loops, self._loops = self._loops, {}
         filename, line = loop = min(loops, key=lambda loop: (loops[loop][0], loop))
         return CodeError(f"{self._files[filename][0]}:{line}: this loop does not end", loops[loop][1])
@@ -221,17 +224,17 @@ def _read(path: str) -> str:
         raise CodeError(f"{path} is not a UTF-8 Python source file") from None
 
 
-def _count_turns(tree: ast.AST) -> None:
+def _instrument_loops(tree: ast.AST) -> None:
     """Instrument each loop and comprehension to call the counter once per iteration."""
     for node in list(ast.walk(tree)):
         if isinstance(node, ast.While | ast.For):
-            node.body.insert(0, ast.copy_location(ast.Expr(_turn_at(node)), node))
+            node.body.insert(0, ast.copy_location(ast.Expr(_counter_call(node)), node))
         elif isinstance(node, ast.comprehension):
-            node.ifs.insert(0, _turn_at(node.iter))
+            node.ifs.insert(0, _counter_call(node.iter))
 
 
-def _turn_at(node: ast.stmt | ast.expr) -> ast.expr:
-    call = ast.Call(ast.Name(_TURN, ast.Load()), [], [])
+def _counter_call(node: ast.stmt | ast.expr) -> ast.expr:
+    call = ast.Call(ast.Name(_COUNTER, ast.Load()), [], [])
     call.lineno = call.end_lineno = node.lineno
     call.col_offset = call.end_col_offset = node.col_offset
     return ast.fix_missing_locations(call)
@@ -241,14 +244,14 @@ def _no_input(*_: object) -> NoReturn:
     raise EOFError("your Raft cannot wait for input(): use breakpoint() and `check --debug`")
 
 
-def _importer(own_random: ModuleType, beside: Beside) -> Callable[..., ModuleType]:
+def _importer(own_random: ModuleType, siblings: SiblingImporter) -> Callable[..., ModuleType]:
     def import_module(name: str, *arguments: Any, **keywords: Any) -> ModuleType:
         if name == "random":
             return own_random
-        for reason, names in _REFUSED.items():
+        for reason, names in _FORBIDDEN_IMPORTS.items():
             if name.partition(".")[0] in names.split():
                 raise ImportError(f"your Raft cannot import {name}, because it {reason}")
-        return beside.import_module(name, *arguments, **keywords)
+        return siblings.import_module(name, *arguments, **keywords)
 
     return import_module
 

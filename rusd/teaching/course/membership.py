@@ -16,7 +16,7 @@ Members = frozenset[int]
 FOUNDERS: Members = frozenset({1, 2, 3})
 """The initial membership in stage 8."""
 
-FEWEST_MEMBERS = 2
+MIN_MEMBERS = 2
 """The minimum cluster size.  The grader detects leaders by their messages, and a single member sends none."""
 
 
@@ -83,7 +83,7 @@ class MembershipChecker:
 
     def _next(self, members: Members) -> Iterator[Members]:
         for server, adds in self._requests:
-            if (server in members) != adds and (adds or len(members) > FEWEST_MEMBERS):
+            if (server in members) != adds and (adds or len(members) > MIN_MEMBERS):
                 yield members ^ {server}
 
     def follows(self, entry: Entry, before: Members) -> str:
@@ -92,7 +92,7 @@ class MembershipChecker:
             return ""
         return (
             f"the change {label(entry)} follows a configuration with {names(before)}. A change must add or"
-            f" remove one server that an operator asked for, and leave at least {FEWEST_MEMBERS} members"
+            f" remove one server that an operator asked for, and leave at least {MIN_MEMBERS} members"
         )
 
     def change(self, leader: int, entry: Entry, holders: Callable[[Entry], Set[int]]) -> str:

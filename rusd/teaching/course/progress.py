@@ -21,10 +21,10 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
 )
-from rusd.teaching.course.membership import FEWEST_MEMBERS, is_majority
-from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
+from rusd.teaching.course.membership import MIN_MEMBERS, is_majority
+from rusd.teaching.course.rules import COMPACTION, FAST_REPAIR, PROGRESS, Violation
 from rusd.teaching.course.wording import label, name, names
-from rusd.teaching.course.world import CALMS, Kind, Machine, Step, World
+from rusd.teaching.course.world import FAULT_FREE_KINDS, Kind, Machine, Step, World
 
 
 class Topic(Flag):
@@ -83,22 +83,22 @@ class Run:
         self._cause = ""  # a sentence about a likely cause of the elections
 
     def start(self, seed: str) -> None:
-        """Start the servers.  Raises :class:`Broken`."""
+        """Start the servers.  Raises :class:`Violation`."""
         try:
             self.world.start(seed)
         finally:
-            self.world.witness.stepped(self.world, None)
+            self.world.observer.stepped(self.world, None)
 
     def do(self, step: Step) -> None:
-        """Execute a step.  Raises :class:`Broken` if a guarantee is violated."""
+        """Execute a step.  Raises :class:`Violation` if the step violates a rule."""
         if self._numbers_steps:
             step = step._replace(number=len(self.steps) + 1)
-        if step.kind in CALMS and not self._can_do_without(step):
+        if step.kind in FAULT_FREE_KINDS and not self._can_do_without(step):
             step = step._replace(group=())
         self.steps.append(step)
         self.last_begins = len(self.small_steps)
         try:
-            if step.kind not in CALMS:
+            if step.kind not in FAULT_FREE_KINDS:
                 self._small(step)
             elif step.kind in {Kind.SETTLE, Kind.CHANGE}:
                 self._settle(step)
@@ -107,14 +107,14 @@ class Run:
             else:
                 self._compact(step)
         finally:
-            self.world.witness.stepped(self.world, step)
+            self.world.observer.stepped(self.world, step)
 
-    def _can_do_without(self, calm: Step) -> bool:
-        """Return whether the servers outside ``calm.group`` are a majority of each possible configuration."""
+    def _can_do_without(self, period: Step) -> bool:
+        """Return whether the servers outside ``period.group`` are a majority of each possible membership."""
         if Topic.MEMBERS not in self.topics:
             return True
         checker = self.world.checker
-        present = self.world.machines.keys() - calm.group
+        present = self.world.machines.keys() - period.group
         return checker.has_settled_members and is_majority(present, checker.membership.members)
 
     def _small(self, step: Step) -> None:
@@ -128,7 +128,7 @@ class Run:
         problem = ""
         membership = self.world.checker.membership
         adds = step.server not in membership.members
-        for ticks in self._calm(step):  # noqa: B007 - the message needs it
+        for ticks in self._fault_free_ticks(step):  # noqa: B007 - the message needs it
             if not self._leader:
                 problem = self._no_leader()
                 continue
@@ -144,7 +144,7 @@ class Run:
                 problem += self._cause
             if not problem:
                 return
-        raise Broken(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
+        raise Violation(PROGRESS, f"after {ticks} ticks without a fault, {problem}")
 
     def _no_leader(self) -> str:
         if not self.world.checker.led:
@@ -159,7 +159,7 @@ class Run:
         membership = self.world.checker.membership
         for tick in count():
             if (member in membership.members) == adds or (
-                not adds and len(membership.members) <= FEWEST_MEMBERS
+                not adds and len(membership.members) <= MIN_MEMBERS
             ):
                 return
             if tick % self._bounds.operator_ticks == 0:
@@ -184,7 +184,7 @@ class Run:
                 while behind := self._behind(last.index, step.group):
                     yield f"the leader's entry {label(last)} has not been applied on {names(behind)}"
             if Topic.READS in self.topics:
-                yield from self._patient_reader(leader)
+                yield from self._retry_read(leader)
                 reads.append(self._read())  # the command's commit overtakes it
         command = self._write()
         while behind := self._behind(checker.commands[command], step.group):
@@ -197,7 +197,7 @@ class Run:
                 while read not in leader.answered:
                     yield f"{name(leader.number)} has not answered read {read}"
 
-    def _patient_reader(self, leader: Machine) -> Iterator[str]:
+    def _retry_read(self, leader: Machine) -> Iterator[str]:
         """Retry a read until it succeeds.  A new leader may ignore reads until it knows its commit index."""
         reads: list[int] = []
         for tick in count():
@@ -216,7 +216,7 @@ class Run:
         before = follower.applied
         served = began = 0
         tried: list[int] = []  # the decreasing values of prevLogIndex that this leader tried
-        for tick in self._calm(step):
+        for tick in self._fault_free_ticks(step):
             if follower.applied > before:
                 return
             if served != self._term:
@@ -239,7 +239,7 @@ class Run:
                 continue
             if steps > 2 and tried[0] - tried[-1] == steps:
                 text += f". {leader} goes back one entry at a time"
-            raise Broken(FAST_REPAIR, text)
+            raise Violation(FAST_REPAIR, text)
 
     def _compact(self, step: Step) -> None:
         """Require each server to drop the entries in its snapshot from disk during a fault-free period."""
@@ -248,7 +248,7 @@ class Run:
             kept = sum(entry.index <= machine.snapshot_index for entry in _entries_in(machine.saved, set()))
             if kept > self._bounds.kept_entries:
                 text = f"{name(machine.number)}'s disk still has {kept} entries"
-                raise Broken(
+                raise Violation(
                     COMPACTION, f"{text} that its snapshot up to entry {machine.snapshot_index} replaces"
                 )
 
@@ -260,7 +260,7 @@ class Run:
         self.small_steps.append(Step(Kind.READ, self._leader))
         return self.world.read(self.world.machines[self._leader])
 
-    def _calm(self, step: Step) -> Iterator[int]:
+    def _fault_free_ticks(self, step: Step) -> Iterator[int]:
         """Heal all servers except ``step.group``, and run ticks until the time limit.
 
         Each tick delivers the messages sent in the previous one.
@@ -275,17 +275,17 @@ class Run:
                 self._small(Step(Kind.FAIL_SAVE if machine.is_up else Kind.RESTART, number))
         timeouts = {number: Step(Kind.TIMEOUT, number) for number in world.machines}
         for tick in range(self._bounds.ticks + self._bounds.ticks_per_command * len(world.checker.commands)):
-            world.witness.stepped(world, step, tick)
+            world.observer.stepped(world, step, tick)
             if world.network.in_flight:
                 self._small(Step(Kind.DELIVER))
             for number, machine in world.machines.items():
                 self.small_steps.append(timeouts[number])
                 if not world.tick(machine):
                     self.small_steps.pop()
-            self._listen(step.group, tick)
+            self._track_leader(step.group, tick)
             yield tick + 1
 
-    def _listen(self, away: tuple[int, ...], tick: int) -> None:
+    def _track_leader(self, away: tuple[int, ...], tick: int) -> None:
         """Infer the current leader from this tick's messages."""
         self._quiet += 1
         members = self.world.checker.membership.members
@@ -305,13 +305,13 @@ class Run:
                 self._is_deposed |= message.term > self._term
                 if isinstance(message, RequestVote) and sender in members:
                     self._quiet, self._rival = 0, f": the elections have reached term {message.term}"
-                    self._note_haste(sender, tick)
+                    self._note_early_election(sender, tick)
                 elif isinstance(message, RequestVoteReply) and receiver not in members and not self._cause:
                     self._cause = (
                         f". {name(sender)} answers a RequestVote from {name(receiver)}, which is not a member"
                     )
 
-    def _note_haste(self, candidate: int, tick: int) -> None:
+    def _note_early_election(self, candidate: int, tick: int) -> None:
         """Record a hint if the candidate was leader a moment ago, because a trace doesn't show timers."""
         if candidate in self._led_at and (waited := tick - self._led_at[candidate]) < ELECTION_TICKS:
             self._cause = (

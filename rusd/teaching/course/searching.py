@@ -20,8 +20,8 @@ from rusd.teaching.course.situations import Director, Situation, Weather
 from rusd.teaching.course.world import Kind, Step
 
 _MAX_MOVES = 50  # in one run
-_LONGEST_PATH = 250  # in steps; a longer path is too expensive to replay
-_MAX_MAIL = 24  # earlier messages to one server
+_MAX_PATH_STEPS = 250  # a longer path is too expensive to replay
+_MAX_PAST_MESSAGES = 24  # earlier messages to one server
 _MAX_SAVES = 3  # how many of one server's saves in one move are tried with a crash
 
 
@@ -30,16 +30,16 @@ class Move(NamedTuple):
 
     name: str
     server: int
-    group: tuple[int, ...] = ()  # the servers that take part, or the sender, step and place of a message
+    group: tuple[int, ...] = ()  # the servers that take part, or a message's sender, step and position
     crash: tuple[int, int] | None = None  # the server, and which of its saves
 
 
-Looks = Sequence[Hashable]
+Descriptions = Sequence[Hashable]
 """The descriptions of a move, from coarsest to finest."""
 
 
 class Search:
-    """A search over many runs, one per call to :meth:`go_on`.  Runs start from ``scripts`` or at random."""
+    """A search with one run per call to :meth:`next_run`.  Runs start from ``scripts`` or at random."""
 
     def __init__(self, scripts: Sequence[Situation], seed: str) -> None:
         self._scripts = list(scripts)
@@ -50,15 +50,15 @@ class Search:
         self._queued: set[Hashable] = set()
         self._order = count()
         # A heap of deferred moves, ordered by novelty and path length, each with the steps that lead to it.
-        self._left: list[tuple[int, int, int, Sequence[Step], Move, Looks, int]] = []
+        self._deferred: list[tuple[int, int, int, Sequence[Step], Move, Descriptions, int]] = []
 
     @property
-    def has_begun(self) -> bool:
+    def has_done_min_runs(self) -> bool:
         """Whether the search has done its minimum number of runs: one per script, plus ten."""
         return self._runs >= self._min_runs
 
-    def go_on(self, run: Run, view: OutsideView) -> None:
-        """Reach a state, make new moves from there, and heal the cluster.  Raises :class:`Broken`."""
+    def next_run(self, run: Run, view: OutsideView) -> None:
+        """Reach a state, make new moves from there, and heal the cluster.  Raises :class:`Violation`."""
         self._runs += 1
         play = Director(run)
         latest: dict[int, Hashable] = {}  # the last move on each server, and what the server did in it
@@ -82,16 +82,16 @@ class Search:
             self._prepare(play)
             self._choose(run, view, latest)  # only to queue the moves from this state
             return 0
-        if not (self._runs % 3 and (left := self._next_left())):
+        if not (self._runs % 3 and (deferred := self._next_deferred())):
             Weather(run, f"search {self._runs}").wander(self._random.randint(0, 8))
             self._prepare(play)
             return moves
-        path, move, looks = left
+        path, move, descriptions = deferred
         for step in path:
             run.do(step)
         for machine in run.world.machines.values():
             machine.unanswered = None  # the path already includes its ticks
-        self._make(run, view, play, (move, looks), latest)
+        self._make(run, view, play, (move, descriptions), latest)
         if not move.crash:
             return moves
         # Make the server the leader, because that best reveals the state that it recovered from disk.
@@ -107,42 +107,51 @@ class Search:
                 play.do(Kind.RESTART, server)
         play.do(Kind.DELAY)
 
-    def _next_left(self) -> tuple[Sequence[Step], Move, Looks] | None:
-        while self._left:
-            *_, path, move, looks, level = heapq.heappop(self._left)
-            if looks[level] not in self._tried:
-                return path, move, looks
+    def _next_deferred(self) -> tuple[Sequence[Step], Move, Descriptions] | None:
+        while self._deferred:
+            *_, path, move, descriptions, level = heapq.heappop(self._deferred)
+            if descriptions[level] not in self._tried:
+                return path, move, descriptions
         return None
 
-    def _level(self, looks: Looks) -> int:
+    def _level(self, descriptions: Descriptions) -> int:
         """Count a move's already-tried descriptions, from the coarsest up to the first new one."""
-        return len(list(takewhile(self._tried.__contains__, looks)))
+        return len(list(takewhile(self._tried.__contains__, descriptions)))
 
-    def _leave(self, path: Sequence[Step], move: Move, looks: Looks, level: int) -> None:
+    def _defer(self, path: Sequence[Step], move: Move, descriptions: Descriptions, level: int) -> None:
         """Queue an untried move for a later run."""
-        if level < len(looks) and looks[level] not in self._queued:
-            self._queued.add(looks[level])
+        if level < len(descriptions) and descriptions[level] not in self._queued:
+            self._queued.add(descriptions[level])
             rank = level - bool(move.crash)  # there are few crashes, and no other move is like them
-            heapq.heappush(self._left, (rank, len(path), next(self._order), path, move, looks, level))
+            heapq.heappush(
+                self._deferred, (rank, len(path), next(self._order), path, move, descriptions, level)
+            )
 
-    def _choose(self, run: Run, view: OutsideView, latest: dict[int, Hashable]) -> tuple[Move, Looks] | None:
+    def _choose(
+        self, run: Run, view: OutsideView, latest: dict[int, Hashable]
+    ) -> tuple[Move, Descriptions] | None:
         """Return one of the most novel moves, and queue the others for later."""
-        look = {server: view.look(run.world, server) for server in view.servers}
-        whole, path = frozenset(look.values()), _path(run)
-        newest: dict[str, list[tuple[Move, Looks]]] = {}
+        summaries = {server: view.server_summary(run.world, server) for server in view.servers}
+        whole, path = frozenset(summaries.values()), _path(run)
+        newest: dict[str, list[tuple[Move, Descriptions]]] = {}
         best = 3
         # Describing every old message takes longer than a move, so only offer one server's messages.
         receiver = self._random.choice([*view.servers, *list(latest)[-1:] * 2])
-        for move, rough in _moves(run, view, look, receiver):
-            own = look[move.server]
-            looks = (rough, (1, rough, latest.get(move.server)), (2, rough, own), (3, rough, own, whole))
-            level = self._level(looks)
+        for move, coarse in _moves(run, view, summaries, receiver):
+            own = summaries[move.server]
+            descriptions = (
+                coarse,
+                (1, coarse, latest.get(move.server)),
+                (2, coarse, own),
+                (3, coarse, own, whole),
+            )
+            level = self._level(descriptions)
             if path is not None:
-                self._leave(path, move, looks, level)
+                self._defer(path, move, descriptions, level)
             if level < best:
                 best, newest = level, {}
             if level == best:
-                newest.setdefault(move.name, []).append((move, looks))
+                newest.setdefault(move.name, []).append((move, descriptions))
         return self._random.choice(self._random.choice(list(newest.values()))) if newest else None
 
     def _make(
@@ -150,48 +159,48 @@ class Search:
         run: Run,
         view: OutsideView,
         play: Director,
-        chosen: tuple[Move, Looks],
+        chosen: tuple[Move, Descriptions],
         latest: dict[int, Hashable],
     ) -> None:
         """Make a move, and queue a variant with a crash for each of its saves."""
-        move, looks = chosen
-        self._tried.update(looks)
+        move, descriptions = chosen
+        self._tried.update(descriptions)
         path = _path(run) if Topic.CRASHES in run.topics and move.crash is None else None
-        before = {server: view.look(run.world, server) for server in view.servers}
+        before = {server: view.server_summary(run.world, server) for server in view.servers}
         had_entries = {server: bool(guess.log) for server, guess in view.servers.items()}
-        view.deeds.clear()
+        view.actions.clear()
         _perform(play, move)
         latest.pop(move.server, None)
         for server in view.servers:
-            deeds = frozenset(what for who, what in view.deeds if who == server)
-            if deeds and server != move.server:
-                latest[server] = deeds
+            actions = frozenset(what for who, what in view.actions if who == server)
+            if actions and server != move.server:
+                latest[server] = actions
             if path is None:
                 continue
-            saves = view.deeds[server, "saves"]
+            saves = view.actions[server, "saves"]
             for save in range(1, min(saves, _MAX_SAVES) + 1):
-                rough = deeds - {"is copied"}, saves, save, had_entries[server]
-                crashed = (rough, (1, rough, before[server]), (2, rough, before[server], move.name))
-                self._leave(path, move._replace(crash=(server, save)), crashed, self._level(crashed))
-        deeds = frozenset(what for who, what in view.deeds if who == move.server)
-        latest[move.server] = looks[0] if move.name == "deliver" else move.name, deeds
+                coarse = actions - {"is copied"}, saves, save, had_entries[server]
+                crashed = (coarse, (1, coarse, before[server]), (2, coarse, before[server], move.name))
+                self._defer(path, move._replace(crash=(server, save)), crashed, self._level(crashed))
+        actions = frozenset(what for who, what in view.actions if who == move.server)
+        latest[move.server] = descriptions[0] if move.name == "deliver" else move.name, actions
 
 
 def _path(run: Run) -> Sequence[Step] | None:
     """Return the steps so far, or None if replaying them would take too long."""
-    if len(run.steps) > _LONGEST_PATH or len(run.small_steps) > len(run.steps):  # after settling
+    if len(run.steps) > _MAX_PATH_STEPS or len(run.small_steps) > len(run.steps):  # after settling
         return None
     return tuple(run.steps)
 
 
 def _moves(
-    run: Run, view: OutsideView, look: dict[int, Hashable], receiver: int
+    run: Run, view: OutsideView, summaries: dict[int, Hashable], receiver: int
 ) -> Iterator[tuple[Move, Hashable]]:
     """Return the moves that are possible now, each with its coarsest description."""
     world, topics = run.world, run.topics
     servers, members = list(view.servers), world.checker.membership.members
-    for envelope, place in view.mail(world, receiver)[-_MAX_MAIL:]:
-        yield Move("deliver", receiver, (envelope.sender, *place)), view.news(world, envelope)
+    for envelope, position in view.past_messages(world, receiver)[-_MAX_PAST_MESSAGES:]:
+        yield Move("deliver", receiver, (envelope.sender, *position)), view.message_summary(world, envelope)
     for server, guess in view.servers.items():
         machine = world.machines[server]
         yield Move("time out", server), ("time out", guess.role)
@@ -208,7 +217,7 @@ def _moves(
                 can_win = all(view.servers[each].last <= guess.last for each in group)
                 yield (
                     Move("elect", server, group),
-                    ("elect", can_win, min(guess.reigns, 1), guess.has_restarted),
+                    ("elect", can_win, min(guess.times_elected, 1), guess.has_restarted),
                 )
             continue
         is_deposed = guess.term < world.checker.term
@@ -216,15 +225,15 @@ def _moves(
         if Topic.MEMBERS in topics:
             for other in servers:
                 is_member = other in members
-                rough = "change", is_deposed, is_member, other == server, len(members)
-                yield Move("remove" if is_member else "add", server, (other,)), rough
+                coarse = "change", is_deposed, is_member, other == server, len(members)
+                yield Move("remove" if is_member else "add", server, (other,)), coarse
         if Topic.READS in topics:
             yield Move("read", server), ("read", is_deposed, machine.applied < world.checker.commit_index)
         for other in others:
             needs_snapshot = len(view.servers[other].log) < machine.snapshot_index
-            yield Move("spread", server, (server, other)), ("spread", needs_snapshot, look[other])
+            yield Move("spread", server, (server, other)), ("spread", needs_snapshot, summaries[other])
         for group in majorities:
-            yield Move("commit", server, group), ("commit", is_deposed, guess.reigns > 1)
+            yield Move("commit", server, group), ("commit", is_deposed, guess.times_elected > 1)
 
 
 def _deliver_all(play: Director, view: OutsideView) -> None:
@@ -234,11 +243,12 @@ def _deliver_all(play: Director, view: OutsideView) -> None:
     one.
     """
     for server in play.servers:
-        mail = sorted(
-            (place, envelope.sender) for envelope, place in view.mail(play.world, server)[-_MAX_MAIL:]
+        past_messages = sorted(
+            (position, envelope.sender)
+            for envelope, position in view.past_messages(play.world, server)[-_MAX_PAST_MESSAGES:]
         )
-        for place, sender in [*mail, *reversed(mail)]:
-            play.do(Kind.AGAIN, sender, server, place)
+        for position, sender in [*past_messages, *reversed(past_messages)]:
+            play.do(Kind.AGAIN, sender, server, position)
 
 
 def _perform(play: Director, move: Move) -> None:

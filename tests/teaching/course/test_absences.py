@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rusd.teaching.course import grader, mistakes, promises
+from rusd.teaching.course import grader, mistakes, rules
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import STAGES
 from rusd.teaching.course.world import Kind, Step, World, WorldObserver
@@ -15,7 +15,7 @@ INDEPENDENT = Path(__file__).with_name("independent")
 ABSENCES = STAGES[6].absence_names
 SLOW_STATE_MACHINE = {"self.commitIndex if knows_commit": "self.lastApplied if knows_commit"}
 RARE = {
-    "a read does not wait for the leader's backlog": ("lazy", SLOW_STATE_MACHINE, promises.FRESH_READS),
+    "a read does not wait for the leader's backlog": ("lazy", SLOW_STATE_MACHINE, rules.FRESH_READS),
     "a deposed leader answers its reads from a snapshot": (
         "plain",
         {
@@ -36,14 +36,14 @@ def edited(base: str, edits: dict[str, str]) -> str:
 @pytest.mark.long
 @pytest.mark.parametrize("mistake", RARE)
 def test_a_rare_mistake_is_found_and_the_printed_command_repeats_it(course, mistake: str) -> None:
-    base, edits, promise = RARE[mistake]
+    base, edits, rule = RARE[mistake]
     Path("raft.py").write_text(edited(base, edits), encoding="utf-8")
     case = grader.search(Program.read("raft.py"), STAGES[6], ABSENCES)
-    assert case and case.broken and promise in (None, case.broken.promise)
+    assert case and case.violation and rule in (None, case.violation.rule)
     status, output = course(f"check --stage 7 --seed {case.seed}")
     assert status == 1
     assert f"({str(case.seed).replace('-', ' ')})" in output
-    assert f"!! {case.broken.promise.name}" in output
+    assert f"!! {case.violation.rule.name}" in output
     assert f"rusd course check raft.py --stage 7 --seed {case.seed}\n" in output
 
 
@@ -106,8 +106,8 @@ class Raft(Raft):
         else:
             super().on_message(sender, message)
 """
-    broken = grader.search(
+    violation = grader.search(
         Program("raft.py", mistakes.source() + loyal), STAGES[2], STAGES[2].situations
-    ).broken
-    assert broken.promise is promises.SAVE_FIRST
-    assert " votes for " in str(broken) and "accepts an AppendEntries from term" in str(broken)
+    ).violation
+    assert violation.rule is rules.SAVE_FIRST
+    assert " votes for " in str(violation) and "accepts an AppendEntries from term" in str(violation)

@@ -223,13 +223,13 @@ def test_the_learners_text_cannot_steer_the_terminal(course: Course, code: str) 
 
 def test_the_story_shows_a_message_as_it_was_sent(course: Course) -> None:
     write(20)
-    told = course("check raft.py --stage 2")
+    trace = course("check raft.py --stage 2")
     reply = "        self.host.send(request.leaderId, reply)\n"
     source = Path("raft.py").read_text(encoding="utf-8")
     emptying = mistakes.edited(source, {reply: f"{reply}        request.entries.clear()\n"})
     Path("raft.py").write_text(emptying, encoding="utf-8")
-    assert "entries=[1:x" in told[1]
-    assert course("check raft.py --stage 2") == told
+    assert "entries=[1:x" in trace[1]
+    assert course("check raft.py --stage 2") == trace
 
 
 @pytest.mark.parametrize("command", ["check", "serve"])

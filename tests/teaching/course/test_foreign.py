@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from rusd.teaching.course import configuration_of, grader, members_of, mistakes, promises, story
+from rusd.teaching.course import configuration_of, grader, members_of, mistakes, rules, tracing
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.encoding import Encoding
 from rusd.teaching.course.foreign.languages import LANGUAGES, opened
@@ -36,31 +36,31 @@ COMPILED = pytest.mark.parametrize("language", ["go", pytest.param("rust", marks
 
 
 @contextmanager
-def speaking(source: str, folder: Path) -> Iterator[Foreign]:
+def as_process(source: str, folder: Path) -> Iterator[Foreign]:
     (folder / "raft.py").write_text(source, encoding="utf-8")
     with closing(Foreign("raft.py", [*SPEAKER, "raft.py"], str(folder), PATIENT)) as program:
         yield program
 
 
-def told(script: str, limits: Limits = PATIENT) -> str:
+def trace_text(script: str, limits: Limits = PATIENT) -> str:
     """Return the story of a shell script, in one line."""
     with closing(Foreign("./mine", ["sh", "-c", script], limits=limits)) as program:
         case = grader.grade(program, STAGES[0], ["first-election"])
-        assert case and case.broken and case.broken.promise is promises.PROTOCOL
-        text = "\n".join(story.lines(story.tell(program, case), Painter(colours=False)))
+        assert case and case.violation and case.violation.rule is rules.PROTOCOL
+        text = "\n".join(tracing.lines(tracing.trace_of(program, case), Painter(colours=False)))
     assert len(text.splitlines()) < 50 and text.replace("\n", "").isprintable()
     return " ".join(text.split())
 
 
 def verdicts(program, stage, seeds) -> list[object]:
-    broken = (grader.play(program, stage, seed).broken for seed in seeds)
-    return [each and each.promise for each in broken]
+    violation = (grader.play(program, stage, seed).violation for seed in seeds)
+    return [each and each.rule for each in violation]
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("stages", [[3, 6], pytest.param(range(7), marks=pytest.mark.long)], ids=str)
 def test_the_solution_passes_in_one_process(stages, tmp_path: Path) -> None:
-    with speaking(mistakes.source(), tmp_path) as program:
+    with as_process(mistakes.source(), tmp_path) as program:
         for stage in (STAGES[at] for at in stages):
             assert grader.grade(program, stage, [*stage.situations, 1]) is None
         assert program.starts == 1
@@ -78,8 +78,8 @@ def test_a_mistake_breaks_the_same_promise_as_in_python(numbers, tmp_path: Path)
     for number in numbers:
         source, stage = mistakes.source(number), ALL_STAGES[mistakes.MISTAKES[number - 1].stage - 1]
         inside = Program("raft.py", source)
-        seed = next(seed for seed in grader.seeds_of(stage) if grader.play(inside, stage, seed).broken)
-        with speaking(source, tmp_path) as outside:
+        seed = next(seed for seed in grader.seeds_of(stage) if grader.play(inside, stage, seed).violation)
+        with as_process(source, tmp_path) as outside:
             assert verdicts(outside, stage, [seed]) == verdicts(inside, stage, [seed]), number
 
 
@@ -112,12 +112,12 @@ def test_a_program_that_fails_only_once_gets_its_story_from_the_record(course: C
     assert "comes from a recording" in " ".join(output.split())
 
 
-def answering(line: str) -> str:
+def responding(line: str) -> str:
     return f"read call; echo {shlex.quote(line)}; {DONE}; read call"
 
 
 def sending(message: str) -> str:
-    return answering(f'{{"action":"send","to":2,"message":{message}}}')
+    return responding(f'{{"action":"send","to":2,"message":{message}}}')
 
 
 @pytest.mark.parametrize(
@@ -130,19 +130,19 @@ def sending(message: str) -> str:
         ),
         ("printf half", "exited with status 0 after writing `half`"),
         (
-            answering("Hello"),
+            responding("Hello"),
             'not a JSON object with an "action": `Hello`. Print your own text to standard error',
         ),
-        (answering("[1]"), "not a JSON object"),
+        (responding("[1]"), "not a JSON object"),
         (r"printf '\377\n'; read call; read call", "not a JSON object"),
         ("""printf '{"action":"done"}\n{"action":"done"}\n'; cat >&2""", "wrote more output after the line"),
         ("yes", "`y`"),
         ("yes again >&2", "printed too much to standard error. | again"),
         ("""yes '{"action":"answer","read":1}'""", "wrote too much to standard output"),
         ("yes | tr -d '\n'", "wrote too much to standard output: `yyy"),
-        (answering('{"action":"jump"}'), "the valid actions are send"),
-        (answering('{"action":"apply","entry":"x"}'), 'an entry must look like {"index":1'),
-        (answering('{"action":"restore","snapshot":{}}'), "a snapshot must have"),
+        (responding('{"action":"jump"}'), "the valid actions are send"),
+        (responding('{"action":"apply","entry":"x"}'), 'an entry must look like {"index":1'),
+        (responding('{"action":"restore","snapshot":{}}'), "a snapshot must have"),
         (sending("3"), 'a message must be an object with a "type", not 3'),
         (sending('{"type":"RequestVoteReply","term":1}'), 'is missing the field "voteGranted"'),
         (sending('{"type":"RequestVoteReply","term":"1"}'), 'term must be an integer, not "1"'),
@@ -150,13 +150,13 @@ def sending(message: str) -> str:
     ],
 )
 def test_a_program_that_misbehaves_is_explained(script: str, said: str) -> None:
-    small = Limits(seconds=100, first_seconds=100, actions=100, answer_bytes=100_000, printed_bytes=100_000)
-    assert said in told(script, small)
+    small = Limits(seconds=100, first_seconds=100, actions=100, response_bytes=100_000, printed_bytes=100_000)
+    assert said in trace_text(script, small)
 
 
 def test_a_line_that_ends_the_call_can_be_too_long() -> None:
-    tiny = Limits(seconds=100, first_seconds=100, answer_bytes=17)  # all of the line but its newline
-    assert "wrote too much to standard output" in told(f"read call; {DONE}; read call", tiny)
+    tiny = Limits(seconds=100, first_seconds=100, response_bytes=17)  # all of the line but its newline
+    assert "wrote too much to standard output" in trace_text(f"read call; {DONE}; read call", tiny)
 
 
 def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None:
@@ -164,7 +164,7 @@ def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
     script = f"exec 3>{pipe}; sleep 1000 & read call; {DONE}; wait"
     try:
-        said = told(script, Limits(seconds=0.05, first_seconds=100))
+        said = trace_text(script, Limits(seconds=0.05, first_seconds=100))
         assert re.search(r"did not finish the call within 0\.\d s", said)
         assert select.select([reader], [], [], 100)[0] and os.read(reader, 1) == b""  # no writer is left
     finally:
@@ -172,12 +172,12 @@ def test_a_program_that_hangs_is_ended_with_its_children(tmp_path: Path) -> None
 
 
 def test_a_busy_machine_gives_a_program_more_time_up_to_a_limit() -> None:
-    assert [Limits().stretch(crowding) for crowding in (0.1, 2.5, 1000)] == [1, 2.5, 6]
+    assert [Limits().stretch(load) for load in (0.1, 2.5, 1000)] == [1, 2.5, 6]
 
 
 def test_the_time_in_a_verdict_is_the_one_that_has_passed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.getloadavg", lambda: (1e12, 0, 0))
-    said = told(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
+    said = trace_text(f"read call; {DONE}; read call; read call", Limits(seconds=0.05, first_seconds=100))
     assert re.search(r"did not finish the call within 0\.[3-6] s", said)
 
 
@@ -186,7 +186,7 @@ def test_a_program_may_take_many_ticks_in_one_call() -> None:
     with closing(Foreign("./mine", ["sh", "-c", script], limits=PATIENT)) as program:
         world = World(program, 3, WorldObserver())
         world.start("any")
-        with pytest.raises(promises.Broken, match='"ticks":15, but the value must be 1 to 10'):
+        with pytest.raises(rules.Violation, match='"ticks":15, but the value must be 1 to 10'):
             world.do(Step(Kind.TIMEOUT, 1))
         assert [json.loads(call).get("ticks") for call in program.record.calls[3:]] == [40, 25, 10]
 
@@ -206,7 +206,7 @@ def test_a_message_survives_its_text(message: object) -> None:
 
 def test_a_call_larger_than_a_pipe_arrives(tmp_path: Path) -> None:
     source = mistakes.source() + "    def on_command(self, command): self.host.save(size=len(command))\n"
-    with speaking(source, tmp_path) as program:
+    with as_process(source, tmp_path) as program:
         world = World(program, 3, WorldObserver())
         world.start("any")
         world.machines[1].raft.on_command("x" * 300_000)
@@ -220,16 +220,16 @@ def test_a_message_of_the_learners_own_type_arrives_as_it_was_sent() -> None:
 
 def test_the_example_of_the_protocol_is_what_the_solution_does(tmp_path: Path) -> None:
     page = read("protocol.md")
-    with speaking(mistakes.source(), tmp_path) as program:
+    with as_process(mistakes.source(), tmp_path) as program:
         program.start()
-        answers = [program.ask(call, 1) for call in re.findall("    > (.*)", page)]
-    (*_, save, send) = answers[-1].actions
+        responses = [program.ask(call, 1) for call in re.findall("    > (.*)", page)]
+    (*_, save, send) = responses[-1].actions
     shown = [json.loads(line) for line in re.findall("    < (.*)", page)]
     assert shown[1]["values"].items() <= save["values"].items()
     assert send == shown[2] | {"message": shown[2]["message"] | {"extra": None}}
     limits = Limits()
     assert f"may take {limits.seconds:g} seconds, and the first one {limits.first_seconds:g}" in page
-    assert f"{limits.actions:,} actions with {limits.answer_bytes >> 20} MiB" in page
+    assert f"{limits.actions:,} actions with {limits.response_bytes >> 20} MiB" in page
 
 
 @pytest.mark.parametrize(
@@ -340,9 +340,9 @@ def test_a_go_logger_in_a_package_variable_prints_into_the_story(
 def test_a_call_that_does_not_return_is_located(
     course: Course, language: str, code: str, problem: str, monkeypatch
 ) -> None:
-    place, said = check_with(code, course, language, monkeypatch)
-    assert problem in said and f"It was at {place}." in said
-    assert re.search(rf"{place}, in \S+: {re.escape(code)}", said)
+    location, said = check_with(code, course, language, monkeypatch)
+    assert problem in said and f"It was at {location}." in said
+    assert re.search(rf"{location}, in \S+: {re.escape(code)}", said)
 
 
 @pytest.mark.full
@@ -353,15 +353,17 @@ def test_a_silent_loop_in_go_is_located(course: Course, monkeypatch) -> None:
     limits = Limits(seconds=1, first_seconds=100)
     monkeypatch.setattr("rusd.teaching.course.foreign.languages.Foreign", partial(Foreign, limits=limits))
     with opened("mine") as program:
-        broken = grader.play(program, STAGES[0], "first-election").broken
-    assert broken and f"raft.go:{len(before.splitlines())}, in NewRaft: for me" in broken.trace[-1]
+        violation = grader.play(program, STAGES[0], "first-election").violation
+    assert (
+        violation and f"raft.go:{len(before.splitlines())}, in NewRaft: for me" in violation.stack_trace[-1]
+    )
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("code", ["go r.host.Answer(1)", "go func() { r.host.Save(r.Persistent) }()"])
 def test_a_late_call_of_the_host_from_a_goroutine_is_named(course: Course, code: str, monkeypatch) -> None:
-    place, said = check_with(code, course, "go", monkeypatch)
-    assert f"{place}: a goroutine calls the host" in said and "hash map" not in said
+    location, said = check_with(code, course, "go", monkeypatch)
+    assert f"{location}: a goroutine calls the host" in said and "hash map" not in said
 
 
 @pytest.mark.full
@@ -423,7 +425,7 @@ def test_a_raft_without_stage_8_is_told_the_method_it_lacks(
     add, remove = {"go": ("OnAdd(", "OnRemove("), "rust": ("on_add(", "on_remove(")}[language]
     with opened("mine") as program:
         assert isinstance(program, Foreign)
-        said = str(grader.play(program, EXTRA_STAGE, "new-servers").broken)
+        said = str(grader.play(program, EXTRA_STAGE, "new-servers").violation)
         assert "stage 8 needs a method that your Raft lacks" in said and add in said
         end = program.ask('{"call":"remove","server":1,"member":2}', 1).end
         assert end and remove in end["error"]

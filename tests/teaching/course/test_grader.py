@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from rusd.teaching.course import grader, mistakes, promises, story
+from rusd.teaching.course import grader, mistakes, rules, tracing
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import ALL_STAGES, STAGES, Stage, read
 from rusd.teaching.course.world import Kind, Step, World, WorldObserver
@@ -61,7 +61,7 @@ def test_the_solution_is_short() -> None:
 def test_each_mistake_fails_in_its_stage() -> None:
     for number, mistake in enumerate(mistakes.MISTAKES, 1):
         program, stage = Program("raft.py", mistakes.source(number)), ALL_STAGES[mistake.stage - 1]
-        assert any(grader.play(program, stage, seed).broken for seed in grader.seeds_of(stage)), number
+        assert any(grader.play(program, stage, seed).violation for seed in grader.seeds_of(stage)), number
     assert len(NUMBERS) >= 30
 
 
@@ -77,10 +77,10 @@ def test_each_mistake_passes_the_earlier_stages_and_has_a_short_story(
         source = mistakes.source(number)
         case = first_failure(source, seeds)
         assert case is not None, f"mistake {number} passes"
-        told = story.tell(Program("raft.py", source), case)
-        assert str(told.case.broken) == str(case.broken)
+        trace = tracing.trace_of(Program("raft.py", source), case)
+        assert str(trace.case.violation) == str(case.violation)
         stages[number] = case.stage.number
-        lengths.append(len(told.scenes))
+        lengths.append(len(trace.scenes))
     assert stages == {number: mistakes.MISTAKES[number - 1].stage for number in numbers}
     assert statistics.median(lengths) <= 25
 
@@ -109,13 +109,13 @@ def test_no_correct_raft_fails_with_further_seeds(raft: str | Path, first: int) 
 
 
 @pytest.mark.parametrize(
-    ("stage", "promise"), [(5, promises.FAST_REPAIR), (6, promises.COMPACTION), (7, promises.PROGRESS)]
+    ("stage", "promise"), [(5, rules.FAST_REPAIR), (6, rules.COMPACTION), (7, rules.PROGRESS)]
 )
-def test_figure_2_alone_is_not_enough_for_the_later_stages(stage: int, promise: promises.Promise) -> None:
+def test_figure_2_alone_is_not_enough_for_the_later_stages(stage: int, rule: rules.Rule) -> None:
     idle = "\n    def on_snapshot(self, snapshot): pass\n    def on_read(self, read): pass\n"
     program = Program("raft.py", variants.source(["plain"]) + idle)
     case = grader.grade(program, STAGES[stage - 1], STAGES[stage - 1].situations)
-    assert case and case.broken and case.broken.promise is promise
+    assert case and case.violation and case.violation.rule is rule
 
 
 @pytest.mark.full
@@ -124,15 +124,15 @@ def test_more_heartbeats_do_not_make_up_for_going_back_by_one(heartbeat: int) ->
     hasty = {"self.ticks_left = HEARTBEAT_TICKS": f"self.ticks_left = {heartbeat}"}
     program = Program("raft.py", mistakes.edited(variants.source(["plain"]), hasty))
     for situation in ("short-log", "long-conflict"):
-        broken = grader.play(program, STAGES[4], situation).broken
-        assert broken and broken.promise is promises.FAST_REPAIR
-        assert "lowered prevLogIndex" in str(broken)
+        violation = grader.play(program, STAGES[4], situation).violation
+        assert violation and violation.rule is rules.FAST_REPAIR
+        assert "lowered prevLogIndex" in str(violation)
 
 
 @pytest.mark.parametrize("stage", ALL_STAGES, ids=lambda stage: stage.name)
 def test_a_raft_that_does_nothing_fails(stage: Stage) -> None:
     case = grader.grade(Program("raft.py", read("raft.py.txt")), stage, [1])
-    assert case and case.broken and case.broken.promise is promises.PROGRESS
+    assert case and case.violation and case.violation.rule is rules.PROGRESS
     assert len(case.steps) == 1
 
 
@@ -141,7 +141,7 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
     number = next(number for number in NUMBERS if mistakes.MISTAKES[number - 1].stage == 4)
     program = Program("raft.py", mistakes.source(number))
     early = attrs.evolve(STAGES[2], situations=STAGES[3].situations)
-    assert grader.play(program, early, "figure-8").broken is not None
+    assert grader.play(program, early, "figure-8").violation is not None
     assert grader.grade(program, early, ["figure-8"]) is None
     assert grader.grade(program, STAGES[3], ["figure-8"]) is not None
 
@@ -177,9 +177,9 @@ def test_the_mistake_of_figure_8_does_not_count_before_its_stage() -> None:
 def test_a_wrong_use_of_the_host_is_explained(old: str, new: str, said: str) -> None:
     source = mistakes.edited(mistakes.source(), {old: new})
     case = first_failure(source, 1)
-    assert case and case.broken and case.broken.promise is promises.INTERFACE
-    assert said in str(case.broken)
-    assert story.tell(Program("raft.py", source), case).scenes
+    assert case and case.violation and case.violation.rule is rules.INTERFACE
+    assert said in str(case.violation)
+    assert tracing.trace_of(Program("raft.py", source), case).scenes
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,7 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
     wrong = mistakes.MISTAKES[mistake - 1]
     program = Program("raft.py", mistakes.edited(variants.source(features.split()), wrong.edits))
     stage = STAGES[wrong.stage - 1]
-    assert any(grader.play(program, stage, name).broken for name in stage.situations)
+    assert any(grader.play(program, stage, name).violation for name in stage.situations)
 
 
 @pytest.mark.parametrize(
@@ -198,18 +198,18 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
     [
         (
             mistakes.MISTAKES[20].edits,
-            promises.SAVE_FIRST,
+            rules.SAVE_FIRST,
             "voted for S\\d in term .* copy .* in the same term",
         ),
-        (mistakes.MISTAKES[24].edits, promises.SAVE_FIRST, "acts as the leader of term .* copy"),
-        (mistakes.MISTAKES[44].edits, promises.SAVE_FIRST, "copy .* accepts an AppendEntries from term"),
-        (mistakes.MISTAKES[23].edits, promises.COMMITMENT, "not on a majority of the disks"),
+        (mistakes.MISTAKES[24].edits, rules.SAVE_FIRST, "acts as the leader of term .* copy"),
+        (mistakes.MISTAKES[44].edits, rules.SAVE_FIRST, "copy .* accepts an AppendEntries from term"),
+        (mistakes.MISTAKES[23].edits, rules.COMMITMENT, "not on a majority of the disks"),
         (
             {
                 "        if new:\n": "        before = self.last_index\n        if new:\n",
                 "] = new\n": "] = new\n        if self.last_index != before:\n",
             },
-            promises.SAVE_FIRST,
+            rules.SAVE_FIRST,
             "acknowledges the entries up to",
         ),
         (
@@ -218,20 +218,20 @@ def test_the_situations_find_a_mistake_in_other_rafts_too(features: str, mistake
                     "self.persist = lambda: None; self.on_snapshot(request.snapshot); del self.persist"
                 )
             },
-            promises.SAVE_FIRST,
+            rules.SAVE_FIRST,
             "acknowledges the snapshot up to",
         ),
         (
             {"self.reached_by_majority(self.round, self.answered)": "max(self.answered.values())"},
-            promises.CONFIRMED_READS,
+            rules.CONFIRMED_READS,
             "has heard only from S\\d\\.",
         ),
     ],
 )
-def test_random_runs_report_a_promise_when_it_is_made(edits, promise: promises.Promise, said: str) -> None:
+def test_random_runs_report_a_promise_when_it_is_made(edits, rule: rules.Rule, said: str) -> None:
     program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
-    found = (grader.play(program, STAGES[6], seed).broken for seed in range(1, 60, 2))
-    assert any(each and each.promise is promise and re.search(said, str(each)) for each in found)
+    found = (grader.play(program, STAGES[6], seed).violation for seed in range(1, 60, 2))
+    assert any(each and each.rule is rule and re.search(said, str(each)) for each in found)
 
 
 @pytest.mark.parametrize("mistake", [15, 26, 30, 42, 46, 48])
@@ -286,7 +286,7 @@ SNAPSHOT_REPLY = "self.host.send(request.leaderId, InstallSnapshotReply("
 def test_a_rare_mistake_is_found_without_luck(situation: str, edits: dict[str, str], said: str) -> None:
     stage = next(stage for stage in STAGES if situation in stage.situations)
     program = Program("raft.py", mistakes.edited(mistakes.source(), edits))
-    assert re.search(said, str(grader.play(program, stage, situation).broken))
+    assert re.search(said, str(grader.play(program, stage, situation).violation))
 
 
 @pytest.mark.parametrize(
@@ -303,8 +303,8 @@ def test_a_follower_that_goes_back_to_an_older_snapshot_fails(raft: str, old: st
     file = INDEPENDENT[0].with_name(f"{raft}.py.txt")
     source = mistakes.source() if raft == "solution" else file.read_text(encoding="utf-8")
     program = Program("raft.py", mistakes.edited(source, {old: new}))
-    broken = grader.play(program, STAGES[5], "overtaken-snapshot").broken
-    assert broken and broken.promise in {promises.LOG_ORDER, promises.SAVE_FIRST}
+    violation = grader.play(program, STAGES[5], "overtaken-snapshot").violation
+    assert violation and violation.rule in {rules.LOG_ORDER, rules.SAVE_FIRST}
 
 
 @pytest.mark.parametrize(("reset", "is_blamed"), [("pass", True), ("self.reset_election_timer()", False)])
@@ -312,7 +312,7 @@ def test_endless_elections_point_to_the_timer_of_a_former_leader(reset: str, is_
     heartbeat = "            self.broadcast()\n        else:"
     resigning = f"            self.broadcast(); self.role = FOLLOWER; {reset}\n        else:"
     program = Program("raft.py", mistakes.edited(mistakes.source(), {heartbeat: resigning}))
-    said = str(grader.play(program, STAGES[0], "first-election").broken)
+    said = str(grader.play(program, STAGES[0], "first-election").violation)
     assert "no leader has lasted" in said
     assert ("resets its election timer when it steps down" in said) == is_blamed
 
@@ -328,8 +328,8 @@ def test_a_copy_may_raise_an_exception_and_its_prints_are_left_out() -> None:
     picky = "        if message.term > 1000: print('a copy'); raise ValueError\n"
     program = Program("raft.py", mistakes.edited(mistakes.source(), {docstring: docstring + picky}))
     case = grader.play(program, STAGES[2], "power-failure")
-    assert case.broken is None
-    assert "a copy" not in str([scene.news() for scene in story.tell(program, case).scenes])
+    assert case.violation is None
+    assert "a copy" not in str([scene.events() for scene in tracing.trace_of(program, case).scenes])
 
 
 def test_a_copy_gets_only_a_request_that_a_real_candidate_could_send() -> None:
@@ -347,14 +347,14 @@ def test_a_raft_cannot_hide_a_broken_promise_by_catching_exceptions() -> None:
     case = first_failure(
         mistakes.edited(mistakes.source(1), {"self.handle_request_vote(message)": catching}), 1
     )
-    assert case and case.broken and case.broken.promise is promises.ONE_VOTE
+    assert case and case.violation and case.violation.rule is rules.ONE_VOTE
 
 
 def test_steps_that_repeat_are_told_once() -> None:
     steps = [Step(Kind.TIMEOUT, 1), Step(Kind.LOSE)] * 10 + [Step(Kind.DELIVER)]
-    told = story.tell(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
-    assert told.scenes[2].title == "These 2 steps repeat 9 more times, with different numbers."
-    assert [scene.rows[0].term for scene in told.scenes] == [1, 1, 10, 10]
+    trace = tracing.trace_of(Program("raft.py", mistakes.source()), grader.Case(STAGES[0], 1, steps))
+    assert trace.scenes[2].title == "These 2 steps repeat 9 more times, with different numbers."
+    assert [scene.rows[0].term for scene in trace.scenes] == [1, 1, 10, 10]
 
 
 @pytest.mark.long
@@ -364,7 +364,7 @@ def test_a_raft_that_sends_each_message_again_forever_fails() -> None:
         source, {"self.state, self.calls = {}, []": "self.calls = (self.calls * 2)[:20_000]"}
     )
     assert "floods the network" in str(
-        grader.play(Program("raft.py", source), STAGES[0], "lost-leader").broken
+        grader.play(Program("raft.py", source), STAGES[0], "lost-leader").violation
     )
 
 

@@ -13,36 +13,36 @@ import pytest
 from rusd.teaching.course import grader, mistakes
 from rusd.teaching.course.foreign.adapter import Foreign
 from rusd.teaching.course.foreign.languages import opened
-from rusd.teaching.course.helpers import helped
+from rusd.teaching.course.helpers import start_helpers
 from rusd.teaching.course.loading import Code, Program
 from rusd.teaching.course.stages import STAGES
-from tests.teaching.course.test_foreign import speaking
+from tests.teaching.course.test_foreign import as_process
 
 STAGE, SEEDS = STAGES[0], range(1, 25)
 
 
-def left_by_a_helper(program: Code, most: int | None = None) -> list[int]:
+def seeds_left_by_helper(program: Code, limit: int | None = None) -> list[int]:
     """Return the first seeds that are left for the check when a helper has done all that it can."""
     before = set(multiprocessing.active_children())
-    with helped(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as left:
+    with start_helpers(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as remaining:
         for helper in set(multiprocessing.active_children()) - before:
             wait([helper.sentinel])
-        return list(islice(left(STAGE), most))
+        return list(islice(remaining(STAGE), limit))
 
 
 def test_a_run_that_a_helper_has_passed_is_skipped() -> None:
-    assert left_by_a_helper(Program("raft.py", mistakes.source())) == []
+    assert seeds_left_by_helper(Program("raft.py", mistakes.source())) == []
 
 
 def test_a_failure_is_left_to_the_check_with_all_runs_before_it() -> None:
     program = Program("raft.py", mistakes.source(2))
     failing = [seed for seed in SEEDS if grader.search(program, STAGE, [seed])]
-    assert left_by_a_helper(program, failing[-1]) == list(range(1, failing[-1] + 1))
+    assert seeds_left_by_helper(program, failing[-1]) == list(range(1, failing[-1] + 1))
 
 
 def test_a_failure_that_only_a_helper_has_seen_is_no_pass() -> None:
     with pytest.raises(grader.FlakyError, match="ZeroDivisionError") as caught:
-        left_by_a_helper(Program("raft.py", "1 / 0"))
+        seeds_left_by_helper(Program("raft.py", "1 / 0"))
     assert (caught.value.stage, caught.value.seed) == (STAGE, SEEDS[-1])
 
 
@@ -50,8 +50,8 @@ def test_a_failure_counts_that_a_helper_sees_after_the_check_has_passed_the_run(
     def check(reader: int, writer: int) -> None:
         before = set(multiprocessing.active_children())
         program = Program("raft.py", f"import os; os.read({reader}, 1); 1 / 0")
-        with helped(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as left:
-            assert list(left(STAGE)) == list(SEEDS)
+        with start_helpers(program, [STAGE], {STAGE.number: SEEDS}, helpers=1) as remaining:
+            assert list(remaining(STAGE)) == list(SEEDS)
             os.write(writer, b"!")
             wait([helper.sentinel for helper in set(multiprocessing.active_children()) - before])
 
@@ -61,30 +61,30 @@ def test_a_failure_counts_that_a_helper_sees_after_the_check_has_passed_the_run(
 
 
 def test_a_helper_that_dies_leaves_its_runs() -> None:
-    assert left_by_a_helper(Program("raft.py", "import os; os._exit(0)")) == list(SEEDS)
+    assert seeds_left_by_helper(Program("raft.py", "import os; os._exit(0)")) == list(SEEDS)
 
 
 def test_a_helper_that_hangs_is_ended() -> None:
     program = Program("raft.py", "import queue; queue.Queue().get()")
     before = set(multiprocessing.active_children())
-    with helped(program, [STAGE], {STAGE.number: SEEDS}, helpers=2) as left:
+    with start_helpers(program, [STAGE], {STAGE.number: SEEDS}, helpers=2) as remaining:
         assert len(set(multiprocessing.active_children()) - before) == 2
-        assert list(left(STAGE)) == list(SEEDS)
+        assert list(remaining(STAGE)) == list(SEEDS)
     assert set(multiprocessing.active_children()) <= before
 
 
 @pytest.mark.full
 def test_a_helper_starts_its_own_process_of_a_program(tmp_path: Path) -> None:
-    with speaking(mistakes.source(), tmp_path) as program:
+    with as_process(mistakes.source(), tmp_path) as program:
         assert isinstance(program, Foreign)
         program.can_be_forked = True
         assert grader.search(program, STAGE, [1]) is None
-        assert left_by_a_helper(program) == []
+        assert seeds_left_by_helper(program) == []
         assert grader.search(program, STAGE, [2]) is None
         assert program.starts == 1
 
 
 def test_a_command_is_started_only_once(tmp_path: Path) -> None:
     with opened(str(tmp_path), "cat") as program:
-        assert left_by_a_helper(program) == list(SEEDS)
+        assert seeds_left_by_helper(program) == list(SEEDS)
         assert not program.can_be_forked

@@ -14,7 +14,7 @@ from rusd.teaching.course.loading import CodeError, Program
 def run(body: str, seed: int = 1) -> object:
     """Return the result of a function whose body begins in line 3."""
     source = "class Raft:\n  def run():\n" + "".join(f"    {line}\n" for line in body.splitlines())
-    program = Program("raft.py", source, max_turns=2000)
+    program = Program("raft.py", source, max_iterations=2000)
     return program.call(program.load(seed).run)
 
 
@@ -40,10 +40,10 @@ def run(body: str, seed: int = 1) -> object:
         ("try:\n  while True: pass\nexcept: pass", "raft.py:4: this loop"),
     ],
 )
-def test_an_error_has_its_line(body: str, said: str) -> None:
-    with pytest.raises(CodeError, match=said) as caught:
+def test_an_error_has_its_line(body: str, expected: str) -> None:
+    with pytest.raises(CodeError, match=expected) as caught:
         run(body)
-    assert caught.value.trace[-1].startswith(said.partition(": ")[0] + ", in ")
+    assert caught.value.stack_trace[-1].startswith(expected.partition(": ")[0] + ", in ")
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def in_a_folder(folder: Path, files: dict[str, str]) -> Program:
     for name, text in files.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(text)
-    return Program(str(folder / "raft.py"), files["raft.py"], max_turns=2000)
+    return Program(str(folder / "raft.py"), files["raft.py"], max_iterations=2000)
 
 
 @pytest.mark.parametrize(
@@ -95,10 +95,10 @@ def test_a_module_beside_the_file_is_run_anew_with_the_seed(files: dict[str, str
     ("text", "said"),
     [("while True: pass", "this loop does not end"), ("if", "SyntaxError"), ("import time", "ImportError")],
 )
-def test_an_error_in_a_module_beside_the_file_has_its_line(text: str, said: str, tmp_path: Path) -> None:
-    with pytest.raises(CodeError, match=f"quorum.py:2: {said}") as caught:
+def test_an_error_in_a_module_beside_the_file_has_its_line(text: str, expected: str, tmp_path: Path) -> None:
+    with pytest.raises(CodeError, match=f"quorum.py:2: {expected}") as caught:
         in_a_folder(tmp_path, {"raft.py": "import quorum", "quorum.py": f"\n{text}"}).load(1)
-    assert "raft.py:1, in <module>: import quorum" in caught.value.trace[0]
+    assert "raft.py:1, in <module>: import quorum" in caught.value.stack_trace[0]
 
 
 def test_the_current_folder_is_not_searched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,8 +129,8 @@ def test_dataclasses_with_annotations_in_strings_work() -> None:
     ("content", "said"),
     [(b"", "has no class Raft"), (b"\xff\xfe", "not a UTF-8 Python source"), (b"\n\nx\0", "null bytes")],
 )
-def test_a_file_without_a_raft_is_refused(content: bytes, said: str, tmp_path: Path) -> None:
+def test_a_file_without_a_raft_is_refused(content: bytes, expected: str, tmp_path: Path) -> None:
     file = tmp_path / "raft.py"
     file.write_bytes(content)
-    with pytest.raises(CodeError, match=said):
+    with pytest.raises(CodeError, match=expected):
         Program.read(str(file)).load(1)

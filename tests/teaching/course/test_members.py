@@ -7,7 +7,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from rusd.teaching.course import configuration_of, grader, members_of, mistakes, promises, story
+from rusd.teaching.course import configuration_of, grader, members_of, mistakes, rules, tracing
 from rusd.teaching.course.loading import Program
 from rusd.teaching.course.stages import EXTRA_STAGE, STAGES
 from rusd.teaching.course.world import Kind, Step, WorldObserver
@@ -52,18 +52,17 @@ def test_the_solution_passes_the_situations_of_the_other_stages() -> None:
         (55, "removed-servers", "which has been removed"),
     ],
 )
-def test_a_story_names_the_mistake(mistake: int, seed: str, said: str) -> None:
+def test_a_story_names_the_mistake(mistake: int, seed: str, expected: str) -> None:
     program = Program("raft.py", mistakes.source(mistake))
-    told = story.tell(program, grader.grade(program, EXTRA_STAGE, [seed]))
-    assert said in str(told.case.broken)
-    assert told.opening.title.endswith("The members are S1, S2 and S3.")
+    trace = tracing.trace_of(program, grader.grade(program, EXTRA_STAGE, [seed]))
+    assert expected in str(trace.case.violation)
+    assert trace.opening.title.endswith("The members are S1, S2 and S3.")
 
 
 def test_a_change_that_no_operator_has_asked_for_fails() -> None:
     source = mistakes.edited(SOLUTION, {"self.members | {server}": "self.members | {server, 5}"})
     assert (
-        grader.play(Program("raft.py", source), EXTRA_STAGE, "two-changes").broken.promise
-        is promises.ONE_CHANGE
+        grader.play(Program("raft.py", source), EXTRA_STAGE, "two-changes").violation.rule is rules.ONE_CHANGE
     )
 
 
@@ -74,8 +73,8 @@ def test_a_leader_that_removes_all_others_without_a_message_fails() -> None:
     }
     program = Program("raft.py", mistakes.edited(SOLUTION, edits))
     steps = [Step(Kind.SETTLE), Step(Kind.CHANGE, 3), Step(Kind.REMOVE, 1, 2), Step(Kind.REMOVE, 2, 1)]
-    broken = grader.replay(program, grader.Case(EXTRA_STAGE, 1, steps), WorldObserver(), None).broken
-    assert "leave at least 2 members" in str(broken)
+    violation = grader.replay(program, grader.Case(EXTRA_STAGE, 1, steps), WorldObserver(), None).violation
+    assert "leave at least 2 members" in str(violation)
 
 
 def test_no_server_is_away_in_a_calm_while_a_change_may_be_under_way() -> None:
@@ -84,7 +83,7 @@ def test_no_server_is_away_in_a_calm_while_a_change_may_be_under_way() -> None:
     for steps, away in (([], (4, 5)), (request, ())):
         case = attrs.evolve(before, steps=[*before.steps, *steps, Step(Kind.SETTLE, group=(4, 5))])
         after = grader.replay(raft("solution"), case, WorldObserver(), None)
-        assert (after.broken, after.steps[-1].group) == (None, away)
+        assert (after.violation, after.steps[-1].group) == (None, away)
 
 
 def test_the_stage_runs_only_if_it_is_named(course) -> None:

@@ -104,12 +104,12 @@ async def test_the_workloads_of_chaos_get_right_answers_while_leaders_are_killed
         async with opened(addresses, process, environment) as client:
             await workload.play(Session(process, workload.name, client, recorder, pacing(rng, 0.2)), rng)
 
-    async def wait_for_answers(count: int) -> None:
-        def answers() -> int:
+    async def wait_for_responses(count: int) -> None:
+        def responses() -> int:
             return sum(operation.outcome == OK for operation in recorder.history.operations)
 
-        wanted = answers() + count
-        await page.until(lambda: answers() >= wanted)
+        wanted = responses() + count
+        await page.until(lambda: responses() >= wanted)
 
     async def watch(number: int, task_status: trio.TaskStatus[Watcher]) -> None:
         async with opened([addresses[number]], 0, environment) as client:
@@ -123,12 +123,12 @@ async def test_the_workloads_of_chaos_get_right_answers_while_leaders_are_killed
         async with trio.open_nursery() as clients:
             for process, workload in enumerate(players, 1):
                 clients.start_soon(play, workload, process)
-            await wait_for_answers(100)
+            await wait_for_responses(100)
             for _ in range(kills):
                 begun = recorder.now()
                 await replace_leader(lab, page)
                 recorder.add(Fault("kill", begun, recorder.now()))  # each new leader extends all leases
-                await wait_for_answers(100)
+                await wait_for_responses(100)
             clients.cancel_scope.cancel()
         async with opened(addresses, 0, environment) as client:
             last = await Session(0, "last look", client, recorder, lambda: 0.0).do(Range(WHOLE, WHOLE))
@@ -168,8 +168,8 @@ async def test_the_status_has_the_term_and_the_indexes_of_the_page() -> None:
         member, environment = lab.members[0], real_environment()
         log = make_logger(environment.log_sink, environment.clock)
         async with connect(environment, member.host, member.port, log) as client:
-            answer = await client.unary("/etcdserverpb.Maintenance/Status", b"", timeout=60)
-        status, shown = rpc_pb2.StatusResponse.FromString(answer), Page(lab)
+            response = await client.unary("/etcdserverpb.Maintenance/Status", b"", timeout=60)
+        status, shown = rpc_pb2.StatusResponse.FromString(response), Page(lab)
         await shown.until(lambda: shown.members)
         assert (status.raftTerm, status.raftIndex) == (shown.members[1]["term"], shown.members[1]["commit"])
 
@@ -279,7 +279,7 @@ def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path)
         assert done.returncode == 0, done.stderr
         return done.stdout.split()
 
-    def refusal(*arguments: str) -> str:
+    def rejection(*arguments: str) -> str:
         done = subprocess.run(command(*arguments), capture_output=True, text=True, check=False)
         assert done.returncode != 0
         return done.stderr
@@ -299,8 +299,8 @@ def test_etcdctl_works_while_the_leader_is_killed(language: str, tmp_path: Path)
         try:
             member = etcdctl("member", "list")[0].rstrip(",")
             for change in (f"remove {member}", f"promote {member}", "add d --peer-urls=http://127.0.0.1:1"):
-                assert "can't change its members" in refusal("member", *change.split())
-            assert "can't transfer leadership" in refusal("move-leader", member)
+                assert "can't change its members" in rejection("member", *change.split())
+            assert "can't transfer leadership" in rejection("move-leader", member)
             lease = etcdctl("lease", "grant", "600")[1]
             assert etcdctl("put", "a", "1", f"--lease={lease}") == ["OK"]
             assert lab.api("/kill", {"member": lab.api("/keys")[1]["member"]}) == (200, {})

@@ -12,14 +12,14 @@ from typing import Any, TypeVar
 import attrs
 
 from rusd.teaching.course.foreign.encoding import Encoding, EncodingError, to_json
-from rusd.teaching.course.foreign.process import Action, Answer, Limits, Process
+from rusd.teaching.course.foreign.process import Action, Limits, Process, Response
 from rusd.teaching.course.interface import Encoded, Host, Snapshot
 from rusd.teaching.course.loading import Code, CodeError, ProtocolError
 
 T = TypeVar("T")
 
 VERSION = 1
-_RESTART_TURNS = 250_000  # starting the process counts as this many loop iterations
+_RESTART_ITERATIONS = 250_000  # starting the process counts as this many loop iterations
 _SHOWN_LINES = 8  # from each end of a failing program's output
 _LONG_LOG = 400  # with a longer log, the state is only requested on ticks
 _LIMITS = Limits()
@@ -30,11 +30,11 @@ class Record:
     """The call lines sent to a program in one run, and its responses."""
 
     calls: list[bytes] = attrs.Factory(list)
-    answers: list[Answer] = attrs.Factory(list)
+    responses: list[Response] = attrs.Factory(list)
 
     def is_like(self, other: Record) -> bool:
         """Return whether the program took the same actions in both runs."""
-        return [each.actions for each in self.answers] == [each.actions for each in other.answers]
+        return [each.actions for each in self.responses] == [each.actions for each in other.responses]
 
 
 class Foreign(Code):
@@ -50,9 +50,9 @@ class Foreign(Code):
         self, path: str, command: Sequence[str], folder: str = ".", limits: Limits = _LIMITS
     ) -> None:
         self.path = path
-        self.turns = 0
+        self.iterations = 0
         self.encoding = Encoding()
-        self.shows = False
+        self.shows_state = False
         """Whether to ask the program for its servers' state."""
         self.record: Record | None = Record()
         """The latest run, or None if no runs are recorded."""
@@ -69,7 +69,7 @@ class Foreign(Code):
         return self._start_server
 
     def call(self, function: Callable[..., T], *arguments: Any) -> T:
-        self.turns = 0
+        self.iterations = 0
         return function(*arguments)
 
     def readable(self, disk: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -82,7 +82,7 @@ class Foreign(Code):
             except OSError as error:
                 raise CodeError(f"cannot run {self.path}: {error.strerror}") from error
             self.starts += 1
-            self.turns += _RESTART_TURNS
+            self.iterations += _RESTART_ITERATIONS
 
     def forked(self) -> None:
         self._process = None
@@ -91,21 +91,21 @@ class Foreign(Code):
         if self._process is not None:
             self._process.close()
 
-    def ask(self, call: str, start: int) -> Answer:
+    def ask(self, call: str, start: int) -> Response:
         """Send the JSON ``call`` and return the response.
 
         ``start`` is the value of :attr:`starts` when the server was created.  The call fails if that process
         is gone.
         """
         if self._process is None or not self._process.is_running or start != self.starts:
-            return Answer(problem="was killed because of a call for another server")
+            return Response(problem="was killed because of a call for another server")
         line = f"{call}\n".encode()
-        answer = self._process.ask(line)
-        self.is_slow |= answer.is_endless
+        response = self._process.ask(line)
+        self.is_slow |= response.hit_limit
         if self.record is not None:
             self.record.calls.append(line)
-            self.record.answers.append(answer)
-        return answer
+            self.record.responses.append(response)
+        return response
 
     def _start_server(self, me: int, peers: list[int], host: Host) -> _Server:
         self.start()
@@ -123,17 +123,17 @@ class Playback(Foreign):
         super().__init__(path, ())
         self.record = record
         self._recorded = record
-        self._answers = iter(record.answers)
+        self._responses = iter(record.responses)
 
     def load(self, seed: int | str) -> Callable[[int, list[int], Host], Any]:
-        self._answers = iter(self._recorded.answers)
+        self._responses = iter(self._recorded.responses)
         return self._start_server
 
     def start(self) -> None:
         """Do nothing, because there is no process."""
 
-    def ask(self, call: str, start: int) -> Answer:
-        return next(self._answers, None) or Answer(problem="could not be restarted")
+    def ask(self, call: str, start: int) -> Response:
+        return next(self._responses, None) or Response(problem="could not be restarted")
 
 
 class _Server:
@@ -150,15 +150,15 @@ class _Server:
     def on_tick(self) -> None:
         self.make("tick")
 
-    def on_ticks(self, most: int) -> int:
-        """Run up to ``most`` ticks, stopping at the first one with an action, and return how many ran.
+    def on_ticks(self, max_ticks: int) -> int:
+        """Run up to ``max_ticks`` ticks, stopping at the first one with an action, and return how many ran.
 
         Most ticks have no action.
         """
-        passed = self.make("tick", f',"ticks":{most}').get("ticks", 1)
-        if type(passed) is not int or not 1 <= passed <= most:
+        passed = self.make("tick", f',"ticks":{max_ticks}').get("ticks", 1)
+        if type(passed) is not int or not 1 <= passed <= max_ticks:
             text = f'{self._program.path} ended the call "tick" with "ticks":{to_json(passed)[:100]}'
-            raise ProtocolError(f"{text}, but the value must be 1 to {most}")
+            raise ProtocolError(f"{text}, but the value must be 1 to {max_ticks}")
         return passed
 
     def on_message(self, sender: int, message: Any) -> None:
@@ -182,13 +182,13 @@ class _Server:
     def make(self, kind: str, fields: str = "") -> Action:
         """Call the program, perform its actions, and return its final line.  Raises :class:`CodeError`."""
         program = self._program
-        if program.shows:
+        if program.shows_state:
             log = vars(self).get("log")
             fields += _fields(show=kind == "tick" or not isinstance(log, list) or len(log) <= _LONG_LOG)
-        answer = program.ask(f'{{"call":"{kind}","server":{self._number}{fields}}}', self._start)
-        if answer.printed and not answer.problem:
-            sys.stderr.write(answer.printed.decode(errors="replace"))
-        for action in answer.actions:
+        response = program.ask(f'{{"call":"{kind}","server":{self._number}{fields}}}', self._start)
+        if response.printed and not response.problem:
+            sys.stderr.write(response.printed.decode(errors="replace"))
+        for action in response.actions:
             try:
                 action.decoded = action.decoded or self._decoded(action)
                 action.decoded(self._host)
@@ -197,17 +197,17 @@ class _Server:
                     program.close()
                 text = f'{program.path} responded to the call "{kind}" with an invalid action: {error}'
                 raise ProtocolError(text, [to_json(action)[:300]]) from None
-        if answer.problem or answer.end is None:
-            raise ProtocolError(f'in the call "{kind}", {program.path} {answer.problem}', _output(answer))
-        if error_text := answer.end.get("error"):
-            first, *trace = str(error_text)[:4000].split("\n")
-            raise CodeError(first, trace[-_SHOWN_LINES:])
-        if isinstance(state := answer.end.get("state"), dict):
+        if response.problem or response.end is None:
+            raise ProtocolError(f'in the call "{kind}", {program.path} {response.problem}', _output(response))
+        if error_text := response.end.get("error"):
+            first, *stack_trace = str(error_text)[:4000].split("\n")
+            raise CodeError(first, stack_trace[-_SHOWN_LINES:])
+        if isinstance(state := response.end.get("state"), dict):
             shown = {
                 name[:1].lower() + name[1:]: program.encoding.readable(each) for name, each in state.items()
             }
             self.__dict__ = {name: each for name, each in shown.items() if not hasattr(_Server, name)}
-        return answer.end
+        return response.end
 
     def _decoded(self, action: dict[str, Any]) -> Callable[[Host], object]:
         """Return a function that performs ``action`` on a host."""
@@ -234,9 +234,9 @@ def _fields(**values: Any) -> str:
     return f",{to_json(values)[1:-1]}"
 
 
-def _output(answer: Answer) -> list[str]:
+def _output(response: Response) -> list[str]:
     """Return the first and last few lines that a program printed during a call."""
-    lines = [line[:200].expandtabs(4) for line in answer.printed.decode(errors="replace").splitlines()]
+    lines = [line[:200].expandtabs(4) for line in response.printed.decode(errors="replace").splitlines()]
     if len(lines) > 2 * _SHOWN_LINES:
         lines[_SHOWN_LINES:-_SHOWN_LINES] = ["…"]
     return [f"| {line}" for line in lines]

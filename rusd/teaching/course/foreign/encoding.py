@@ -125,7 +125,7 @@ class Encoding:
             index, term, command = value.get("index"), value.get("term"), value.get("command")
             if type(index) is int and type(term) is int and (command is None or type(command) is str):
                 return Entry(index, term, command and self._values.get(command, command))
-        raise _wrong('an entry must look like {"index":1,"term":1,"command":"x"}', value)
+        raise _invalid('an entry must look like {"index":1,"term":1,"command":"x"}', value)
 
     def snapshot(self, value: Any) -> Snapshot:
         """Decode a snapshot from the program's output."""
@@ -137,12 +137,12 @@ class Encoding:
             )
             if type(index) is int and type(term) is int and (data is None or type(data) is str):
                 return Snapshot(index, term, data and self._values.get(data, data))
-        raise _wrong("a snapshot must have lastIncludedIndex, lastIncludedTerm and data", value)
+        raise _invalid("a snapshot must have lastIncludedIndex, lastIncludedTerm and data", value)
 
     def message(self, value: Any) -> Any:
         """Decode a message from the program's output."""
         if type(value) is not dict or type(value.get("type")) is not str:
-            raise _wrong('a message must be an object with a "type"', value)
+            raise _invalid('a message must be an object with a "type"', value)
         fields = dict(value)
         name = fields.pop("type")
         kind = _MESSAGES.get(name)
@@ -157,12 +157,12 @@ class Encoding:
             if key not in declared:
                 raise EncodingError(f'{name} has no field "{key}"; its fields are {", ".join(declared)}')
             if declared[key] in _PLAIN:
-                raise _wrong(f"{name}.{key} must be {_PLAIN[declared[key]]}", each)
+                raise _invalid(f"{name}.{key} must be {_PLAIN[declared[key]]}", each)
             if key == "snapshot":
                 fields[key] = self.snapshot(each)
             elif key == "entries":
                 if not isinstance(each, list | None):
-                    raise _wrong("entries must be a list", each)
+                    raise _invalid("entries must be a list", each)
                 fields[key] = [self.entry(one) for one in each or ()]
         try:
             return kind(**fields)
@@ -187,9 +187,9 @@ class Encoding:
 @lru_cache(maxsize=1000)
 def _own_type(name: str) -> type[_Own]:
     if not name.isprintable():
-        raise _wrong("a message's type must be a printable name", name)
+        raise _invalid("a message's type must be a printable name", name)
     return type(name, (_Own,), {})
 
 
-def _wrong(rule: str, value: object) -> EncodingError:
+def _invalid(rule: str, value: object) -> EncodingError:
     return EncodingError(f"{rule}, not {json.dumps(value)[:200]}")

@@ -26,21 +26,21 @@ class Stack:
     frame: re.Pattern[str]
     support: tuple[str, ...]
 
-    def trace(self, printed: bytes, folder: str) -> list[str]:
+    def stack_trace(self, printed: bytes, folder: str) -> list[str]:
         """Return the stack frames in files under ``folder``, innermost last."""
         text, folder = printed.decode(errors="replace"), os.path.realpath(folder)
         found = self.dump.search(text)
         for thread in text[found.end() :].split("\n\n") if found else ():
-            places = []
+            frames = []
             for frame in self.frame.finditer(thread):
                 path = os.path.realpath(os.path.join(folder, frame["file"]))
                 name = os.path.relpath(path, folder)
                 # The paths of the C library are relative too, but there are no such files.
                 if not name.startswith("..") and name not in self.support and os.path.isfile(path):
                     line = int(frame["line"])
-                    places.append(f"{name}:{line}, in {frame['function']}{_code(path, line)}")
-            if places:
-                return places[:_SHOWN_FRAMES][::-1]
+                    frames.append(f"{name}:{line}, in {frame['function']}{_code(path, line)}")
+            if frames:
+                return frames[:_SHOWN_FRAMES][::-1]
         return []
 
     def before(self, printed: bytes) -> list[str]:

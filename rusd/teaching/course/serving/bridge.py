@@ -40,7 +40,7 @@ ENTRY_BYTES = 200
 """The approximate overhead of an entry, on top of its data."""
 
 FIXED_MEMBERS = "a cluster run by `rusd course serve` can't change its members: it always has these three"
-NO_HAND_OVER = (
+NO_TRANSFER = (
     "a cluster run by `rusd course serve` can't transfer leadership: make a member time out on the web page"
     " instead"
 )
@@ -265,4 +265,4 @@ class Bridge(Node):
         raise ChangeRefused(FIXED_MEMBERS)
 
     def transfer_leadership(self, target: int) -> None:
-        raise ChangeRefused(NO_HAND_OVER)
+        raise ChangeRefused(NO_TRANSFER)

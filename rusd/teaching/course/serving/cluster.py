@@ -12,7 +12,7 @@ from rusd.environment import Environment
 from rusd.raft import Entry, Node, ReadState
 from rusd.teaching.course import interface
 from rusd.teaching.course.loading import Code
-from rusd.teaching.course.serving.bridge import FIXED_MEMBERS, NO_HAND_OVER, SIZE, Bridge
+from rusd.teaching.course.serving.bridge import FIXED_MEMBERS, NO_TRANSFER, SIZE, Bridge
 from rusd.teaching.course.serving.view import READ, View, message_event
 from rusd.teaching.course.wording import label
 from rusd.teaching.lab.cluster import BATCH_SECONDS, Lab
@@ -53,7 +53,7 @@ class CourseLab(Lab):
         self._start_seconds = start_seconds
         self._node_class = Bridge
         self._refusals = {f"Cluster/Member{verb}": FIXED_MEMBERS for verb in ("Add", "Remove", "Promote")}
-        self._refusals["Maintenance/MoveLeader"] = NO_HAND_OVER
+        self._refusals["Maintenance/MoveLeader"] = NO_TRANSFER
         self._ids = {member.number: member.raft_id for member in self.members}
         self._disks: dict[int, dict[str, Any]] = {number: {} for number in self._ids}
         self._numbers = itertools.count(1)
@@ -81,7 +81,7 @@ class CourseLab(Lab):
         raise ValueError(f"the rules come from {self._file}: to break one, edit that file and serve it again")
 
     async def move_leader(self, member: int) -> None:
-        raise ValueError(NO_HAND_OVER)
+        raise ValueError(NO_TRANSFER)
 
     def _time_out(self, node: Node) -> None:
         assert isinstance(node, Bridge)
@@ -127,9 +127,9 @@ class CourseLab(Lab):
     def changed(self, bridge: Bridge) -> None:
         member = self._member(bridge.number)
         if bridge.failure is not None:
-            text, trace = f"stopped: {bridge.failure}", bridge.failure.trace
-            self._complain("\n  ".join([f"{member.name} {text}", *trace]))
-            self._note("\n".join([text, *trace[-1:]]), "wrong", member=member.number)
+            text, stack_trace = f"stopped: {bridge.failure}", bridge.failure.stack_trace
+            self._complain("\n  ".join([f"{member.name} {text}", *stack_trace]))
+            self._note("\n".join([text, *stack_trace[-1:]]), "wrong", member=member.number)
             assert self._nursery is not None
             self._nursery.start_soon(member.stop, name=f"stop {member.name}")
         elif isinstance(member.node, View):

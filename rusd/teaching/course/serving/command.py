@@ -23,14 +23,14 @@ def main(path: str, port: int, command: str | None = None, client_port: int = 0)
     try:
         with opened(path, command) as program:
             if isinstance(program, Foreign):
-                program.shows, program.record = True, None
+                program.shows_state, program.record = True, None
             sys.stdout.write(f"Starting three members that run {program.path}.\n")
             sys.stdout.flush()
             status = run_lab(partial(CourseLab, program, _complain, client_port=client_port), port)
     except* CodeError as errors:
         error = _first(errors)
         assert isinstance(error, CodeError)
-        _complain("\n  ".join([f"Error: {error}", *error.trace]))
+        _complain("\n  ".join([f"Error: {error}", *error.stack_trace]))
         status = 2 if isinstance(error.__cause__, OSError) else 1
     except* NotServingError as errors:
         _complain(

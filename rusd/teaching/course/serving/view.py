@@ -8,7 +8,7 @@ from typing import Any
 
 from rusd.raft import NOBODY, Configuration, Entry, HardState, Log, Node, Progress, Role
 from rusd.teaching.course import interface
-from rusd.teaching.course.inspection import look
+from rusd.teaching.course.inspection import state_of
 from rusd.teaching.course.serving.bridge import Bridge
 from rusd.teaching.course.serving.host import is_entry
 from rusd.teaching.course.wording import describe, fields
@@ -50,7 +50,7 @@ class View(Node):
 
     def update(self, bridge: Bridge) -> None:
         """Copy the current state of the learner's Raft."""
-        seen, applied = look(bridge.raft), bridge.host.applied
+        seen, applied = state_of(bridge.raft), bridge.host.applied
         self.role = _ROLES.get(seen.role or "", bridge.role)
         self.term = bridge.current_term if seen.currentTerm is None else seen.currentTerm
         self.vote = self._ids.get(seen.votedFor or 0, NOBODY)
@@ -95,7 +95,7 @@ def _shown(index: int, entry: interface.Entry) -> Entry:
     return Entry(entry.term, index, data=b"" if command is None else READ if command.read else command.data)
 
 
-def _is_of_the_system(entry: interface.Entry) -> bool:
+def _is_system_entry(entry: interface.Entry) -> bool:
     return entry.command is not None and describe_entry(Entry(0, 0, data=entry.command.data))[1] == "system"
 
 
@@ -114,7 +114,7 @@ def message_event(message: Any, *, answers_heartbeat: bool) -> dict[str, Any]:
             kind = "heartbeat"
         case interface.AppendEntries(entries=[interface.Entry(index=int(first)), *more]):
             event["entries"] = [first, first + len(more)]
-            event["routine"] = all(is_entry(each) and _is_of_the_system(each) for each in message.entries)
+            event["routine"] = all(is_entry(each) and _is_system_entry(each) for each in message.entries)
         case interface.AppendEntriesReply(success=False) | interface.RequestVoteReply(voteGranted=False):
             event["refused"] = True
         case interface.AppendEntriesReply() if answers_heartbeat:

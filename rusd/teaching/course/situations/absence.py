@@ -15,7 +15,7 @@ from rusd.teaching.course.interface import Message
 from rusd.teaching.course.outside import OutsideView
 from rusd.teaching.course.progress import Run, Topic
 from rusd.teaching.course.situations.director import Director
-from rusd.teaching.course.world import Kind, Mail, Step
+from rusd.teaching.course.world import Kind, PastMessage, Step
 
 ABSENT = 1
 
@@ -23,9 +23,9 @@ ABSENT = 1
 # message or pipeline.  Such runs are slow, so they are rare.
 _BURSTS = {(): 6, (1, 1, 1, 2, 2, 2): 5, (1, 1, 2, 2, 3, 3): 4, (1, 2, 5, 9, 9): 4, (1, 12, 40): 1}
 _UNTIL_QUIET = 12  # deliveries
-_TALKS = (1, 2, 3, 4, 5, 7, _UNTIL_QUIET, _UNTIL_QUIET, 2 * _UNTIL_QUIET)
-_LONG_REIGN = 20  # heartbeats
-_MAX_MAIL = 12  # old messages in a row
+_DELIVERY_COUNTS = (1, 2, 3, 4, 5, 7, _UNTIL_QUIET, _UNTIL_QUIET, 2 * _UNTIL_QUIET)
+_LONG_TERM_HEARTBEATS = 20
+_MAX_PAST_MESSAGES = 12  # old messages in a row
 
 
 class Absence:
@@ -51,24 +51,24 @@ class Absence:
         self._own_snapshots = chance(Topic.SNAPSHOTS, 0, 0.3, 0.7)
         self._other_snapshots = chance(Topic.SNAPSHOTS, 0, 0.25, 0.5, 0.8)
         self._restarts = chance(Topic.CRASHES, 0, 0, 0.05, 0.2)
-        self._old_mail = choose.choice((0, 0.1, 0.4))
+        self._redeliveries = choose.choice((0, 0.1, 0.4))
         self._timeouts = choose.choice((0, 0, 0, 0.4))
         self._missing_ticks = choose.choice((0, 0.6))
 
     def play(self) -> None:
-        """Run a few absences, then require progress.  Raises :class:`Broken`."""
+        """Run a few absences, then require progress.  Raises :class:`Violation`."""
         choose = self._random.choice
         for at in range(choose((1, 1, 2, 2, 3))):
             began = len(self._run.steps)
             if self._happens(0.7):
                 self._lead(is_first=not at)
-                self._go_on(elections=choose((0, 0.7, 1)))
+                self._advance_others(elections=choose((0, 0.7, 1)))
             else:
                 if self._play.leader not in self._rest or not self._leads(self._play.leader):
                     self._elect_any(self._rest)
                 self._commit(self._all)
-                self._go_on(elections=choose((0, 0, 0.5)), hears=choose((0, 0.5, 0.5)))
-            self._come_back(began)
+                self._advance_others(elections=choose((0, 0, 0.5)), hears=choose((0, 0.5, 0.5)))
+            self._reconnect(began)
             choose((self._take_over, self._take_over, self._follow, self._challenge))()
         self._heal()
 
@@ -89,10 +89,10 @@ class Absence:
         if self._happens(self._reads):
             play.do(Kind.READ, play.leader)
         if self._side[1:] and self._happens(0.7):
-            self._talk(self._side, self._random.choice((1, 1, _UNTIL_QUIET)))
+            self._exchange(self._side, self._random.choice((1, 1, _UNTIL_QUIET)))
         self._delay_all()
 
-    def _go_on(self, *, elections: float, hears: float = 0) -> None:
+    def _advance_others(self, *, elections: float, hears: float = 0) -> None:
         """Have the other servers elect leaders, write and compact.
 
         ``hears`` is the probability that a message reaches S1.  S1's replies are delayed.
@@ -104,7 +104,7 @@ class Absence:
                 self._start_election(self._random.choice(self._side))
             if play.leader not in rest or self._happens(elections):
                 self._elect_any(rest)
-            mail = len(self._world.mail[ABSENT])
+            before = len(self._world.past_messages[ABSENT])
             if self._happens(commits):
                 self._commit(rest)
             else:
@@ -113,15 +113,16 @@ class Absence:
                 play.do(Kind.TIMEOUT, play.leader)
             if hears:
                 self._deliver(
-                    ABSENT, (each for each in self._world.mail[ABSENT][mail:] if self._happens(hears))
+                    ABSENT,
+                    (each for each in self._world.past_messages[ABSENT][before:] if self._happens(hears)),
                 )
                 if self._happens(0.5):
-                    self._deliver(play.leader, self._mail(play.leader, ABSENT)[-2:])
+                    self._deliver(play.leader, self._past_messages(play.leader, ABSENT)[-2:])
             elif self._happens(0.2):
                 self._add_faults(ABSENT)
             self._delay_all()
 
-    def _come_back(self, began: int) -> None:
+    def _reconnect(self, began: int) -> None:
         """Reconnect S1 to the leader, perhaps only briefly, and make the leader depend on its replies."""
         leader = self._play.leader
         server = ABSENT if self._happens(0.7) else self._side[-1]
@@ -130,15 +131,19 @@ class Absence:
         if self._happens(2 * self._reads):
             self._play.do(Kind.READ, server)
         if self._happens(0.3):  # first deliver the messages sent during the absence
-            waiting = [each for each in self._mail(server) if each[1][0] > began and self._happens(0.6)]
-            self._deliver(server, waiting[-_MAX_MAIL:])
+            waiting = [
+                each for each in self._past_messages(server) if each[1][0] > began and self._happens(0.6)
+            ]
+            self._deliver(server, waiting[-_MAX_PAST_MESSAGES:])
         elif self._happens(0.3):
             self._add_faults(server)
         for _ in range(self._random.choice((0, 1, 1, 1, 1, 2))):
             if self._happens(0.3):
                 self._write(leader)
             group = [server, *self._group(leader, self._rest, self._voters - 1 if self._happens(0.6) else 0)]
-            self._talk(group, self._random.choice(_TALKS), victims=(server, server, server, leader))
+            self._exchange(
+                group, self._random.choice(_DELIVERY_COUNTS), victims=(server, server, server, leader)
+            )
             if self._happens(0.2):
                 self._commit(self._rest)
 
@@ -155,14 +160,16 @@ class Absence:
             if self._happens(0.5):
                 self._write(ABSENT)
             elif self._happens(0.25):
-                for _ in range(_LONG_REIGN):
-                    self._talk(group, 2)
+                for _ in range(_LONG_TERM_HEARTBEATS):
+                    self._exchange(group, 2)
             if self._happens(0.5):  # redeliver messages from its earlier terms as leader
                 self._play.cut_off(*group)
                 for receiver, sender in ((group[1], ABSENT), (ABSENT, group[1])):
-                    mail = self._mail(receiver, sender)
-                    self._deliver(receiver, sorted(self._some(mail, _MAX_MAIL // 2), key=_place))
-            self._talk(group, self._random.choice(_TALKS), victims=(ABSENT, group[1]))
+                    past = self._past_messages(receiver, sender)
+                    self._deliver(
+                        receiver, sorted(self._sample(past, _MAX_PAST_MESSAGES // 2), key=_position)
+                    )
+            self._exchange(group, self._random.choice(_DELIVERY_COUNTS), victims=(ABSENT, group[1]))
 
     def _follow(self) -> None:
         """Keep S1 running as a follower, then redeliver messages from its current term."""
@@ -171,8 +178,8 @@ class Absence:
             self._play.reboot(ABSENT)
         if self._happens(2 * self._reads):
             self._play.do(Kind.READ, ABSENT)
-        mail = self._some(self._of_its_term(ABSENT), _MAX_MAIL)
-        self._deliver(ABSENT, [*mail, *reversed(mail)])
+        past = self._sample(self._from_current_term(ABSENT), _MAX_PAST_MESSAGES)
+        self._deliver(ABSENT, [*past, *reversed(past)])
         self._delay_all()
 
     def _challenge(self) -> None:
@@ -216,9 +223,9 @@ class Absence:
             self._start_election(server)
         if self._happens(self._reads):
             play.do(Kind.READ, server)
-        if self._happens(self._old_mail):
-            mail = self._of_its_term(server) if self._happens(0.6) else self._mail(server)
-            self._deliver(server, self._some(mail, self._random.choice((1, 3, _MAX_MAIL))))
+        if self._happens(self._redeliveries):
+            past = self._from_current_term(server) if self._happens(0.6) else self._past_messages(server)
+            self._deliver(server, self._sample(past, self._random.choice((1, 3, _MAX_PAST_MESSAGES))))
 
     def _start_election(self, server: int) -> None:
         """Have a server start an election that stalls."""
@@ -231,25 +238,25 @@ class Absence:
         self._delay_all()
         self._play.cut_off(*(each for each in self._all if each in away))
 
-    def _mail(self, receiver: int, sender: int = 0) -> list[Mail]:
-        mail = self._view.mail(self._world, receiver)
-        return sorted((each for each in mail if sender in (0, each[0].sender)), key=_place)
+    def _past_messages(self, receiver: int, sender: int = 0) -> list[PastMessage]:
+        past_messages = self._view.past_messages(self._world, receiver)
+        return sorted((each for each in past_messages if sender in (0, each[0].sender)), key=_position)
 
-    def _of_its_term(self, server: int) -> list[Mail]:
+    def _from_current_term(self, server: int) -> list[PastMessage]:
         term = self._view.servers[server].term
         return [
-            (envelope, place)
-            for envelope, place in self._mail(server)
+            (envelope, position)
+            for envelope, position in self._past_messages(server)
             if not isinstance(envelope.message, Message) or envelope.message.term == term
         ]
 
-    def _some(self, mail: Sequence[Mail], most: int) -> list[Mail]:
-        return self._random.sample(mail, min(len(mail), most))
+    def _sample(self, past_messages: Sequence[PastMessage], limit: int) -> list[PastMessage]:
+        return self._random.sample(past_messages, min(len(past_messages), limit))
 
-    def _deliver(self, server: int, mail: Iterable[Mail]) -> None:
+    def _deliver(self, server: int, past_messages: Iterable[PastMessage]) -> None:
         with self._perhaps_without_ticks([server]):
-            for envelope, place in mail:
-                self._play.do(Kind.AGAIN, envelope.sender, server, place)
+            for envelope, position in past_messages:
+                self._play.do(Kind.AGAIN, envelope.sender, server, position)
             if self._withholds_ticks:
                 self._may_compact(server)
 
@@ -267,7 +274,7 @@ class Absence:
 
     # -- ordinary work ---------------------------------------------------------------------------
 
-    def _talk(self, group: Sequence[int], deliveries: int, victims: Sequence[int] = ()) -> None:
+    def _exchange(self, group: Sequence[int], deliveries: int, victims: Sequence[int] = ()) -> None:
         """Exchange messages between the leader and ``group``.
 
         After each delivery, faults are injected into one of ``victims``.
@@ -307,10 +314,10 @@ class Absence:
         if self._happens(0.7) or len(self._view.servers[leader].log) <= self._world.checker.commit_index:
             self._write(leader)
         group = among if self._happens(0.5) else self._group(leader, among, self._voters)
-        self._talk(group, _UNTIL_QUIET)
+        self._exchange(group, _UNTIL_QUIET)
         play.do(Kind.TICK, leader)
         if self._happens(0.5):
-            self._talk(group, 1)
+            self._exchange(group, 1)
         self._delay_all()
         for server in among:
             self._may_compact(server)
@@ -357,5 +364,5 @@ class Absence:
         return self._random.random() < chance
 
 
-def _place(mail: Mail) -> tuple[int, int]:
-    return mail[1]
+def _position(past: PastMessage) -> tuple[int, int]:
+    return past[1]

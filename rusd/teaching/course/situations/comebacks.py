@@ -37,7 +37,7 @@ class Comeback:
         _give_work(play, has_entries=self.leaves_entries)
         play.flush()
         play.elect(2)
-        _commit_in_secret(play, 2)
+        _commit_unannounced(play, 2)
         _give_work(play, has_entries=False)  # S1 still believes that it is the leader
         play.do(Kind.DELAY)
         if self.has_second_successor:
@@ -57,7 +57,9 @@ def comebacks(number: int, seed: str) -> list[Comeback]:
     choose = random.Random(seed)
     works = list(product((False, True), repeat=2))
     paths = {path: choose.sample(works, len(works)) for path in product((True, False), repeat=3)}
-    return [Comeback(*path, *own[turn]) for turn in range(len(works)) for path, own in paths.items()][:number]
+    return [Comeback(*path, *own[variant]) for variant in range(len(works)) for path, own in paths.items()][
+        :number
+    ]
 
 
 def _give_work(play: Director, *, has_entries: bool) -> None:
@@ -69,7 +71,7 @@ def _give_work(play: Director, *, has_entries: bool) -> None:
             play.ask(Kind.ADD, 1, play.servers[-1])
 
 
-def _commit_in_secret(play: Director, leader: int) -> None:
+def _commit_unannounced(play: Director, leader: int) -> None:
     """Commit a command, but delay the messages that would tell the followers about the commit."""
     play.spread(leader)
     play.write(leader)

@@ -20,7 +20,7 @@ class Weather:
 
     def __init__(self, run: Run, seed: str) -> None:
         self._random = random.Random(seed)
-        self._hoards = self._random.random() < 0.3
+        self._keeps_duplicates = self._random.random() < 0.3
         withholds_ticks = self._random.random() < 0.4
         self._play = Director(run, lambda: not withholds_ticks or self._random.random() < 0.8)
 
@@ -42,7 +42,7 @@ class Weather:
             (Topic.ELECTIONS, 3, lambda: self._on_a_link(Kind.LOSE)),
             (Topic.ELECTIONS, 2, lambda: self._on_a_link(Kind.DELAY)),
             (Topic.ELECTIONS, 1, lambda: self._on_a_link(Kind.DUPLICATE)),
-            (Topic.ELECTIONS, 0 if self._hoards else 2, lambda: self._on_a_link(Kind.LATE)),
+            (Topic.ELECTIONS, 0 if self._keeps_duplicates else 2, lambda: self._on_a_link(Kind.LATE)),
             (Topic.ELECTIONS, 1, lambda: play.do(Kind.TIMEOUT, self._any())),
             (Topic.ELECTIONS, 1, lambda: play.do(Kind.TICK, self._any())),
             (Topic.ELECTIONS, 4, lambda: play.do(Kind.TIMEOUT, self._leader())),
@@ -50,19 +50,19 @@ class Weather:
             (Topic.ELECTIONS, 2, lambda: play.cut_off(*self._minority())),
             (Topic.ELECTIONS, 1, play.cut_off),
             (Topic.ELECTIONS, 2, self._rivals),
-            (Topic.WRITES, 2, self._coup),
+            (Topic.WRITES, 2, self._depose_leader),
             (Topic.WRITES, 2, self._overtake),
             (Topic.WRITES, 2, self._comeback),
             (Topic.WRITES, 2, self._straggler),
-            (Topic.WRITES, 2, self._unheard),
+            (Topic.WRITES, 2, self._lose_replies),
             (Topic.WRITES, 5, lambda: play.do(Kind.WRITE, self._leader(), choose.choice((1, 1, 2)))),
             (Topic.WRITES, 2, lambda: play.commit(self._leader())),
             (Topic.CRASHES, 2, lambda: play.reboot(self._any())),
             (Topic.CRASHES, 1, lambda: play.do(Kind.CRASH, self._leader())),
             (Topic.CRASHES, 1, lambda: play.do(Kind.FAIL_SAVE, self._any(), choose.choice((1, 1, 2)))),
-            (Topic.CRASHES, 2, self._forget),
+            (Topic.CRASHES, 2, self._crash_on_message),
             (Topic.CRASHES, 1, self._confirm_and_restart),
-            (Topic.FIGURE_8, 3, self._brief_reign),
+            (Topic.FIGURE_8, 3, self._brief_leader),
             (Topic.SNAPSHOTS, 4, lambda: play.do(Kind.SNAPSHOT, self._any())),
             (Topic.READS, 4, lambda: play.do(Kind.READ, self._leader())),
             (Topic.READS, 2, self._early_read),
@@ -78,7 +78,7 @@ class Weather:
         play.elect(self._any())
         for done, (_, move) in enumerate(choose.choices(possible, weights, k=moves)):
             move()
-            if self._hoards:
+            if self._keeps_duplicates:
                 self._on_a_link(Kind.DUPLICATE if done < moves * 2 // 3 else Kind.LATE)
             for number, machine in play.world.machines.items():
                 if not machine.is_up and choose.random() < 0.3:
@@ -115,13 +115,13 @@ class Weather:
         play.do(Kind.DELAY, other)
         for _ in range(self._random.randint(1, 3)):
             if self._happens(Topic.CRASHES, 0.5):
-                self._forget()
+                self._crash_on_message()
             play.do(Kind.DELIVER)
         if Topic.CRASHES in play.topics:
             play.reboot(self._any())
         play.do(Kind.LATE, other)
 
-    def _coup(self) -> None:
+    def _depose_leader(self) -> None:
         """Depose the leader without its knowledge while messages to it are in flight.
 
         The old leader is left in a minority partition.
@@ -203,7 +203,7 @@ class Weather:
             if self._happens(Topic.READS, 0.3):
                 play.do(Kind.READ, play.leader)
             if choose.random() < 0.15:
-                self._meanwhile(late)
+                self._advance_without(late)
         if self._happens(Topic.CRASHES, 0.3):
             play.reboot(late)
         if choose.random() < 0.4:
@@ -214,7 +214,7 @@ class Weather:
     def _happens(self, topic: Topic, chance: float) -> bool:
         return topic in self._play.topics and self._random.random() < chance
 
-    def _unheard(self) -> None:
+    def _lose_replies(self) -> None:
         """Drop or delay one follower's replies for a while, so that the leader underestimates its log."""
         play, choose, leader = self._play, self._random, self._play.leader
         follower = choose.choice(play.others(leader))
@@ -229,7 +229,7 @@ class Weather:
         play.write(leader)
         play.do(Kind.DELIVER, leader, follower)
 
-    def _meanwhile(self, late: int) -> None:
+    def _advance_without(self, late: int) -> None:
         """Delay the messages to and from the server ``late`` while the others make progress."""
         play = self._play
         play.do(Kind.DELAY, late)
@@ -263,7 +263,7 @@ class Weather:
             play.do(Kind.SNAPSHOT, self._random.choice((leader, follower)))
         play.do(Kind.LATE, leader, follower)
 
-    def _forget(self) -> None:
+    def _crash_on_message(self) -> None:
         """Crash a server during or just after message handling."""
         play, server = self._play, self._any()
         play.do(Kind.FAIL_SAVE, server, self._random.randint(0, 2))
@@ -292,7 +292,7 @@ class Weather:
         play.do(Kind.LATE, 0, leader)
         play.flush()
 
-    def _brief_reign(self) -> None:
+    def _brief_leader(self) -> None:
         """Elect a leader, give it a command, and immediately partition it away."""
         leader = self._any()
         self._play.elect(leader, tries=2)

@@ -15,7 +15,7 @@ from rusd.base.printable import printable
 from rusd.teaching.course import console, wording
 from rusd.teaching.course.foreign.adapter import Foreign, Playback
 from rusd.teaching.course.grader import Case, replay
-from rusd.teaching.course.inspection import look, look_at
+from rusd.teaching.course.inspection import state_in, state_of
 from rusd.teaching.course.interface import (
     AppendEntries,
     Entry,
@@ -27,9 +27,9 @@ from rusd.teaching.course.interface import (
 from rusd.teaching.course.loading import Code
 from rusd.teaching.course.membership import FOUNDERS
 from rusd.teaching.course.progress import Topic
-from rusd.teaching.course.promises import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, SAVE_FIRST, Broken
+from rusd.teaching.course.rules import COMMITMENT, COMPACTION, PROTOCOL, RETURNS, SAVE_FIRST, Violation
 from rusd.teaching.course.wording import name, names
-from rusd.teaching.course.world import CALMS, Envelope, Kind, Machine, Step, World, WorldObserver
+from rusd.teaching.course.world import FAULT_FREE_KINDS, Envelope, Kind, Machine, Step, World, WorldObserver
 from rusd.teaching.events.wording import listed
 from rusd.teaching.learn.network import Event, grouped
 from rusd.teaching.learn.picture import DOWN, WIDTH, Row, draw_rows
@@ -40,10 +40,10 @@ _MAX_LINES = 12  # of one kind in one step
 _MAX_PRINTS = 40
 _FIRST_TICKS, _LAST_TICKS = 7, 3  # ticks shown of a long fault-free period, ignoring uneventful ones
 _MARGIN = "  "
-_NOTHING = frozenset({"None", "[]", "0", wording.position(0, 0)})
+_EMPTY_VALUES = frozenset({"None", "[]", "0", wording.position(0, 0)})
 _TRACED_CALLS = 2
-_LONGEST_REPEAT = 4  # in steps
-_PICTURE_STEPS = 6  # the minimum number of steps between diagrams, except at decisive steps
+_MAX_REPEAT_STEPS = 4  # in steps
+_DIAGRAM_STEPS = 6  # the minimum number of steps between diagrams, except at decisive steps
 _LEGEND = (
     "Entries are written with their term first: 2:x has the command x, 2:· is a no-op, and 2:#5 is at"
     " index 5. In the diagrams, [2:x] is committed, and (2:x) is not on disk."
@@ -58,28 +58,26 @@ class Scene:
     tick: int | None = None
     title: str = ""
     moves: list[tuple[str, Envelope]] = attrs.Factory(list)
-    happenings: list[tuple[int, str, Any]] = attrs.Factory(list)  # server, what, value
+    actions: list[tuple[int, str, Any]] = attrs.Factory(list)  # server, what, value
     rows: Sequence[Row] = ()  # at its end
     indexes: dict[int, dict[int, tuple[int, int]]] = attrs.Factory(dict)  # next and match, by leader and peer
-    places: dict[Entry, list[str]] = attrs.Factory(
-        dict
-    )  # the stack trace at which each entry was first applied
+    apply_stacks: dict[Entry, list[str]] = attrs.Factory(dict)  # where each entry was first applied
     follows_gap: bool = False  # whether scenes before it are left out
     is_continued: bool = False  # whether the next scene belongs to the same step or tick
-    is_decisive: bool = False  # whether it contains a call involved in the broken promise
+    is_decisive: bool = False  # whether it contains a call involved in the violation
 
     def envelopes(self, what: str) -> list[Envelope]:
         """Return the messages that were "sent", "lost" and so on."""
         return [envelope for each, envelope in self.moves if each == what]
 
-    def news(self, arrives: Callable[[Envelope], bool] | None = None) -> list[Event]:
+    def events(self, arrives: Callable[[Envelope], bool] | None = None) -> list[Event]:
         """Return what the servers did and printed, in order.
 
         Sent messages are included if ``arrives`` is given.  It returns whether a message will be delivered.
         """
         events: list[Event] = []
         for (server, what), group in groupby(
-            self.happenings, lambda each: (0, "sends") if each[1] == "sends" else each[:2]
+            self.actions, lambda each: (0, "sends") if each[1] == "sends" else each[:2]
         ):
             values = [value for _, _, value in group]
             if what != "sends":
@@ -92,7 +90,7 @@ class Scene:
 
 
 @attrs.frozen
-class Story:
+class Trace:
     """The trace of a case, as a list of scenes.  ``calls`` is the number of calls into the learner's code."""
 
     case: Case
@@ -104,27 +102,27 @@ class Story:
     last_server: int = 0  # the server that ran the last call, or 0
 
     def clues(self) -> Iterator[tuple[str, Sequence[str]]]:
-        """Yield what happened to the entry involved in the broken promise, as ``(text, stack trace)`` pairs.
+        """Yield what happened to the entry involved in the violation, as ``(text, stack trace)`` pairs.
 
-        The line that breaks a promise is rarely the one with the bug.  These steps are closer to the cause.
+        The line that violates a rule is rarely the one with the bug.  These steps are closer to the cause.
         """
-        broken = self.case.broken
-        if broken is None or broken.entry is None:
+        violation = self.case.violation
+        if violation is None or violation.entry is None:
             return
-        if broken.promise is COMMITMENT:
-            yield from ((clue, ()) for clue in self._wrong_matches(broken.entry))
+        if violation.rule is COMMITMENT:
+            yield from ((clue, ()) for clue in self._wrong_matches(violation.entry))
             return
-        entry, label = broken.entry, wording.label(broken.entry)
+        entry, label = violation.entry, wording.label(violation.entry)
         before: set[int] = set()
         suspects_votes = False
         for number, scene in enumerate(self.scenes, 1):
             holders = {server for server, row in enumerate(scene.rows, 1) if _has(row, entry)}
-            if entry in scene.places:
-                suspects_votes = not broken.is_figure_8  # in figure 8, the votes are correct
+            if entry in scene.apply_stacks:
+                suspects_votes = not violation.is_figure_8  # in figure 8, the votes are correct
                 how = " by a leader that has not committed an entry from its own term (§5.4.2)"
                 yield (
-                    f"Step {number}: {label} is applied{how if broken.is_figure_8 else ''}.",
-                    scene.places[entry],
+                    f"Step {number}: {label} is applied{how if violation.is_figure_8 else ''}.",
+                    scene.apply_stacks[entry],
                 )
             if before - holders:
                 yield f"Step {number}: {label} disappears from the log on {names(before - holders)}.", ()
@@ -154,7 +152,7 @@ class Story:
         scene = self.scenes[at]
         who, match = f"Step {at + 1}: {name(leader)}", f"matchIndex {matches[-1]} for {name(peer)}"
         term = scene.rows[leader - 1].term
-        if (leader, "leads", term) in scene.happenings:
+        if (leader, "leads", term) in scene.actions:
             return f"{who} becomes the leader of term {term} with {match}."
         replies = [each.message for each in scene.envelopes("arrived") if each[:2] == (peer, leader)]
         cause = f" after receiving {wording.describe(replies[-1])}" if replies else ""
@@ -168,26 +166,28 @@ def _has(row: Row, entry: Entry) -> bool:
     ]
 
 
-def tell(program: Code, case: Case) -> Story:
+def trace_of(program: Code, case: Case) -> Trace:
     """Rerun a case, or play back its recording, and return its trace."""
     is_repeatable = True
     if isinstance(program, Foreign):
         program, is_repeatable = _playback(program, case)
-    scout = _Scout()
-    broken = replay(program, case, scout, lambda _: None).broken
-    narrator = _Narrator(program, scout.decisive(broken), shows_disk=Topic.CRASHES in case.stage.topics)
-    case = replay(program, case, narrator, narrator.write)
-    opening, *rest = narrator.scenes
+    counter = _CallCounter()
+    violation = replay(program, case, counter, lambda _: None).violation
+    collector = _SceneCollector(
+        program, counter.decisive(violation), shows_disk=Topic.CRASHES in case.stage.topics
+    )
+    case = replay(program, case, collector, collector.write)
+    opening, *rest = collector.scenes
     crashing = {row.name for scene in rest for row in scene.rows if row.role == DOWN}
-    if case.broken and case.broken.promise is SAVE_FIRST and rest:
+    if case.violation and case.violation.rule is SAVE_FIRST and rest:
         crashing |= {name(envelope.sender) for envelope in rest[-1].envelopes("sent")}  # its copy has started
-    for scene in narrator.scenes:  # saves matter only for a snapshot, or where a crash follows
+    for scene in collector.scenes:  # saves matter only for a snapshot, or where a crash follows
         if scene.step and scene.step.kind is Kind.SNAPSHOT:
-            if [what for _, what, _ in scene.happenings] == ["takes"]:
-                scene.happenings.append((scene.step.server, "saves nothing", None))
+            if [what for _, what, _ in scene.actions] == ["takes"]:
+                scene.actions.append((scene.step.server, "saves nothing", None))
         else:
-            scene.happenings = [
-                each for each in scene.happenings if each[1] != "saves" or name(each[0]) in crashing
+            scene.actions = [
+                each for each in scene.actions if each[1] != "saves" or name(each[0]) in crashing
             ]
     scenes: list[Scene] = []
     ticks: list[Scene] = []
@@ -195,7 +195,7 @@ def tell(program: Code, case: Case) -> Story:
         if scene.tick is not None or (ticks and scene.is_continued):
             ticks.append(scene)
         elif ticks:
-            matters = scene is rest[-1] and not (case.broken and case.broken.promise is COMPACTION)
+            matters = scene is rest[-1] and not (case.violation and case.violation.rule is COMPACTION)
             scenes += _excerpt([*ticks, scene]) if matters else _summaries([*ticks, scene])
             ticks = []
         else:
@@ -206,9 +206,11 @@ def tell(program: Code, case: Case) -> Story:
         opening.title += f" The members are {names(FOUNDERS)}."
     sent = {each.number for scene in rest[:-1] for each in scene.envelopes("sent")}
     arrived = {each.number for scene in rest for each in scene.envelopes("arrived")}
-    arrived |= {narrator.originals.get(number, number) for number in arrived}
+    arrived |= {collector.originals.get(number, number) for number in arrived}
     undelivered = frozenset(sent - arrived)
-    return Story(case, opening, _folded(scenes), narrator.calls, undelivered, is_repeatable, narrator.server)
+    return Trace(
+        case, opening, _folded(scenes), collector.calls, undelivered, is_repeatable, collector.server
+    )
 
 
 def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
@@ -220,17 +222,17 @@ def _playback(program: Foreign, case: Case) -> tuple[Code, bool]:
     assert case.record is not None
     if program.is_slow:
         return Playback(program.path, case.record), True
-    program.shows = True
+    program.shows_state = True
     try:
         again = replay(program, case, WorldObserver(), lambda _: None)
     finally:
-        program.shows = False
+        program.shows_state = False
     assert again.record is not None
-    told = again.record if str(again.broken) == str(case.broken) else case.record
-    return Playback(program.path, told), again.record.is_like(case.record)
+    kept = again.record if str(again.violation) == str(case.violation) else case.record
+    return Playback(program.path, kept), again.record.is_like(case.record)
 
 
-class _Scout(WorldObserver):
+class _CallCounter(WorldObserver):
     """Counts the calls into the learner's code, to find those that a trace must show separately."""
 
     def __init__(self) -> None:
@@ -245,17 +247,20 @@ class _Scout(WorldObserver):
         if what == "applies":
             self._first_applied.setdefault(value, self._calls)
 
-    def decisive(self, broken: Broken | None) -> set[int]:
-        """Return the numbers of the calls into the student's code that a trace must show separately.
+    def decisive(self, violation: Violation | None) -> set[int]:
+        """Return the numbers of the calls into the learner's code that a trace must show separately.
 
         These are the call that violated a safety property, and the call that committed the entry involved.
         """
-        if broken is None:
+        if violation is None:
             return set()
-        return {self._calls, *(call for entry, call in self._first_applied.items() if entry == broken.entry)}
+        return {
+            self._calls,
+            *(call for entry, call in self._first_applied.items() if entry == violation.entry),
+        }
 
 
-class _Narrator(WorldObserver):
+class _SceneCollector(WorldObserver):
     """Collects a trace's steps (scenes).  Each ``decisive`` call is shown apart from nearby deliveries."""
 
     def __init__(self, program: Code, decisive: set[int], *, shows_disk: bool) -> None:
@@ -292,8 +297,8 @@ class _Narrator(WorldObserver):
             if self._line:
                 self.write("\n")
 
-    def lines(self) -> list[str]:
-        return self._program.trace()
+    def stack_trace(self) -> list[str]:
+        return self._program.stack_trace()
 
     def _separate(self) -> None:
         """Begin a new scene if the last call or the next one is decisive, and a message has arrived."""
@@ -316,8 +321,8 @@ class _Narrator(WorldObserver):
         envelope = envelope._replace(message=copied(envelope.message))  # its receiver may change it
         self._scene.moves.append((what, envelope))
         message = envelope.message
-        is_paper = isinstance(message, AppendEntries | InstallSnapshot | RequestVote)
-        if what == "sent" and is_paper and isinstance(message.term, int):
+        is_request = isinstance(message, AppendEntries | InstallSnapshot | RequestVote)
+        if what == "sent" and is_request and isinstance(message.term, int):
             self._terms[envelope.sender] = message.term
             if not isinstance(message, RequestVote) and self._led.get(envelope.sender) != message.term:
                 self._led[envelope.sender] = message.term
@@ -337,7 +342,7 @@ class _Narrator(WorldObserver):
             self._terms.pop(server, None)
         elif what == "applies" and value.index not in self._applied:
             self._applied.add(value.index)
-            self._scene.places[value] = self._program.trace()
+            self._scene.apply_stacks[value] = self._program.stack_trace()
         elif what == "saves":
             before, disk = (
                 self._disks.get(server, {}),
@@ -347,12 +352,12 @@ class _Narrator(WorldObserver):
             changed = {
                 key: text
                 for key, text in disk.items()
-                if text != before.get(key) and (key in before or text not in _NOTHING)
+                if text != before.get(key) and (key in before or text not in _EMPTY_VALUES)
             }
             if not changed:
                 return
             value = changed
-        self._scene.happenings.append((server, what, value))
+        self._scene.actions.append((server, what, value))
 
     def stepped(self, world: World, step: Step | None, tick: int | None = None) -> None:
         self._world = world
@@ -367,7 +372,7 @@ class _Narrator(WorldObserver):
         scene, self._scene, self._prints, self._line = self._scene, Scene(), 0, ""
         scene.rows = [self._row(world, machine) for machine in world.machines.values()]
         for machine, row in zip(world.machines.values(), scene.rows, strict=True):
-            seen = look(machine.raft) if row.role == "leader" else None
+            seen = state_of(machine.raft) if row.role == "leader" else None
             if seen and seen.nextIndex and seen.matchIndex:
                 peers = sorted(seen.nextIndex.keys() & seen.matchIndex.keys() - {machine.number})
                 scene.indexes[machine.number] = {
@@ -377,8 +382,8 @@ class _Narrator(WorldObserver):
 
     def _row(self, world: World, machine: Machine) -> Row:
         """Build a server's diagram row from its attributes, falling back to its disk and messages."""
-        saved = look_at(machine.saved)
-        seen = look(machine.raft) if machine.is_up and machine.raft is not None else saved
+        saved = state_in(machine.saved)
+        seen = state_of(machine.raft) if machine.is_up and machine.raft is not None else saved
         sent = self._terms.get(machine.number, 0)
         term = max(saved.currentTerm or 0, sent) if seen.currentTerm is None else seen.currentTerm
         if not machine.is_up:
@@ -412,7 +417,7 @@ class _Narrator(WorldObserver):
 
 
 def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
-    is_calm = step is not None and step.kind in CALMS
+    is_fault_free = step is not None and step.kind in FAULT_FREE_KINDS
     match what:
         case "prints":
             return [f"prints: {value}" for value in values]
@@ -439,14 +444,14 @@ def _happened(what: str, values: Sequence[Any], step: Step | None) -> list[str]:
         "is to add": f"is asked to add {name(values[-1])}",
         "is to remove": f"is asked to remove {name(values[-1])}",
     }
-    return [texts[what]] if is_calm else []
+    return [texts[what]] if is_fault_free else []
 
 
 def _title(scene: Scene) -> str:
     assert scene.step is not None
     kind, server, other, group, _ = scene.step
     who = name(server)
-    values = [value for _, what, value in scene.happenings if what in {"gets", "is asked", "takes"}]
+    values = [value for _, what, value in scene.actions if what in {"gets", "is asked", "takes"}]
     sent = [envelope.message for envelope in scene.envelopes("sent")]
     route = (f" from {who}" if server else "") + (f" to {name(other)}" if other else "")
     match kind:
@@ -483,7 +488,7 @@ def _title(scene: Scene) -> str:
         Kind.CRASH: f"{who} crashes. Only its disk survives.",
         Kind.RESTART: f"{who} restarts from its disk.",
         Kind.FAIL_SAVE: f"{who} will no longer crash in host.save().",
-        **dict.fromkeys(CALMS, _calm_title(scene)),
+        **dict.fromkeys(FAULT_FREE_KINDS, _fault_free_title(scene)),
     }.get(kind, f"Nothing happens on {who}.")
 
 
@@ -502,7 +507,7 @@ def _arrivals(scene: Scene, age: str = "") -> str:
     return f"{names(receivers)} {verb} the {age}{kind} from {names(senders)}."
 
 
-def _calm_title(scene: Scene) -> str:
+def _fault_free_title(scene: Scene) -> str:
     away = scene.step.group if scene.step else ()
     if scene.step and scene.step.kind is Kind.CHANGE:
         member = name(scene.step.server)
@@ -526,27 +531,27 @@ def _summaries(ticks: Sequence[Scene]) -> list[Scene]:
 
 def _summary(ticks: Sequence[Scene]) -> Scene:
     last = ticks[-1]
-    happenings = [each for tick in ticks for each in tick.happenings]
-    prints = [each for each in happenings if each[1] == "prints"][:_MAX_PRINTS]
-    others = [each for each in happenings if each[1] not in {"prints", "sends", "saves", "applies"}]
-    others += sorted((each for each in happenings if each[1] == "applies"), key=lambda each: each[0])
-    places = {entry: place for tick in ticks for entry, place in tick.places.items()}
-    title = _calm_title(last).replace("from here on", "for a while")
+    actions = [each for tick in ticks for each in tick.actions]
+    prints = [each for each in actions if each[1] == "prints"][:_MAX_PRINTS]
+    others = [each for each in actions if each[1] not in {"prints", "sends", "saves", "applies"}]
+    others += sorted((each for each in actions if each[1] == "applies"), key=lambda each: each[0])
+    apply_stacks = {entry: stack for tick in ticks for entry, stack in tick.apply_stacks.items()}
+    title = _fault_free_title(last).replace("from here on", "for a while")
     return attrs.evolve(
-        last, title=title, moves=[], happenings=others + prints, places=places, follows_gap=True
+        last, title=title, moves=[], actions=others + prints, apply_stacks=apply_stacks, follows_gap=True
     )
 
 
 def _excerpt(ticks: Sequence[Scene]) -> list[Scene]:
     """Return the first and last few ticks of a fault-free period, skipping uneventful ones."""
     first, *rest = ticks
-    first.title = _calm_title(first)
+    first.title = _fault_free_title(first)
     away = first.step.group if first.step else ()
     numbers = list(accumulate(int(not before.is_continued) for before in ticks[:-1]))
     seen: set[tuple[int, str]] = set()
     new: list[int] = []
     for at, scene in enumerate(rest):
-        scene.happenings = [each for each in scene.happenings if each[0] not in away or scene is rest[-1]]
+        scene.actions = [each for each in scene.actions if each[0] not in away or scene is rest[-1]]
         if (said := _pattern(scene)) - seen:
             seen |= said
             new.append(at)
@@ -564,7 +569,7 @@ def _pattern(scene: Scene) -> set[tuple[int, str]]:
     """Return what each server does in a scene, ignoring numbers, entries and printed output."""
     texts = (
         (server, wording.describe(value.message) if what == "sends" else what)
-        for server, what, value in scene.happenings
+        for server, what, value in scene.actions
         if what != "prints"
     )
     return {(server, re.sub(r"\[.+\]|\d+", "", text)) for server, text in texts}
@@ -575,30 +580,30 @@ def _folded(scenes: Sequence[Scene]) -> list[Scene]:
     # A step that must not be collapsed gets a unique pattern.
     patterns = [
         at
-        if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in CALMS)
+        if scene.is_decisive or scene is scenes[-1] or (scene.step and scene.step.kind in FAULT_FREE_KINDS)
         else (scene.step and scene.step._replace(number=0), _pattern(scene))
         for at, scene in enumerate(scenes)
     ]
-    told: list[Scene] = []
+    kept: list[Scene] = []
     at = 0
     while at < len(scenes):
-        for width in range(1, _LONGEST_REPEAT + 1):
+        for width in range(1, _MAX_REPEAT_STEPS + 1):
             end = at + width
             while patterns[end : end + width] == patterns[at : at + width]:
                 end += width
             if end - at >= 3 * width:
                 what = "This step repeats" if width == 1 else f"These {width} steps repeat"
                 title = f"{what} {(end - at) // width - 1} more times, with different numbers."
-                told += [
+                kept += [
                     *scenes[at : at + width],
                     attrs.evolve(_summary(scenes[at + width : end]), title=title),
                 ]
                 break
         else:
-            told.append(scenes[at])
+            kept.append(scenes[at])
             end = at + 1
         at = end
-    return told
+    return kept
 
 
 def _sent(envelopes: Sequence[Envelope], arrives: Callable[[Envelope], bool]) -> list[Event]:
@@ -631,59 +636,60 @@ def _received(envelopes: Sequence[Envelope]) -> list[Event]:
 # -- the terminal ------------------------------------------------------------------------------
 
 
-def lines(story: Story, painter: Painter) -> Iterator[str]:
-    """Format a trace for the terminal: the broken promise, a legend, and the steps.
+def lines(trace: Trace, painter: Painter) -> Iterator[str]:
+    """Format a trace for the terminal: the violation, a legend, and the steps.
 
     A message is shown when it is sent.  It is shown again on arrival if that step is decisive or more than
     two steps later.
     """
-    broken = story.case.broken
-    if broken is not None:
-        yield from _verdict(story, broken, painter)
-        if not story.scenes and not story.opening.happenings[1:]:
+    violation = trace.case.violation
+    if violation is not None:
+        yield from _verdict(trace, violation, painter)
+        if not trace.scenes and not trace.opening.actions[1:]:
             return  # nothing has happened since startup
         yield ""
-    steps = list(_steps(story, painter))
+    steps = list(_steps(trace, painter))
     if any(re.search(r"\d:[#\w·]", line) for line in steps):
         yield from map(painter.faint, wrap(_LEGEND))
         yield ""
     yield from steps
-    if broken is not None:
-        yield from map(painter.bad, _wrapped(f"!! {broken.promise.name}: {broken}.", first=""))
+    if violation is not None:
+        yield from map(painter.bad, _wrapped(f"!! {violation.rule.name}: {violation}.", first=""))
 
 
-def _verdict(story: Story, broken: Broken, painter: Painter) -> Iterator[str]:
-    promise = broken.promise
-    yield from map(painter.strong, wrap(f"{promise.name} ({promise.source}): {promise.text}"))
-    when = f"in step {len(story.scenes)}" if story.scenes else "at the start"
-    yield from map(painter.bad, _wrapped(f"Violated {when}: {broken}.", first=""))
+def _verdict(trace: Trace, violation: Violation, painter: Painter) -> Iterator[str]:
+    rule = violation.rule
+    yield from map(painter.strong, wrap(f"{rule.name} ({rule.source}): {rule.text}"))
+    when = f"in step {len(trace.scenes)}" if trace.scenes else "at the start"
+    yield from map(painter.bad, _wrapped(f"Violated {when}: {violation}.", first=""))
     yield from (
-        f"     {line}" for line in broken.trace[None if promise in {RETURNS, PROTOCOL} else -_TRACED_CALLS :]
+        f"     {line}"
+        for line in violation.stack_trace[None if rule in {RETURNS, PROTOCOL} else -_TRACED_CALLS :]
     )
-    for clue, trace in story.clues():
+    for clue, stack_trace in trace.clues():
         yield from _wrapped(clue)
-        yield from (f"     {line}" for line in trace[-_TRACED_CALLS:])
+        yield from (f"     {line}" for line in stack_trace[-_TRACED_CALLS:])
 
 
-def _steps(story: Story, painter: Painter) -> Iterator[str]:
-    yield story.opening.title
-    yield from _indented(show(story.opening.news(lambda _: True), painter))
-    drawn, drawn_at = story.opening, 0
-    for number, scene in enumerate(story.scenes, 1):
+def _steps(trace: Trace, painter: Painter) -> Iterator[str]:
+    yield trace.opening.title
+    yield from _indented(show(trace.opening.events(lambda _: True), painter))
+    drawn, drawn_at = trace.opening, 0
+    for number, scene in enumerate(trace.scenes, 1):
         yield from map(
             painter.command, textwrap.wrap(f"{number:2}. {scene.title}", WIDTH, subsequent_indent=" " * 4)
         )
-        recent = {each.number for one in story.scenes[: number - 1][-2:] for each in one.envelopes("sent")}
+        recent = {each.number for one in trace.scenes[: number - 1][-2:] for each in one.envelopes("sent")}
         arrived = scene.envelopes("arrived")
         is_repeated = scene.is_decisive or any(each.number not in recent for each in arrived)
         events = _received(arrived) if is_repeated else []
-        events += scene.news(lambda envelope: envelope.number not in story.undelivered)
+        events += scene.events(lambda envelope: envelope.number not in trace.undelivered)
         yield from _indented(show(_abridged(events), painter))
-        is_due = number - drawn_at >= _PICTURE_STEPS and _essence(scene) != _essence(drawn)
-        is_next = any(each.is_decisive for each in story.scenes[number : number + 2])
-        if scene.is_decisive or scene is story.scenes[-1] or (is_due and not is_next):
+        is_due = number - drawn_at >= _DIAGRAM_STEPS and _drawn_state(scene) != _drawn_state(drawn)
+        is_next = any(each.is_decisive for each in trace.scenes[number : number + 2])
+        if scene.is_decisive or scene is trace.scenes[-1] or (is_due and not is_next):
             drawn, drawn_at = scene, number
-            yield from _indented(["", *_picture(scene, painter), ""])
+            yield from _indented(["", *_diagram(scene, painter), ""])
 
 
 def _abridged(events: Sequence[Event]) -> Sequence[Event]:
@@ -709,14 +715,14 @@ def _wrapped(text: str, first: str = "   ") -> list[str]:
     )
 
 
-def _essence(scene: Scene) -> list[object]:
+def _drawn_state(scene: Scene) -> list[object]:
     """Return the parts of a scene's state that call for a new diagram when they change."""
     return [
         (row.role in {"leader", DOWN} and row.role, row.base, row.entries, row.commit) for row in scene.rows
     ]
 
 
-def _picture(scene: Scene, painter: Painter) -> Iterator[str]:
+def _diagram(scene: Scene, painter: Painter) -> Iterator[str]:
     yield from draw_rows(scene.rows, painter, width=WIDTH - len(_MARGIN))
     if any(row.entries or row.base for row in scene.rows):
         for leader, peers in scene.indexes.items():
@@ -728,3 +734,7 @@ def _picture(scene: Scene, painter: Painter) -> Iterator[str]:
 
 def _indented(some: Sequence[str]) -> Iterator[str]:
     return ((_MARGIN + line).rstrip() for line in some)
+
+
+Story = Trace  # its name in earlier releases
+tell = trace_of  # its name in earlier releases

@@ -1,4 +1,4 @@
-"""Raft's guarantees, which the course calls promises, and the checker that verifies them.
+"""The rules that the grader enforces, and the checker for Raft's safety properties.
 
 The checker sees only the messages and the input to the state machines.  Every check follows from the paper
 alone, so it holds however a Raft is organised.
@@ -29,87 +29,87 @@ from rusd.teaching.learn.history import Facts
 
 
 @attrs.frozen
-class Promise:
-    """A guarantee that a Raft must keep.  ``source`` cites where it is stated, such as "§5.2"."""
+class Rule:
+    """A rule that a Raft must follow.  ``source`` cites where it is stated, such as "§5.2"."""
 
     name: str
     source: str
     text: str
 
 
-ELECTION_SAFETY = Promise("Election Safety", "figure 3", "No term has more than one leader.")
-ONE_VOTE = Promise("One vote per term", "§5.2", "A server votes for at most one candidate in each term.")
-MAJORITY = Promise(
+ELECTION_SAFETY = Rule("Election Safety", "figure 3", "No term has more than one leader.")
+ONE_VOTE = Rule("One vote per term", "§5.2", "A server votes for at most one candidate in each term.")
+MAJORITY = Rule(
     "A leader needs a majority",
     "§5.2",
     "A candidate wins only if it receives votes from a majority, all for the same term.",
 )
-UP_TO_DATE = Promise(
+UP_TO_DATE = Rule(
     "The election restriction",
     "§5.4.1",
     "A server votes only for a candidate whose log is at least as up to date as its own.",
 )
-LOG_MATCHING = Promise(
+LOG_MATCHING = Rule(
     "Log Matching",
     "figure 3",
     "If two logs contain an entry with the same index and term, they are identical up to that entry.",
 )
-LEADER_COMPLETENESS = Promise(
+LEADER_COMPLETENESS = Rule(
     "Leader Completeness", "figure 3", "A committed entry is in the log of the leader of every later term."
 )
-STATE_MACHINE_SAFETY = Promise(
+STATE_MACHINE_SAFETY = Rule(
     "State Machine Safety", "figure 3", "No two servers apply different entries at the same index."
 )
-COMMITMENT = Promise(
+COMMITMENT = Rule(
     "Commitment", "§5.3", "An entry is committed only when a majority of the servers have stored it."
 )
-COMMIT_RULE = Promise(
+COMMIT_RULE = Rule(
     "The commit rule",
     "§5.4.2",
     "A leader commits an entry by counting replicas only if the entry is from its own term.",
 )
-LOG_ORDER = Promise("Log order", "§5.3", "A state machine applies each committed entry once, in log order.")
-FRESH_READS = Promise(
+LOG_ORDER = Rule("Log order", "§5.3", "A state machine applies each committed entry once, in log order.")
+FRESH_READS = Rule(
     "Linearizable reads",
     "§8",
     "A read sees every command that any server applied before the read was requested.",
 )
-CONFIRMED_READS = Promise(
+CONFIRMED_READS = Rule(
     "Confirmed reads",
     "§8",
     "A server answers a read only if it has heard from a majority since the read was requested.",
 )
-SAVE_FIRST = Promise(
+SAVE_FIRST = Rule(
     "Save before you promise",
     "figure 2",
     "A server saves its term, vote and log before it relies on them.",
 )
-ONE_CHANGE = Promise(
+ONE_CHANGE = Rule(
     "One change at a time",
     "thesis §4.1",
     "A leader adds or removes one server at a time, and only after the previous change and an entry from"
     " its own term are committed.",
 )
-PROGRESS = Promise(
+PROGRESS = Rule(
     "Availability",
     "§2",
     "The cluster works as long as a majority of the servers are running and can communicate.",
 )
-FAST_REPAIR = Promise(
+FAST_REPAIR = Rule(
     "Fast repair", "§5.3", "A leader quickly finds the point where a follower's log matches its own."
 )
-COMPACTION = Promise("Log compaction", "§7", "A server discards the entries that a snapshot has replaced.")
-INTERFACE = Promise("The interface", "README.md", "A Raft uses its host and the messages as described.")
-RETURNS = Promise("Each call returns", "README.md", "No method raises an exception or runs forever.")
-PROTOCOL = Promise(
+COMPACTION = Rule("Log compaction", "§7", "A server discards the entries that a snapshot has replaced.")
+INTERFACE = Rule("The interface", "README.md", "A Raft uses its host and the messages as described.")
+RETURNS = Rule("Each call returns", "README.md", "No method raises an exception or runs forever.")
+PROTOCOL = Rule(
     "The protocol",
     "protocol.md",
     "A program responds to each call with its actions, followed by a line that ends the call.",
 )
 
 
-class Broken(Exception):  # noqa: N818 - a broken promise
-    """Raised when a promise is broken.  ``trace`` is the stack trace of the learner's code at that moment.
+class Violation(Exception):  # noqa: N818 - the field's term
+    """Raised when a rule is violated.  ``stack_trace`` shows where the learner's code was at that moment.
 
     ``entry`` is the applied entry that was lost, missed or under-replicated, if any.  ``is_figure_8`` means
     that a leader committed it without an entry of its own term.
@@ -117,22 +117,27 @@ class Broken(Exception):  # noqa: N818 - a broken promise
 
     def __init__(
         self,
-        promise: Promise,
+        rule: Rule,
         text: str,
-        trace: Sequence[str] = (),
+        stack_trace: Sequence[str] = (),
         *,
         entry: Entry | None = None,
         is_figure_8: bool = False,
     ) -> None:
         super().__init__(text)
-        self.promise = promise
-        self.trace = list(trace)
+        self.rule = rule
+        self.stack_trace = list(stack_trace)
         self.entry = entry
         self.is_figure_8 = is_figure_8
 
+    @property
+    def promise(self) -> Rule:
+        """The name of ``rule`` in earlier releases."""
+        return self.rule
+
 
 @attrs.frozen
-class Rules:
+class OptionalRules:
     """The rules that hold only in some runs."""
 
     last_terms: bool = False  # whether a candidate must have a log, unlike in stage 1
@@ -149,13 +154,13 @@ class _Read(NamedTuple):
 
 
 class SafetyChecker:
-    """Checks the safety promises in a cluster of ``size`` servers.  The methods raise :class:`Broken`."""
+    """Checks the safety properties in a cluster of ``size`` servers.  Methods raise :class:`Violation`."""
 
-    def __init__(self, size: int, rules: Rules) -> None:
+    def __init__(self, size: int, optional_rules: OptionalRules) -> None:
         self._size = size
-        self._rules = rules
+        self._optional_rules = optional_rules
         self._facts: Facts[Entry] = Facts(name, label)
-        founders = FOUNDERS if rules.changes_members else frozenset(range(1, size + 1))
+        founders = FOUNDERS if optional_rules.changes_members else frozenset(range(1, size + 1))
         self.membership = MembershipChecker(founders, self._facts.entries)
         self._candidates: dict[tuple[int, int], Members | None] = {}  # their members, by server and term
         self._commands_before_request = 0  # the number of commands at the latest operator request
@@ -169,10 +174,12 @@ class SafetyChecker:
         self._reads: dict[tuple[int, int], _Read] = {}  # by server and read
         # A vector clock for each server: for each origin, the number of reads that had been requested when
         # the origin sent the latest information to reach this server.
-        self._news = dict.fromkeys(range(1, size + 1), (0,) * size)
+        self._clocks = dict.fromkeys(range(1, size + 1), (0,) * size)
         self.commands: dict[str, int] = {}  # the index at which each client command was applied, or 0
         self.last_entries: dict[int, Entry] = {}  # the latest that each leader has sent, by its own term
-        self._timely: dict[tuple[int, int], set[int]] = defaultdict(set)  # who got an entry in its own term
+        self._own_term_holders: dict[tuple[int, int], set[int]] = defaultdict(
+            set
+        )  # who got an entry in its own term
         self._voted_in: dict[int, int] = defaultdict(int)  # a server refuses leaders from before that term
         self._safe_index = 0  # the highest entry that reached a majority in its own term
         self.largest_batch = 0  # of entries in one message
@@ -184,20 +191,20 @@ class SafetyChecker:
         if isinstance(message, AppendEntries):
             if not type(message.term) is type(message.prevLogIndex) is type(message.prevLogTerm) is int:
                 _check_numbers(message, "term", "prevLogIndex", "prevLogTerm")
-            self._leads(sender, message.term)
-            self._shows_log(sender, message)
+            self._check_leader(sender, message.term)
+            self._check_log(sender, message)
         elif isinstance(message, InstallSnapshot):
             _check_numbers(message, "term")
             if not isinstance(message.snapshot, Snapshot):
-                raise Broken(INTERFACE, f"snapshot must be a Snapshot, not {text_of(message.snapshot)}")
+                raise Violation(INTERFACE, f"snapshot must be a Snapshot, not {text_of(message.snapshot)}")
             _check_numbers(message.snapshot, "lastIncludedIndex", "lastIncludedTerm")
-            self._leads(sender, message.term)
+            self._check_leader(sender, message.term)
         elif isinstance(message, Message):
             if type(message.term) is not int:
                 _check_numbers(message, "term")
-            if isinstance(message, RequestVote) and self._rules.last_terms:
-                self._has_term(sender, message.lastLogTerm)
-                if self._rules.changes_members:
+            if isinstance(message, RequestVote) and self._optional_rules.last_terms:
+                self._check_last_term(sender, message.lastLogTerm)
+                if self._optional_rules.changes_members:
                     _check_numbers(message, "lastLogIndex", "lastLogTerm")
                     members = self.membership.of_log(message.lastLogIndex, message.lastLogTerm)
                     self._candidates[sender, message.term] = members
@@ -206,82 +213,87 @@ class SafetyChecker:
                 first = self._votes.setdefault((sender, message.term), receiver)
                 if first != receiver:
                     text = f"{name(sender)} votes for {name(receiver)} in term {message.term}"
-                    raise Broken(ONE_VOTE, f"{text}, but it already voted for {name(first)} in that term")
+                    raise Violation(ONE_VOTE, f"{text}, but it already voted for {name(first)} in that term")
 
-    def arrived(self, sender: int, receiver: int, message: object, news: tuple[int, ...]) -> None:
-        """Record what the receiver may now know.  ``news`` is the vector clock from :meth:`news`."""
-        if news and news != self._news[receiver]:
-            self._news[receiver] = tuple(map(max, self._news[receiver], news))
+    def arrived(self, sender: int, receiver: int, message: object, clock: tuple[int, ...]) -> None:
+        """Record what the receiver may now know.  ``clock`` is the vector clock from :meth:`clock`."""
+        if clock and clock != self._clocks[receiver]:
+            self._clocks[receiver] = tuple(map(max, self._clocks[receiver], clock))
         if isinstance(message, AppendEntries):
             for entry in message.entries:
                 self._holders[entry.index, entry.term].update((sender, receiver))
-                if self._rules.commit_rule and entry.term == message.term >= self._voted_in[receiver]:
-                    (timely := self._timely[entry.index, entry.term]).update((sender, receiver))
+                if (
+                    self._optional_rules.commit_rule
+                    and entry.term == message.term >= self._voted_in[receiver]
+                ):
+                    (timely := self._own_term_holders[entry.index, entry.term]).update((sender, receiver))
                     if 2 * len(timely) > self._size:
                         self._safe_index = max(self._safe_index, entry.index)
         elif isinstance(message, RequestVoteReply) and message.voteGranted:
             self._voters[receiver, message.term].add(sender)
 
-    def news(self, sender: int) -> tuple[int, ...]:
+    def clock(self, sender: int) -> tuple[int, ...]:
         """Return the vector clock for a message that ``sender`` sends now, regardless of its contents."""
         if not self._reads:
             return ()
-        known = self._news[sender]
+        known = self._clocks[sender]
         return (*known[: sender - 1], len(self._reads), *known[sender:])
 
-    def _has_term(self, candidate: int, term: object) -> None:
+    def _check_last_term(self, candidate: int, term: object) -> None:
         """Check that the candidate's last log entry could really be from ``term``."""
         if type(term) is not int or term in self._written:
             return
         if (leader := self._facts.leaders.get(term, candidate)) != candidate:
             text = f"{name(candidate)} requests votes with lastLogTerm={term}, but {name(leader)}"
-            raise Broken(INTERFACE, f"{text}, the leader of that term, never sent an entry with that term")
+            raise Violation(INTERFACE, f"{text}, the leader of that term, never sent an entry with that term")
 
-    def _leads(self, server: int, term: int) -> None:
+    def _check_leader(self, server: int, term: int) -> None:
         if self.led.get(server) == term:
             return
         if problem := self._facts.leads(server, term):
-            raise Broken(ELECTION_SAFETY, problem)
+            raise Violation(ELECTION_SAFETY, problem)
         voters = self._voters[server, term]
         members = (
-            self._candidates.get((server, term)) if self._rules.changes_members else self.membership.members
+            self._candidates.get((server, term))
+            if self._optional_rules.changes_members
+            else self.membership.members
         )
         if members and not is_majority(voters | {server}, members):
             got = f"votes only from {names(voters)}" if voters else "no votes"
             text = f"{name(server)} acts as the leader of term {term} in a cluster of {len(members)}"
             text += f", but apart from its own vote, it has received {got} in that term"
-            raise Broken(MAJORITY, f"{text}{self._among(members)}")
+            raise Violation(MAJORITY, f"{text}{self._describe_members(members)}")
         self.led[server] = term
         self.term = max(self.term, term)
 
-    def _among(self, members: Members) -> str:
+    def _describe_members(self, members: Members) -> str:
         """Return a sentence that names the members, if they can change."""
-        return f". The members are {names(members)}" if self._rules.changes_members else ""
+        return f". The members are {names(members)}" if self._optional_rules.changes_members else ""
 
     def _holders_of(self, entry: Entry) -> Set[int]:
         return self._holders[entry.index, entry.term]
 
-    def _shows_log(self, leader: int, message: AppendEntries) -> None:
+    def _check_log(self, leader: int, message: AppendEntries) -> None:
         """Check the portion of the leader's log revealed by ``message``."""
         entries: object = message.entries
         if not isinstance(entries, (list, tuple)):
-            raise Broken(INTERFACE, f"entries must be a list, not {text_of(entries)}")
+            raise Violation(INTERFACE, f"entries must be a list, not {text_of(entries)}")
         index, term = message.prevLogIndex, message.prevLogTerm
-        self._is_complete(leader, message.term, index, term)
+        self._check_completeness(leader, message.term, index, term)
         for entry in entries:
             _check_entry(entry)
             if entry.index != index + 1:
                 text = f"{name(leader)} sends {label(entry)}, whose index is {entry.index}"
-                raise Broken(INTERFACE, f"{text}, as the entry after index {index}")
-            self._is_complete(leader, message.term, entry.index, entry.term)
+                raise Violation(INTERFACE, f"{text}, as the entry after index {index}")
+            self._check_completeness(leader, message.term, entry.index, entry.term)
             if problem := self._facts.holds(leader, entry, term if index else None):
-                raise Broken(LOG_MATCHING, problem)
+                raise Violation(LOG_MATCHING, problem)
             index, term = entry.index, entry.term
             self._written.add(term)
             if self._is_change(entry) and (
                 problem := self.membership.change(leader, entry, self._holders_of)
             ):
-                raise Broken(ONE_CHANGE, problem)
+                raise Violation(ONE_CHANGE, problem)
         if not entries:
             return
         self.largest_batch = max(self.largest_batch, len(entries))
@@ -290,16 +302,16 @@ class SafetyChecker:
             self.last_entries[term] = last
 
     def _is_change(self, entry: Entry) -> bool:
-        return self._rules.changes_members and bool(members_of(entry.command))
+        return self._optional_rules.changes_members and bool(members_of(entry.command))
 
-    def _is_complete(self, leader: int, led: int, index: int, term: int) -> None:
+    def _check_completeness(self, leader: int, led: int, index: int, term: int) -> None:
         known = self._facts.committed.get(index)
         if known is not None and known.term != term and led >= self._commits[index][1]:
             text = (
                 f"{name(self._commits[index][0])} applied {label(known)} as entry {index}, but "
                 f"{name(leader)}, the leader of term {led}, has an entry from term {term} at that index"
             )
-            raise Broken(LEADER_COMPLETENESS, text, entry=known, is_figure_8=self.is_figure_8(known))
+            raise Violation(LEADER_COMPLETENESS, text, entry=known, is_figure_8=self.is_figure_8(known))
 
     @property
     def commit_index(self) -> int:
@@ -320,17 +332,17 @@ class SafetyChecker:
         if entry.index != before + 1:
             has = f"has applied up to entry {before}" if before else "has been empty since the server started"
             text = f"{name(server)} applies entry {entry.index} ({label(entry)}), but its state machine {has}"
-            raise Broken(LOG_ORDER, f"{text}, so the next entry must be {before + 1}")
+            raise Violation(LOG_ORDER, f"{text}, so the next entry must be {before + 1}")
         is_change = self._is_change(entry)
         command = None if is_change else entry.command
         if command is not None and not (isinstance(command, str) and command in self.commands):
             text = f"{name(server)} applies {text_of(command)}, which no client sent"
-            raise Broken(
+            raise Violation(
                 INTERFACE, f"{text}. An entry that your Raft creates by itself must have the command None"
             )
         if problem := self._facts.commits(server, entry):
             known = self._facts.committed[entry.index]
-            raise Broken(STATE_MACHINE_SAFETY, problem, entry=known, is_figure_8=self.is_figure_8(known))
+            raise Violation(STATE_MACHINE_SAFETY, problem, entry=known, is_figure_8=self.is_figure_8(known))
         if entry.index in self._commits:
             return
         self._commits[entry.index] = server, self.term
@@ -339,25 +351,25 @@ class SafetyChecker:
             self.commands[command] = entry.index
         elif is_change:
             if problem := self.membership.follows(entry, self.membership.members):
-                raise Broken(ONE_CHANGE, problem)
+                raise Violation(ONE_CHANGE, problem)
             self.membership.members = frozenset(members_of(entry.command))
         holders = self._holders[entry.index, entry.term] | {server}
         if not any(is_majority(holders, members) for members in self.membership.for_commit(entry)):
             text = f"{name(server)} applies {label(entry)} as entry {entry.index}"
             text += f", which has reached only {names(holders)}"
-            text += self._among(self.membership.members) or f", out of {self._size} servers"
-            raise Broken(COMMITMENT, text, entry=entry)
-        if self._rules.commit_rule and entry.index > self._safe_index and len(holders) < self._size:
+            text += self._describe_members(self.membership.members) or f", out of {self._size} servers"
+            raise Violation(COMMITMENT, text, entry=entry)
+        if self._optional_rules.commit_rule and entry.index > self._safe_index and len(holders) < self._size:
             text = (
                 f"{name(server)} applies {label(entry)} as entry {entry.index}, but neither this entry nor a"
                 " later one reached a majority in its own term, so a later leader could still overwrite it"
             )
-            raise Broken(COMMIT_RULE, text, entry=entry, is_figure_8=True)
+            raise Violation(COMMIT_RULE, text, entry=entry, is_figure_8=True)
 
     def snapshot(self, index: int) -> Snapshot:
         """Return the snapshot of a state machine that has applied the entries up to ``index``."""
         committed, data = self._facts.committed, f"the state after entry {index}"
-        if self._rules.changes_members:
+        if self._optional_rules.changes_members:
             changes = (members_of(committed[at].command) for at in range(index, 0, -1))
             if members := next(filter(None, changes), None):
                 data = f"{configuration_of(members)} {data}"
@@ -367,10 +379,10 @@ class SafetyChecker:
         """Check that ``server`` may restore ``snapshot``, having applied up to index ``before``."""
         if snapshot not in self._snapshots.values():
             text = f"{name(server)} restores {text_of(snapshot)}"
-            raise Broken(INTERFACE, f"{text}, which no server received in on_snapshot()")
+            raise Violation(INTERFACE, f"{text}, which no server received in on_snapshot()")
         if snapshot.lastIncludedIndex < before:
             text = f"{name(server)} rolls its state machine back from entry {before}"
-            raise Broken(LOG_ORDER, f"{text} to the snapshot at entry {snapshot.lastIncludedIndex}")
+            raise Violation(LOG_ORDER, f"{text} to the snapshot at entry {snapshot.lastIncludedIndex}")
 
     def asked(self, server: int) -> int:
         """Record a client's read request to ``server``, and return the read's number."""
@@ -391,7 +403,7 @@ class SafetyChecker:
     def answered(self, server: int, read: int, applied: int) -> None:
         """Check that ``server`` may answer ``read``, given that it has applied up to index ``applied``."""
         if type(read) is not int or (server, read) not in self._reads:
-            raise Broken(
+            raise Violation(
                 INTERFACE,
                 f"{name(server)} answers {text_of(read)}, but on_read() never received that read",
             )
@@ -400,22 +412,24 @@ class SafetyChecker:
             text = f"{name(server)} answers read {read} without having applied {label(needed)}"
             text += f" (entry {needed.index})"
             first = name(self._commits[needed.index][0])
-            raise Broken(
+            raise Violation(
                 FRESH_READS, f"{text}, which {first} applied before the read was requested", entry=needed
             )
-        heard = {each for each, reads in enumerate(self._news[server], 1) if reads >= read} - {server}
+        heard = {each for each, reads in enumerate(self._clocks[server], 1) if reads >= read} - {server}
         if not any(
             is_majority(heard | {server}, each) for each in self.membership.for_read(members, commit_index)
         ):
             text = f"{name(server)} answers read {read}, but since the read was requested it has heard"
             whom = f"only from {names(heard)}" if heard else "from no other server"
-            text += f" {whom}{self._among(self.membership.members)}"
-            raise Broken(CONFIRMED_READS, f"{text}. The other servers could have a new leader and newer data")
+            text += f" {whom}{self._describe_members(self.membership.members)}"
+            raise Violation(
+                CONFIRMED_READS, f"{text}. The other servers could have a new leader and newer data"
+            )
 
 
 def _check_entry(entry: object) -> None:
     if not isinstance(entry, Entry):
-        raise Broken(INTERFACE, f"an entry must be an Entry(index, term, command), not {text_of(entry)}")
+        raise Violation(INTERFACE, f"an entry must be an Entry(index, term, command), not {text_of(entry)}")
     if type(entry.index) is not int or type(entry.term) is not int:
         _check_numbers(entry, "index", "term")
 
@@ -424,7 +438,12 @@ def _check_numbers(value: object, *fields: str) -> None:
     for field in fields:
         number = getattr(value, field)
         if not isinstance(number, int):
-            raise Broken(INTERFACE, f"{type(value).__name__}.{field} must be an int, not {text_of(number)}")
+            raise Violation(
+                INTERFACE, f"{type(value).__name__}.{field} must be an int, not {text_of(number)}"
+            )
 
 
 Referee = SafetyChecker  # its name in earlier releases
+Broken = Violation  # its name in earlier releases
+Promise = Rule  # its name in earlier releases
+Rules = OptionalRules  # its name in earlier releases

@@ -14,8 +14,8 @@ from rusd.teaching.course.interface import (
     RequestVote,
     RequestVoteReply,
 )
-from rusd.teaching.course.promises import COMPACTION, FAST_REPAIR, PROGRESS, Broken
-from rusd.teaching.course.story import Scene, Story
+from rusd.teaching.course.rules import COMPACTION, FAST_REPAIR, PROGRESS, Violation
+from rusd.teaching.course.tracing import Scene, Trace
 from rusd.teaching.course.world import Envelope
 from rusd.teaching.events.wording import BLANK
 from rusd.teaching.learn.picture import DOWN, Row
@@ -23,7 +23,7 @@ from rusd.teaching.learn.picture import DOWN, Row
 SCENE_MS = 1200.0
 _ACTION_MS = 800.0  # from the caption of a scene to its events
 _MAX_MESSAGES = 40  # sent in one scene
-_OF_PROGRESS = (PROGRESS, FAST_REPAIR, COMPACTION)  # broken by running out of time, not by one call
+_PROGRESS_RULES = (PROGRESS, FAST_REPAIR, COMPACTION)  # violated by running out of time, not by one call
 _TYPES = {
     RequestVote: "vote request",
     RequestVoteReply: "vote",
@@ -34,64 +34,68 @@ _TYPES = {
 }
 
 
-def record(story: Story, path: str) -> dict[str, Any]:
+def record(trace: Trace, path: str) -> dict[str, Any]:
     """Return a trace as a JSON-serializable recording.  ``path`` names the learner's file in the title."""
-    case, film = story.case, _Film()
-    broken = case.broken
-    opening = story.opening.title
-    if broken is not None:
-        promise = broken.promise
-        opening = f"This run violates a rule. {promise.name} ({promise.source}): {promise.text} {opening}"
-    film.show(story.opening, opening, story.opening)
+    case, recorder = trace.case, _Recorder()
+    violation = case.violation
+    opening = trace.opening.title
+    if violation is not None:
+        rule = violation.rule
+        opening = f"This run violates a rule. {rule.name} ({rule.source}): {rule.text} {opening}"
+    recorder.show(trace.opening, opening, trace.opening)
     for number, (before, scene) in enumerate(
-        zip([story.opening, *story.scenes], story.scenes, strict=False), 1
+        zip([trace.opening, *trace.scenes], trace.scenes, strict=False), 1
     ):
-        film.show(scene, f"Step {number} of {len(story.scenes)}. {scene.title}", before)
-    if broken is None:
-        film.emit("note", text="No rule was violated.", level="info")
+        recorder.show(scene, f"Step {number} of {len(trace.scenes)}. {scene.title}", before)
+    if violation is None:
+        recorder.emit("note", text="No rule was violated.", level="info")
     else:
-        place = f" ({broken.trace[-1].removeprefix('| ').partition(': ')[0]})" if broken.trace else ""
-        text = f"The rule “{broken.promise.name}” is violated: {broken}{place}."
-        clues = [clue for clue, _ in story.clues()]
-        film.emit("note", text=text, level="wrong", blames=_blamed(story, broken), clues=clues)
-    film.end()
+        location = (
+            f" ({violation.stack_trace[-1].removeprefix('| ').partition(': ')[0]})"
+            if violation.stack_trace
+            else ""
+        )
+        text = f"The rule “{violation.rule.name}” is violated: {violation}{location}."
+        clues = [clue for clue, _ in trace.clues()]
+        recorder.emit("note", text=text, level="wrong", blames=_blamed(trace, violation), clues=clues)
+    recorder.end()
     return {
         "format": 1,
         "source": "course",
-        "title": f"{path}, stage {case.stage.number}: {broken.promise.name if broken else case.seed}",
+        "title": f"{path}, stage {case.stage.number}: {violation.rule.name if violation else case.seed}",
         "unit": "ms",
-        "members": [{"id": number, "name": row.name} for number, row in enumerate(story.opening.rows, 1)],
+        "members": [{"id": number, "name": row.name} for number, row in enumerate(trace.opening.rows, 1)],
         "rules": {},
-        "events": film.events,
+        "events": recorder.events,
     }
 
 
-def _blamed(story: Story, broken: Broken) -> dict[str, Any]:
+def _blamed(trace: Trace, violation: Violation) -> dict[str, Any]:
     """Return the server and the entry to highlight in the final frame."""
     blamed: dict[str, Any] = {}
-    if story.last_server and broken.promise not in _OF_PROGRESS:
-        blamed["member"] = story.last_server
-    if (entry := broken.entry) is not None:
+    if trace.last_server and violation.rule not in _PROGRESS_RULES:
+        blamed["member"] = trace.last_server
+    if (entry := violation.entry) is not None:
         blamed |= {"index": entry.index, "term": entry.term, "label": wording.label(entry)}
     return blamed
 
 
-class _Film:
+class _Recorder:
     def __init__(self) -> None:
         self.events: list[dict[str, Any]] = []
         self._time = 0.0
-        self._on_the_way: dict[int, dict[str, Any]] = {}  # the send events of messages in flight
+        self._in_flight: dict[int, dict[str, Any]] = {}  # the send events of messages in flight
 
     def emit(self, kind: str, **fields: Any) -> dict[str, Any]:
         self.events.append({"at": self._time, "kind": kind} | fields)
         return self.events[-1]
 
     def show(self, scene: Scene, title: str, before: Scene) -> None:
-        news = "".join(f" {event.subject} {event.text}." for event in scene.news()[:8])
-        self.emit("note", text=title + news, level="info")
+        details = "".join(f" {event.subject} {event.text}." for event in scene.events()[:8])
+        self.emit("note", text=title + details, level="info")
         if scene.follows_gap:
             ending = {envelope.number for _, envelope in scene.moves}
-            for number in [each for each in self._on_the_way if each not in ending]:
+            for number in [each for each in self._in_flight if each not in ending]:
                 self._finish("arrive", number)
         away = [row.is_disconnected for row in scene.rows]
         if away != [row.is_disconnected for row in before.rows]:
@@ -103,11 +107,11 @@ class _Film:
             :_MAX_MESSAGES
         ]
         for _, envelope in ends:
-            if envelope.number not in self._on_the_way:  # it was sent in a scene that is not shown
+            if envelope.number not in self._in_flight:  # it was sent in a scene that is not shown
                 self._send(envelope)
         self._time += _ACTION_MS
         for what, envelope in scene.moves:
-            if what in {"arrived", "lost"} and envelope.number in self._on_the_way:
+            if what in {"arrived", "lost"} and envelope.number in self._in_flight:
                 self._finish("arrive" if what == "arrived" else "drop", envelope.number)
         for number, (old, row) in enumerate(zip(before.rows, scene.rows, strict=True), 1):
             if row != old or scene is before or scene.indexes.get(number) != before.indexes.get(number):
@@ -118,11 +122,11 @@ class _Film:
 
     def end(self) -> None:
         """Show the messages that never arrive as still in flight when the recording ends."""
-        for event in self._on_the_way.values():
+        for event in self._in_flight.values():
             event["due"] = self._time + _ACTION_MS
 
     def _finish(self, kind: str, number: int) -> None:
-        del self._on_the_way[number]
+        del self._in_flight[number]
         self.emit(kind, id=number)
 
     def _member(self, number: int, row: Row, old: Row, scene: Scene) -> None:
@@ -149,7 +153,7 @@ class _Film:
     def _send(self, envelope: Envelope) -> None:
         message = envelope.message
         term = getattr(message, "term", 0)
-        event = self._on_the_way[envelope.number] = self.emit(
+        event = self._in_flight[envelope.number] = self.emit(
             "send",
             id=envelope.number,
             to=envelope.receiver,
